@@ -1,5 +1,7 @@
 //! A topic's configuration: the keys users set, their defaults, their bounds.
 
+pub mod inert;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -381,6 +381,7 @@ fn control_messages() {
 #[test]
 fn metadata_records() {
     let created = metadata::MetadataRecord {
+        addition: None,
         body: Some(metadata::metadata_record::Body::TopicCreated(metadata::TopicCreated {
             topic_id: PARTITION.topic.as_bytes().to_vec(),
             name: "flights".into(),
@@ -396,6 +397,7 @@ fn metadata_records() {
             }],
             config: [("retention.ms".to_owned(), "-1".to_owned()), ("sync".into(), "always".into())].into(),
             created_at: 1_357_034_400_000,
+            notes: None,
         })),
     };
     let encoded = created.encode_to_vec();

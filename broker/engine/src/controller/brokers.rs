@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 
 use super::image::apply::is_changed;
-use super::image::{Broker, BrokerState, Image, Partition};
+use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition};
 use super::leadership::{self, Rules, settle};
 use super::records::Record;
-use super::{Refusal, RegisterBroker, topics};
+use super::{Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
 
 /// Decides a registration: the cluster is created with its first broker.
@@ -47,6 +47,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         peer_host: request.peer_host,
         peer_port: request.peer_port,
         rack: request.rack,
+        kafka: request.kafka,
         state: if request.is_alone { BrokerState::Unfenced } else { BrokerState::Fenced },
         node: request.node,
         is_remembered: request.remembered_epoch.is_some(),
@@ -54,6 +55,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     };
     let (id, epoch) = (broker.id, broker.epoch);
     records.push(Record::BrokerRegistered(broker));
+    records.extend(settings::repeat_defaults(image));
     let after = image.after(&records);
     records.extend(leadership::changes(&after, |topic, partition| {
         if !partition.replicas.contains(&id) {
@@ -66,6 +68,18 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         settle(rules, partition, partition.clone())
     }));
     Ok((epoch, records))
+}
+
+/// Always decides a record: another broker's image may lack what this one has.
+pub(super) fn advertise_kafka(
+    image: &Image,
+    broker: BrokerId,
+    epoch: u64,
+    addresses: Vec<KafkaAddress>,
+) -> Result<Vec<Record>, Refusal> {
+    current(image, broker, epoch)?;
+    let record = |cluster_id| Record::KafkaAdvertised { cluster_id, broker, epoch, addresses };
+    Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }
 
 /// Whether the data directory was put back to an earlier state: the broker served in a later epoch than the last one that the

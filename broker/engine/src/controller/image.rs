@@ -14,6 +14,7 @@ use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::records::Record;
+use super::{ConfigNotes, TopicDefaults};
 
 /// Everything that was committed about the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,6 +31,7 @@ pub struct Image {
     pub(super) tokens: BTreeMap<[u8; 32], Token>,
     pub(super) authority: Option<Arc<[u8]>>,
     pub(super) revoked: BTreeSet<Arc<[u8]>>,
+    pub(super) topic_defaults: TopicDefaults,
 }
 
 /// A registered broker.
@@ -61,6 +63,19 @@ pub struct Broker {
     pub is_remembered: bool,
     /// The last epoch that its data directory kept and in which it was unfenced; 0 if there was none.
     pub served_epoch: u64,
+    /// Where Kafka's clients reach it.
+    pub kafka: Vec<KafkaAddress>,
+}
+
+/// Where the clients of one Kafka listener reach a broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KafkaAddress {
+    /// The listener's name, which is the same on all brokers.
+    pub listener: String,
+    /// A host name or an address.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
 }
 
 /// What a broker may be trusted with.
@@ -89,6 +104,8 @@ pub struct Topic {
     pub partitions: Vec<Arc<Partition>>,
     /// The settings that were set.
     pub overrides: BTreeMap<String, String>,
+    /// Settings without effect, and which overrides came from defaults.
+    pub notes: ConfigNotes,
     /// Every setting as it is in effect.
     pub config: Arc<TopicConfig>,
     /// When it was created.
@@ -352,6 +369,11 @@ impl Image {
     /// The registered brokers, by number.
     pub fn brokers(&self) -> impl ExactSizeIterator<Item = &Broker> {
         self.brokers.values()
+    }
+
+    /// The defaults for new topics.
+    pub fn topic_defaults(&self) -> &TopicDefaults {
+        &self.topic_defaults
     }
 
     /// The topic of this id.

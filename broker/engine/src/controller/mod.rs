@@ -2,7 +2,7 @@
 //!
 //! [`Controller::decide`](Replicated::decide) turns a request into records and a response, on applied and pending
 //! state; applying the committed records is the only way the [`Image`] changes. Deciding is split by what is decided:
-//! `topics`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`; `placement` chooses who holds a partition, and
+//! `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`; `placement` chooses who holds a partition, and
 //! `leadership` says what becomes of one when anything around it changes. [`proposals`] is the controller on a log that
 //! other nodes write to as well; [`liveness`] tells which brokers are heard of, [`presence`] as which process, [`clocks`] which
 //! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
@@ -27,6 +27,7 @@ pub mod records;
 pub mod recovery;
 mod refusal;
 mod request;
+mod settings;
 mod topics;
 pub mod wire;
 
@@ -40,6 +41,7 @@ pub use image::{Conflict, Image};
 pub use records::Record;
 pub use refusal::Refusal;
 pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroker, Request, Response};
+pub use settings::{ConfigNotes, TopicDefaults};
 
 /// The machine: the applied image, and what it will be once everything decided is committed.
 #[derive(Debug, Clone, Default)]
@@ -166,12 +168,28 @@ impl Controller {
             Request::RevokeCertificate { serial } => done(access::revoke_certificate(image, serial)?),
             Request::CreateTopic(request) => {
                 let validate_only = request.validate_only;
-                let (id, record) = topics::create(image, now, random, request)?;
+                let (id, record) = topics::create(image, now, random, request, None)?;
                 Ok(self.decide_topic(id, vec![record], validate_only))
             }
             Request::AlterTopic(request) => {
-                let (id, records) = topics::alter(image, random, request)?;
+                let (id, records) = topics::alter(image, random, request, None)?;
                 Ok(self.decide_topic(id, records, false))
+            }
+            Request::CreateTopicOn { topic, replicas } => {
+                let validate_only = topic.validate_only;
+                let (id, record) = topics::create(image, now, random, topic, Some(&replicas))?;
+                Ok(self.decide_topic(id, vec![record], validate_only))
+            }
+            Request::AddPartitionsOn { name, partitions, replicas } => {
+                let request = AlterTopic { name, partitions: Some(partitions), ..AlterTopic::default() };
+                let (id, records) = topics::alter(image, random, request, Some(&replicas))?;
+                Ok(self.decide_topic(id, records, false))
+            }
+            Request::ChangeTopicDefaults { set, unset } => {
+                done(settings::change_defaults(image, set, &unset)?)
+            }
+            Request::AdvertiseKafka { broker, epoch, addresses } => {
+                done(brokers::advertise_kafka(image, broker, epoch, addresses)?)
             }
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;

@@ -63,7 +63,19 @@ impl<'a> Placement<'a> {
         })?;
         chosen.retain(|at| *at != leader);
         chosen.insert(0, leader);
-        for at in &chosen {
+        self.take(partition, &chosen)
+    }
+
+    /// Places one partition on these brokers, the preferred leader first.
+    pub fn place_on(&mut self, partition: PartitionIndex, brokers: &[BrokerId]) -> Option<Partition> {
+        let at = |id: &BrokerId| self.candidates.iter().position(|candidate| candidate.broker == *id);
+        let chosen: Vec<usize> = brokers.iter().map(at).collect::<Option<_>>()?;
+        self.take(partition, &chosen)
+    }
+
+    fn take(&mut self, partition: PartitionIndex, chosen: &[usize]) -> Option<Partition> {
+        let leader = *chosen.first()?;
+        for at in chosen {
             self.candidates[*at].replicas += 1;
         }
         self.candidates[leader].leaderships += 1;

@@ -1,13 +1,20 @@
 //! The records of the metadata log, between their stored form (`metadata.proto`) and the domain's types.
+//!
+//! The first release stops at a kind of record that it does not know. Later kinds are therefore stored as an *addition* to a record that
+//! changes nothing: the cluster's id, once more. That release skips them, and drops them from its own log and snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
-use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
+use quire_protocol::rpc::metadata::{
+    self as stored,
+    metadata_record::{Addition, Body},
+};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
-use super::image::{Acl, Broker, BrokerState, Operation, Partition};
+use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
+use super::{ConfigNotes, TopicDefaults};
 
 /// One committed change of the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +40,24 @@ pub enum Record {
         /// The broker.
         broker: BrokerId,
     },
+    /// Where Kafka's clients reach a broker.
+    KafkaAdvertised {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// The broker.
+        broker: BrokerId,
+        /// Its broker epoch.
+        epoch: u64,
+        /// One for each of its listeners.
+        addresses: Vec<KafkaAddress>,
+    },
+    /// The defaults for new topics from here on.
+    TopicDefaultsChanged {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// All that are set.
+        defaults: TopicDefaults,
+    },
     /// A topic exists.
     TopicCreated {
         /// Its id.
@@ -45,6 +70,8 @@ pub enum Record {
         partitions: Vec<Partition>,
         /// The settings that were set.
         config: BTreeMap<String, String>,
+        /// What is kept beside them.
+        notes: ConfigNotes,
         /// When.
         created_at: Timestamp,
     },
@@ -68,6 +95,8 @@ pub enum Record {
         id: TopicId,
         /// The whole set of overrides after the change.
         config: BTreeMap<String, String>,
+        /// What is kept beside them.
+        notes: ConfigNotes,
     },
     /// A topic exists no more; its holders are to remove it.
     TopicDeleted {
@@ -155,7 +184,7 @@ pub enum DecodeError {
 impl Record {
     /// The record as it is stored.
     pub fn encode(&self) -> Vec<u8> {
-        stored::MetadataRecord { body: Some(self.to_stored()) }.encode_to_vec()
+        stored::MetadataRecord { body: Some(self.to_stored()), addition: self.to_addition() }.encode_to_vec()
     }
 
     /// Reads a stored record.
@@ -163,13 +192,53 @@ impl Record {
     /// # Errors
     /// If the bytes are no record, or one of a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
-        let body = stored::MetadataRecord::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
-        Record::from_stored(body)
+        let stored::MetadataRecord { body, addition } = stored::MetadataRecord::decode(bytes)?;
+        match (Record::from_stored(body.ok_or(DecodeError::Unknown)?)?, addition) {
+            (record, None) => Ok(record),
+            (Record::ClusterCreated { cluster_id }, Some(addition)) => {
+                Record::from_addition(cluster_id, addition)
+            }
+            (_, Some(_)) => Err(DecodeError::Field("addition")),
+        }
+    }
+
+    fn to_addition(&self) -> Option<Addition> {
+        match self {
+            Record::KafkaAdvertised { broker, epoch, addresses, .. } => {
+                Some(Addition::KafkaAdvertised(stored::KafkaAdvertised {
+                    broker_id: broker.0,
+                    broker_epoch: *epoch,
+                    addresses: KafkaAddress::all_to_stored(addresses),
+                }))
+            }
+            Record::TopicDefaultsChanged { defaults, .. } => {
+                Some(Addition::TopicDefaultsChanged(stored::TopicDefaultsChanged {
+                    defaults: defaults.0.clone(),
+                }))
+            }
+            _ => None,
+        }
+    }
+
+    fn from_addition(cluster_id: Arc<str>, addition: Addition) -> Result<Record, DecodeError> {
+        Ok(match addition {
+            Addition::KafkaAdvertised(record) => Record::KafkaAdvertised {
+                cluster_id,
+                broker: BrokerId(record.broker_id),
+                epoch: record.broker_epoch,
+                addresses: KafkaAddress::all_from_stored(record.addresses)?,
+            },
+            Addition::TopicDefaultsChanged(record) => {
+                Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }
+            }
+        })
     }
 
     fn to_stored(&self) -> Body {
         match self.clone() {
-            Record::ClusterCreated { cluster_id } => {
+            Record::ClusterCreated { cluster_id }
+            | Record::KafkaAdvertised { cluster_id, .. }
+            | Record::TopicDefaultsChanged { cluster_id, .. } => {
                 Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
             }
             Record::BrokerRegistered(broker) => Body::BrokerRegistered(broker.to_stored()),
@@ -184,13 +253,14 @@ impl Record {
             Record::BrokerRemoved { broker } => {
                 Body::BrokerRemoved(stored::BrokerRemoved { broker_id: broker.0 })
             }
-            Record::TopicCreated { id, name, replicas, partitions, config, created_at } => {
+            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
                 Body::TopicCreated(stored::TopicCreated {
                     topic_id: id.0.to_vec(),
                     name: name.to_string(),
                     replicas,
                     partitions: partitions.iter().map(Partition::to_stored).collect(),
                     config,
+                    notes: notes.to_stored(),
                     created_at: created_at.0,
                 })
             }
@@ -205,8 +275,12 @@ impl Record {
                 let partitions = partitions.iter().map(Partition::to_stored).collect();
                 Body::PartitionsChanged(stored::PartitionsChanged { topic_id: id.0.to_vec(), partitions })
             }
-            Record::TopicConfigChanged { id, config } => {
-                Body::TopicConfigChanged(stored::TopicConfigChanged { topic_id: id.0.to_vec(), config })
+            Record::TopicConfigChanged { id, config, notes } => {
+                Body::TopicConfigChanged(stored::TopicConfigChanged {
+                    topic_id: id.0.to_vec(),
+                    config,
+                    notes: notes.to_stored(),
+                })
             }
             Record::TopicDeleted { id, deleted_at } => {
                 Body::TopicDeleted(stored::TopicDeleted { topic_id: id.0.to_vec(), deleted_at: deleted_at.0 })
@@ -265,6 +339,7 @@ impl Record {
                 replicas: record.replicas,
                 partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
                 config: record.config,
+                notes: ConfigNotes::from_stored(record.notes),
                 created_at: Timestamp(record.created_at),
             },
             Body::TopicPartitionsAdded(record) => Record::TopicPartitionsAdded {
@@ -275,9 +350,11 @@ impl Record {
                 id: topic_id(&record.topic_id)?,
                 partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
             },
-            Body::TopicConfigChanged(record) => {
-                Record::TopicConfigChanged { id: topic_id(&record.topic_id)?, config: record.config }
-            }
+            Body::TopicConfigChanged(record) => Record::TopicConfigChanged {
+                id: topic_id(&record.topic_id)?,
+                config: record.config,
+                notes: ConfigNotes::from_stored(record.notes),
+            },
             Body::TopicDeleted(record) => Record::TopicDeleted {
                 id: topic_id(&record.topic_id)?,
                 deleted_at: Timestamp(record.deleted_at),
@@ -332,6 +409,7 @@ impl Broker {
             state: self.state.to_stored().into(),
             is_remembered: self.is_remembered,
             served_epoch: self.served_epoch,
+            kafka: KafkaAddress::all_to_stored(&self.kafka),
             is_relieved: self.state == BrokerState::Relieved,
         }
     }
@@ -352,7 +430,44 @@ impl Broker {
             node: stored.node,
             is_remembered: stored.is_remembered,
             served_epoch: stored.served_epoch,
+            kafka: KafkaAddress::all_from_stored(stored.kafka)?,
         })
+    }
+}
+
+impl KafkaAddress {
+    pub(super) fn all_to_stored(addresses: &[KafkaAddress]) -> Vec<stored::KafkaAddress> {
+        let one = |KafkaAddress { listener, host, port }| stored::KafkaAddress {
+            listener,
+            host,
+            port: port.into(),
+        };
+        addresses.iter().cloned().map(one).collect()
+    }
+
+    pub(super) fn all_from_stored(
+        stored: Vec<stored::KafkaAddress>,
+    ) -> Result<Vec<KafkaAddress>, DecodeError> {
+        let one = |stored::KafkaAddress { listener, host, port }| {
+            let port = u16::try_from(port).map_err(|_| DecodeError::Field("Kafka port"))?;
+            Ok(KafkaAddress { listener, host, port })
+        };
+        stored.into_iter().map(one).collect()
+    }
+}
+
+impl ConfigNotes {
+    pub(super) fn to_stored(&self) -> Option<stored::ConfigNotes> {
+        let notes = || stored::ConfigNotes {
+            inert: self.inert.clone(),
+            inherited: self.inherited.iter().cloned().collect(),
+        };
+        (*self != ConfigNotes::default()).then(notes)
+    }
+
+    pub(super) fn from_stored(stored: Option<stored::ConfigNotes>) -> ConfigNotes {
+        let stored::ConfigNotes { inert, inherited } = stored.unwrap_or_default();
+        ConfigNotes { inert, inherited: inherited.into_iter().collect() }
     }
 }
 

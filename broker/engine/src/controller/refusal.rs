@@ -208,6 +208,17 @@ pub enum Refusal {
         /// The broker.
         broker: BrokerId,
     },
+    /// Chosen replicas that do not match the counts.
+    #[error("expected the replicas of {partitions} new partitions, {replicas} for each")]
+    ChosenReplicas {
+        /// How many partitions are new.
+        partitions: usize,
+        /// The topic's replica count.
+        replicas: u32,
+    },
+    /// Chosen replicas of which none could lead.
+    #[error("all brokers that were chosen for a partition are fenced")]
+    ChosenAway,
     /// No id is left.
     #[error("all producer ids were given")]
     ProducerIdsExhausted,
@@ -265,7 +276,10 @@ impl Refusal {
             Refusal::BrokerPartitions { .. } | Refusal::TooMany { .. } | Refusal::ProducerIdsExhausted => {
                 ErrorCode::LimitExceeded
             }
-            Refusal::ReplicaCount { .. } | Refusal::ReplicaTwice { .. } => ErrorCode::InvalidReplicaCount,
+            Refusal::ReplicaCount { .. }
+            | Refusal::ReplicaTwice { .. }
+            | Refusal::ChosenReplicas { .. }
+            | Refusal::ChosenAway => ErrorCode::InvalidReplicaCount,
             Refusal::MinInsyncReplicas { .. } | Refusal::TooManySettings { .. } | Refusal::Config(_) => {
                 ErrorCode::InvalidConfig
             }

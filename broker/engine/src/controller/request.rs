@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use super::image::{Acl, Partition, Topic};
+use super::image::{Acl, KafkaAddress, Partition, Topic};
 
 /// What the controller can be asked.
 ///
@@ -87,6 +87,38 @@ pub enum Request {
     CreateTopic(CreateTopic),
     /// Add partitions to a topic, or change its settings.
     AlterTopic(AlterTopic),
+    /// Make a topic on chosen brokers.
+    CreateTopicOn {
+        /// The topic.
+        topic: CreateTopic,
+        /// The replicas of each partition, the preferred leader first.
+        replicas: Vec<Vec<BrokerId>>,
+    },
+    /// Add partitions on chosen brokers.
+    AddPartitionsOn {
+        /// The topic's name.
+        name: String,
+        /// How many partitions it has afterwards.
+        partitions: u32,
+        /// The replicas of each new partition, the preferred leader first.
+        replicas: Vec<Vec<BrokerId>>,
+    },
+    /// Change the defaults for new topics.
+    ChangeTopicDefaults {
+        /// Defaults to set.
+        set: BTreeMap<String, String>,
+        /// Defaults to return to the built-in ones.
+        unset: Vec<String>,
+    },
+    /// A broker repeats where Kafka's clients reach it: brokers of the first release drop that from its registration.
+    AdvertiseKafka {
+        /// The broker.
+        broker: BrokerId,
+        /// Its broker epoch.
+        epoch: u64,
+        /// One for each of its listeners.
+        addresses: Vec<KafkaAddress>,
+    },
     /// Delete a topic and all its records.
     DeleteTopic {
         /// Its name.
@@ -170,6 +202,8 @@ pub struct RegisterBroker {
     /// The epoch of the last registration that its data directory keeps, 0 before there is one; `None` if the broker keeps
     /// none. An older copy of the directory keeps an older one, and lacks what was written since.
     pub remembered_epoch: Option<u64>,
+    /// Where Kafka's clients reach it.
+    pub kafka: Vec<KafkaAddress>,
 }
 
 /// A leader's in-sync replicas, as they are to be.
@@ -203,7 +237,7 @@ pub struct CreateTopic {
     pub name: String,
     /// How many partitions.
     pub partitions: u32,
-    /// Replicas of each; `None` is three, or as many as there are brokers.
+    /// Replicas of each; `None` is the cluster's default, or as many as there are brokers if that is less.
     pub replicas: Option<u32>,
     /// Settings that differ from the defaults.
     pub config: BTreeMap<String, String>,

@@ -1,15 +1,15 @@
 //! Decisions about topics: create, alter, delete, confirm a deletion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::topic_config::{self, TopicConfig};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::image::{Image, Partition, Topic};
 use super::leadership::{self, Rules, settle};
 use super::placement::Placement;
 use super::records::Record;
+use super::settings::{self, Settings};
 use super::{AlterTopic, CreateTopic, Refusal};
 use crate::Random;
 
@@ -19,52 +19,55 @@ pub(super) const REPLICAS_DEFAULT: usize = 3;
 pub(super) const MIN_IN_SYNC_FROM_REPLICAS: u32 = 3;
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(super) const MIN_IN_SYNC_DEFAULT: &str = "2";
-/// Most overrides that a topic keeps is the number of keys there are; a request may not name more than this.
-const CONFIG_ENTRIES_MAX: usize = 64;
 
-/// Decides a creation.
+/// Decides a creation. `chosen` names the replicas of each partition; without it they are placed here.
 pub(super) fn create(
     image: &Image,
     now: Timestamp,
     random: &mut dyn Random,
     request: CreateTopic,
+    chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<(TopicId, Record), Refusal> {
     check_name(&request.name)?;
     if image.topic_named(&request.name).is_some() {
         return Err(Refusal::TopicExists { name: request.name });
     }
     check_partitions(request.partitions, 1)?;
-    let replicas = check_replicas(image, request.replicas)?;
-    let mut config = topic_config::in_plain_numbers(request.config);
-    if replicas >= MIN_IN_SYNC_FROM_REPLICAS {
-        config.entry(MIN_IN_SYNC.to_owned()).or_insert_with(|| MIN_IN_SYNC_DEFAULT.to_owned());
-    }
-    check_config(&config, replicas)?;
+    let default = settings::defaults_for(image, &request.name).replicas(image.brokers().len());
+    let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
+    let mut settings = Settings::of_new_topic(image, &request.name, replicas);
+    settings.set(request.config)?;
+    let Settings { config, notes } = settings;
+    settings::check(&config, replicas)?;
     let id = draw_id(image, random);
-    let partitions = assign(image, random, 0..request.partitions, replicas)?;
+    let partitions = assign(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
-    Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, created_at: now }))
+    Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
 }
 
-/// Decides a change; no records if everything is so already.
+/// Decides a change; no records if everything is so already. `chosen` names the replicas of each added partition.
 pub(super) fn alter(
     image: &Image,
     random: &mut dyn Random,
     request: AlterTopic,
+    chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<(TopicId, Vec<Record>), Refusal> {
     let topic = find(image, &request.name)?;
     let mut records = Vec::new();
-    let config = changed_config(topic, request.set_config, &request.unset_config)?;
-    if config != topic.overrides {
-        check_config(&config, topic.replicas)?;
-        records.push(Record::TopicConfigChanged { id: topic.id, config });
+    let mut settings = Settings::of(topic);
+    settings.unset(image, topic, &request.unset_config)?;
+    settings.set(request.set_config)?;
+    if settings != Settings::of(topic) {
+        let Settings { config, notes } = settings;
+        settings::check(&config, topic.replicas)?;
+        records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.after(&records);
         records.extend(resettled(&after, topic.id));
     }
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
         check_partitions(wanted, have)?;
-        let partitions = assign(image, random, have..wanted, topic.replicas)?;
+        let partitions = assign(image, random, have..wanted, topic.replicas, chosen)?;
         records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
     }
     Ok((topic.id, records))
@@ -163,43 +166,36 @@ fn check_partitions(given: u32, min: u32) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_replicas(image: &Image, given: Option<u32>) -> Result<u32, Refusal> {
+fn check_replicas(image: &Image, replicas: u32) -> Result<u32, Refusal> {
     let brokers = image.brokers().len();
-    let replicas = given.unwrap_or(brokers.min(REPLICAS_DEFAULT) as u32);
     if replicas == 0 || replicas as usize > brokers.min(limits::REPLICAS_MAX) {
         return Err(Refusal::ReplicaCount { given: replicas, brokers });
     }
     Ok(replicas)
 }
 
-fn check_config(config: &BTreeMap<String, String>, replicas: u32) -> Result<(), Refusal> {
-    if config.len() > CONFIG_ENTRIES_MAX {
-        return Err(Refusal::TooManySettings { given: config.len(), max: CONFIG_ENTRIES_MAX });
+/// Checks replicas that a client chose for so many partitions.
+fn check_chosen(
+    image: &Image,
+    chosen: &[Vec<BrokerId>],
+    partitions: usize,
+    replicas: u32,
+) -> Result<(), Refusal> {
+    if chosen.len() != partitions || chosen.iter().any(|brokers| brokers.len() != replicas as usize) {
+        return Err(Refusal::ChosenReplicas { partitions, replicas });
     }
-    let effective = TopicConfig::with_overrides(config)?;
-    effective.check()?;
-    if effective.min_insync_replicas > replicas {
-        return Err(Refusal::MinInsyncReplicas { given: effective.min_insync_replicas, replicas });
+    for brokers in chosen {
+        for (at, broker) in brokers.iter().copied().enumerate() {
+            image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
+            if brokers[..at].contains(&broker) {
+                return Err(Refusal::ReplicaTwice { broker });
+            }
+        }
+        if !brokers.iter().any(|broker| image.is_active(*broker)) {
+            return Err(Refusal::ChosenAway);
+        }
     }
     Ok(())
-}
-
-fn changed_config(
-    topic: &Topic,
-    set: BTreeMap<String, String>,
-    unset: &[String],
-) -> Result<BTreeMap<String, String>, Refusal> {
-    let mut config = topic.overrides.clone();
-    for key in unset {
-        if let Some(known) = topic_config::KEYS.iter().find(|known| known.name == key) {
-            config.remove(known.name);
-            continue;
-        }
-        let mistyped = BTreeMap::from([(key.clone(), String::new())]);
-        TopicConfig::with_overrides(&mistyped)?;
-    }
-    config.extend(topic_config::in_plain_numbers(set));
-    Ok(config)
 }
 
 fn assign(
@@ -207,11 +203,19 @@ fn assign(
     random: &mut dyn Random,
     partitions: std::ops::Range<u32>,
     replicas: u32,
+    chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<Vec<Partition>, Refusal> {
+    if let Some(chosen) = chosen {
+        check_chosen(image, chosen, partitions.len(), replicas)?;
+    }
     let mut placement = Placement::new(image, random);
     let brokers = image.brokers().len();
     let assignments = partitions
-        .map(|index| placement.place(PartitionIndex(index), replicas))
+        .enumerate()
+        .map(|(at, index)| match chosen {
+            Some(chosen) => placement.place_on(PartitionIndex(index), &chosen[at]),
+            None => placement.place(PartitionIndex(index), replicas),
+        })
         .collect::<Option<Vec<_>>>()
         .filter(|placed| placed.iter().all(|assignment| assignment.replicas.len() == replicas as usize))
         .ok_or(Refusal::ReplicaCount { given: replicas, brokers })?;

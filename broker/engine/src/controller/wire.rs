@@ -4,11 +4,13 @@
 
 use prost::Message;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as Answer};
+use quire_protocol::rpc::metadata::KafkaAdvertised;
+use quire_protocol::topic_config::inert;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicPartition, limits};
 use std::sync::Arc;
 
 use super::image::snapshot::SnapshotError;
-use super::image::{Acl, Partition, Topic};
+use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::records::{DecodeError, fixed, fixed_or_zeros, topic_id};
 use super::{AlterTopic, ChangeInSync, CreateTopic, Reassign, Refusal, RegisterBroker, Request, Response};
 
@@ -76,12 +78,25 @@ impl Request {
                 partitions: partitions.into_iter().map(partition_id).collect(),
             }),
             Request::ElectUnclean { partition } => Body::ElectUnclean(partition_id(partition)),
-            Request::CreateTopic(request) => Body::CreateTopic(sent::CreateTopic {
-                name: request.name,
-                partitions: request.partitions,
-                replicas: request.replicas,
-                config: request.config,
-                validate_only: request.validate_only,
+            Request::CreateTopic(request) => Body::CreateTopic(request.into_sent()),
+            Request::CreateTopicOn { topic, replicas } => Body::CreateTopicOn(sent::CreateTopicOn {
+                topic: Some(topic.into_sent()),
+                replicas: replicas_to_sent(&replicas),
+            }),
+            Request::AddPartitionsOn { name, partitions, replicas } => {
+                Body::AddPartitionsOn(sent::AddPartitionsOn {
+                    name,
+                    partitions,
+                    replicas: replicas_to_sent(&replicas),
+                })
+            }
+            Request::ChangeTopicDefaults { set, unset } => {
+                Body::ChangeTopicDefaults(sent::ChangeTopicDefaults { set, unset })
+            }
+            Request::AdvertiseKafka { broker, epoch, addresses } => Body::AdvertiseKafka(KafkaAdvertised {
+                broker_id: broker.0,
+                broker_epoch: epoch,
+                addresses: KafkaAddress::all_to_stored(&addresses),
             }),
             Request::AlterTopic(request) => Body::AlterTopic(sent::AlterTopic {
                 name: request.name,
@@ -157,13 +172,24 @@ impl Request {
                     .collect::<Result<_, _>>()?,
             },
             Body::ElectUnclean(sent) => Request::ElectUnclean { partition: partition(Some(sent))? },
-            Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic {
+            Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic::from_sent(sent)),
+            Body::CreateTopicOn(sent) => Request::CreateTopicOn {
+                topic: CreateTopic::from_sent(sent.topic.ok_or(DecodeError::Field("topic"))?),
+                replicas: replicas_from_sent(sent.replicas),
+            },
+            Body::AddPartitionsOn(sent) => Request::AddPartitionsOn {
                 name: sent.name,
                 partitions: sent.partitions,
-                replicas: sent.replicas,
-                config: sent.config,
-                validate_only: sent.validate_only,
-            }),
+                replicas: replicas_from_sent(sent.replicas),
+            },
+            Body::ChangeTopicDefaults(sent) => {
+                Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
+            }
+            Body::AdvertiseKafka(sent) => Request::AdvertiseKafka {
+                broker: BrokerId(sent.broker_id),
+                epoch: sent.broker_epoch,
+                addresses: KafkaAddress::all_from_stored(sent.addresses)?,
+            },
             Body::AlterTopic(sent) => Request::AlterTopic(AlterTopic {
                 name: sent.name,
                 partitions: sent.partitions,
@@ -213,6 +239,7 @@ impl RegisterBroker {
             suspects: self.suspects.iter().copied().map(partition_id).collect(),
             is_alone: self.is_alone,
             remembered_epoch: self.remembered_epoch,
+            kafka: KafkaAddress::all_to_stored(&self.kafka),
         }
     }
 
@@ -233,7 +260,22 @@ impl RegisterBroker {
             suspects: suspects.collect::<Result<_, _>>()?,
             is_alone: sent.is_alone,
             remembered_epoch: sent.remembered_epoch,
+            kafka: KafkaAddress::all_from_stored(sent.kafka)?,
         })
+    }
+}
+
+impl CreateTopic {
+    fn into_sent(self) -> sent::CreateTopic {
+        let CreateTopic { name, partitions, replicas, config, validate_only } = self;
+        let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
+        sent::CreateTopic { name, partitions, replicas, config, validate_only, inert }
+    }
+
+    fn from_sent(sent: sent::CreateTopic) -> CreateTopic {
+        let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert } = sent;
+        config.extend(inert);
+        CreateTopic { name, partitions, replicas, config, validate_only }
     }
 }
 
@@ -336,6 +378,17 @@ impl Refusal {
 
 fn check_length(bytes: &[u8]) -> Result<(), WireError> {
     if bytes.len() > limits::RPC_BYTES_MAX { Err(WireError::TooLong(bytes.len())) } else { Ok(()) }
+}
+
+fn replicas_to_sent(replicas: &[Vec<BrokerId>]) -> Vec<sent::Replicas> {
+    replicas
+        .iter()
+        .map(|brokers| sent::Replicas { brokers: brokers.iter().map(|id| id.0).collect() })
+        .collect()
+}
+
+fn replicas_from_sent(sent: Vec<sent::Replicas>) -> Vec<Vec<BrokerId>> {
+    sent.into_iter().map(|replicas| replicas.brokers.into_iter().map(BrokerId).collect()).collect()
 }
 
 fn broker_epoch(broker: BrokerId, epoch: u64) -> sent::BrokerEpoch {

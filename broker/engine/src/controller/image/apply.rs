@@ -21,14 +21,23 @@ impl Image {
             Record::BrokerStateChanged { broker, epoch, state } => {
                 return self.change_state(*broker, *epoch, *state);
             }
+            Record::KafkaAdvertised { broker, epoch, addresses, .. } => {
+                let known = self.brokers.get_mut(broker).filter(|known| known.epoch == *epoch);
+                known
+                    .ok_or(Conflict::NoSuchBroker { broker: *broker, given: *epoch })?
+                    .kafka
+                    .clone_from(addresses);
+            }
+            Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
             Record::BrokerRemoved { broker } => self.remove_broker(*broker),
-            Record::TopicCreated { id, name, replicas, partitions, config, created_at } => {
+            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
                 let mut topic = Topic {
                     id: *id,
                     name: name.clone(),
                     replicas: *replicas,
                     partitions: Vec::with_capacity(partitions.len()),
                     overrides: config.clone(),
+                    notes: notes.clone(),
                     config: Arc::new(TopicConfig::with_overrides(config)?),
                     created_at: *created_at,
                     held: BTreeMap::new(),
@@ -42,10 +51,11 @@ impl Image {
             Record::PartitionsChanged { id, partitions } => {
                 return self.change_topic(*id, |topic| topic.change_partitions(partitions));
             }
-            Record::TopicConfigChanged { id, config } => {
+            Record::TopicConfigChanged { id, config, notes } => {
                 return self.change_topic(*id, |topic| {
                     topic.config = Arc::new(TopicConfig::with_overrides(config)?);
                     topic.overrides = config.clone();
+                    topic.notes = notes.clone();
                     Ok(())
                 });
             }

@@ -12,6 +12,7 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Held, Image, Partition, Token, Topic};
 use crate::controller::records::{DecodeError, fixed, topic_id};
+use crate::controller::{ConfigNotes, TopicDefaults};
 
 /// What this version writes; it reads no newer one.
 const VERSION: u32 = 1;
@@ -53,6 +54,7 @@ impl Image {
         };
         let snapshot = stored::Snapshot {
             version: VERSION,
+            topic_defaults: self.topic_defaults.0.clone(),
             cluster_id: self.cluster_id.as_deref().unwrap_or_default().to_owned(),
             brokers: self.brokers.values().map(Broker::to_stored).collect(),
             topics: self.topics.values().map(|topic| topic.to_stored()).collect(),
@@ -87,6 +89,7 @@ impl Image {
             next_producer_id: snapshot.next_producer_id,
             authority: Some(snapshot.authority).filter(|sealed| !sealed.is_empty()).map(Into::into),
             revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect(),
+            topic_defaults: TopicDefaults(snapshot.topic_defaults),
             ..Image::default()
         };
         for broker in snapshot.brokers {
@@ -135,6 +138,7 @@ impl Topic {
             replicas: self.replicas,
             partitions: self.partitions.iter().map(|partition| partition.to_stored()).collect(),
             config: self.overrides.clone(),
+            notes: self.notes.to_stored(),
             created_at: self.created_at.0,
             held: self.held.iter().map(held).collect(),
         }
@@ -162,6 +166,7 @@ impl Topic {
             partitions,
             config: Arc::new(TopicConfig::with_overrides(&config)?),
             overrides: config,
+            notes: ConfigNotes::from_stored(stored.notes),
             created_at: Timestamp(stored.created_at),
             held: stored.held.into_iter().map(held).collect(),
         })

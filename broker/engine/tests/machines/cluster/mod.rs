@@ -4,6 +4,7 @@ mod copies;
 mod recovery;
 mod relieved;
 mod rights;
+mod settings;
 mod unclean;
 
 use std::collections::{BTreeMap, BTreeSet};

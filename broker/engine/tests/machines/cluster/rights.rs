@@ -101,7 +101,7 @@ fn a_stored_right_names_topics_or_groups() {
             group_prefix: group_prefix.into(),
         };
         let body = stored::metadata_record::Body::AclAdded(stored::AclAdded { acl: Some(acl) });
-        stored::MetadataRecord { body: Some(body) }.encode_to_vec()
+        stored::MetadataRecord { body: Some(body), addition: None }.encode_to_vec()
     };
     assert!(Record::decode(&encoded(stored::AclOperation::Join, "", "g")).is_ok());
     assert!(Record::decode(&encoded(stored::AclOperation::Join, "t", "g")).is_err());

@@ -1,0 +1,190 @@
+//! The settings of topics: what is kept beside those in effect, and the cluster's defaults.
+//!
+//! A topic gets the defaults when it is created, and keeps them as its own settings: a later change of the defaults shortens no
+//! retention, and brokers and clients that know no defaults agree about the topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_protocol::topic_config::{self, TopicConfig, TopicConfigError, inert};
+use quire_protocol::{is_internal_topic, limits};
+
+use super::Refusal;
+use super::image::{Image, Topic};
+use super::records::Record;
+use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS, REPLICAS_DEFAULT};
+
+/// Most settings that a topic keeps is the number of keys there are; a request may not name more than this.
+const ENTRIES_MAX: usize = 64;
+
+/// What a topic keeps beside the settings that are in effect.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ConfigNotes {
+    /// Kafka's settings that were set and have no effect.
+    pub inert: BTreeMap<String, String>,
+    /// The overrides that the topic got as defaults.
+    pub inherited: BTreeSet<String>,
+}
+
+/// The defaults for new topics that were set for the cluster: topic settings, and the two counts.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TopicDefaults(pub BTreeMap<String, String>);
+
+impl TopicDefaults {
+    /// The name of the partition count among the defaults.
+    pub const PARTITIONS: &str = "partitions";
+    /// The name of the replica count among the defaults.
+    pub const REPLICAS: &str = "replicas";
+
+    /// The partition count, if one was set.
+    pub fn partitions(&self) -> Option<u32> {
+        self.0.get(Self::PARTITIONS)?.parse().ok()
+    }
+
+    /// The replica count in a cluster of so many brokers.
+    pub fn replicas(&self, brokers: usize) -> u32 {
+        let set = self.0.get(Self::REPLICAS).and_then(|count| count.parse().ok());
+        set.unwrap_or(REPLICAS_DEFAULT).min(brokers) as u32
+    }
+
+    /// The overrides of a new topic with so many replicas.
+    pub fn of_new_topic(&self, replicas: u32) -> BTreeMap<String, String> {
+        let mut config = self.config(replicas);
+        if replicas >= MIN_IN_SYNC_FROM_REPLICAS {
+            config.entry(MIN_IN_SYNC.to_owned()).or_insert_with(|| MIN_IN_SYNC_DEFAULT.to_owned());
+        }
+        config
+    }
+
+    /// The topic settings among them. A topic never inherits a minimum that its replicas cannot reach.
+    fn config(&self, replicas: u32) -> BTreeMap<String, String> {
+        let mut config = self.0.clone();
+        config.retain(|key, _| !is_count(key));
+        if let Some(min) = config.get_mut(MIN_IN_SYNC)
+            && min.parse().is_ok_and(|min: u32| min > replicas)
+        {
+            *min = replicas.to_string();
+        }
+        config
+    }
+}
+
+/// The settings of one topic while they are decided.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Settings {
+    pub(super) config: BTreeMap<String, String>,
+    pub(super) notes: ConfigNotes,
+}
+
+impl Settings {
+    pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> Settings {
+        let config = defaults_for(image, name).of_new_topic(replicas);
+        let notes = ConfigNotes { inert: BTreeMap::new(), inherited: config.keys().cloned().collect() };
+        Settings { config, notes }
+    }
+
+    pub(super) fn of(topic: &Topic) -> Settings {
+        Settings { config: topic.overrides.clone(), notes: topic.notes.clone() }
+    }
+
+    pub(super) fn set(&mut self, set: BTreeMap<String, String>) -> Result<(), Refusal> {
+        for (name, value) in topic_config::in_plain_numbers(set) {
+            if let Some(key) = inert::find(&name) {
+                key.check(&value)?;
+                self.notes.inert.insert(name, value);
+            } else {
+                self.notes.inherited.remove(&name);
+                self.config.insert(name, value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns settings of a topic to the cluster's defaults, or else to the built-in ones.
+    pub(super) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
+        let defaults = defaults_for(image, &topic.name).config(topic.replicas);
+        for name in names {
+            if inert::find(name).is_some() {
+                self.notes.inert.remove(name);
+            } else if let Some(value) = defaults.get(name) {
+                self.config.insert(name.clone(), value.clone());
+                self.notes.inherited.insert(name.clone());
+            } else {
+                check_known(name)?;
+                self.config.remove(name);
+                self.notes.inherited.remove(name);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decides a change of the defaults.
+pub(super) fn change_defaults(
+    image: &Image,
+    set: BTreeMap<String, String>,
+    unset: &[String],
+) -> Result<Vec<Record>, Refusal> {
+    let mut defaults = image.topic_defaults().clone();
+    for name in unset {
+        if !is_count(name) {
+            check_known(name)?;
+        }
+        defaults.0.remove(name);
+    }
+    defaults.0.extend(topic_config::in_plain_numbers(set));
+    for (key, max) in [
+        (TopicDefaults::PARTITIONS, limits::TOPIC_PARTITIONS_MAX),
+        (TopicDefaults::REPLICAS, limits::REPLICAS_MAX as u32),
+    ] {
+        let Some(value) = defaults.0.get_mut(key) else { continue };
+        let count = value.parse().ok().filter(|count| (1..=max).contains(count));
+        let refusal = || TopicConfigError::Value {
+            key,
+            value: value.chars().take(64).collect(),
+            expected: format!("a whole number from 1 to {max}"),
+        };
+        *value = count.ok_or_else(refusal)?.to_string();
+    }
+    check(&defaults.config(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
+    Ok(defaults_record(image, defaults).into_iter().collect())
+}
+
+/// Repeats the defaults for a broker that registers: it may have skipped them while it ran the first release.
+pub(super) fn repeat_defaults(image: &Image) -> Option<Record> {
+    let defaults = Some(image.topic_defaults()).filter(|defaults| !defaults.0.is_empty())?;
+    defaults_record(image, defaults.clone())
+}
+
+/// Checks the overrides of a topic with so many replicas.
+pub(super) fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<(), Refusal> {
+    if config.len() > ENTRIES_MAX {
+        return Err(Refusal::TooManySettings { given: config.len(), max: ENTRIES_MAX });
+    }
+    let effective = TopicConfig::with_overrides(config)?;
+    effective.check()?;
+    if effective.min_insync_replicas > replicas {
+        return Err(Refusal::MinInsyncReplicas { given: effective.min_insync_replicas, replicas });
+    }
+    Ok(())
+}
+
+fn defaults_record(image: &Image, defaults: TopicDefaults) -> Option<Record> {
+    Some(Record::TopicDefaultsChanged { cluster_id: image.cluster_id.clone()?, defaults })
+}
+
+/// Internal topics get none: a default of `sync` or `replicas` must not weaken committed offsets.
+pub(super) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaults {
+    static NONE: TopicDefaults = TopicDefaults(BTreeMap::new());
+    if is_internal_topic(topic) { &NONE } else { image.topic_defaults() }
+}
+
+fn is_count(name: &str) -> bool {
+    [TopicDefaults::PARTITIONS, TopicDefaults::REPLICAS].contains(&name)
+}
+
+fn check_known(name: &str) -> Result<(), TopicConfigError> {
+    if topic_config::KEYS.iter().any(|key| key.name == name) {
+        return Ok(());
+    }
+    TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), String::new())])).map(drop)
+}
