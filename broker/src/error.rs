@@ -1,14 +1,13 @@
 //! What a client is told when its request fails: the one place where internal errors become codes of the protocol.
 
-use quire_engine::controller::Refusal;
+use quire_engine::controller::{Refusal, Response};
+use quire_engine::group::GroupRefusal;
 use quire_engine::producer::SequenceRefusal;
-use quire_protocol::rpc::control;
 use quire_protocol::stream::Failure;
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_storage::{AppendErrorKind, Corruption, ReadError};
 
 use crate::metadata_log::ProposeError;
-use quire_engine::controller::Response;
 
 /// A failed request, as the client will see it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,6 +24,11 @@ pub struct RequestError {
 }
 
 impl RequestError {
+    /// A request that makes no sense.
+    pub(crate) fn invalid(message: impl Into<String>) -> RequestError {
+        RequestError::new(ErrorCode::InvalidRequest, message)
+    }
+
     /// Something that is not ready yet.
     pub fn unavailable(message: &str) -> RequestError {
         RequestError::new(ErrorCode::Unavailable, message)
@@ -85,16 +89,16 @@ impl From<RequestError> for Failure {
     }
 }
 
-impl From<RequestError> for control::Error {
-    fn from(error: RequestError) -> control::Error {
-        control::Error::new(error.code, error.message)
-    }
-}
-
 impl From<Refusal> for RequestError {
     fn from(refusal: Refusal) -> RequestError {
         let code = refusal.code();
         RequestError::new(code, refusal.to_string())
+    }
+}
+
+impl From<GroupRefusal> for RequestError {
+    fn from(refusal: GroupRefusal) -> RequestError {
+        RequestError::new(refusal.code(), refusal.to_string())
     }
 }
 

@@ -77,7 +77,6 @@ pub mod simulation {
     };
 }
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -100,7 +99,7 @@ pub use config::Config;
 pub use identity::DataDirectoryError;
 #[doc(hidden)]
 pub use net::sockets::Sockets;
-pub use running::{StartError, TokenError};
+pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;
 pub use tls::certificates::CertificatesError;
 pub use tls::clients::TlsError;
@@ -114,17 +113,6 @@ pub use tls::token::{Fingerprint, InvalidToken, JoinToken};
 #[derive(Debug)]
 pub struct Broker {
     running: Running,
-}
-
-/// What a client needs to connect, beside the address. The principal is an administrator.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ClientCredentials {
-    /// The certificate of the authority that signs the broker's.
-    pub authority_pem: String,
-    /// The client's certificate.
-    pub certificate_pem: String,
-    /// The key of the client's certificate.
-    pub key_pem: String,
 }
 
 /// Where clients reach the brokers of a cluster.
@@ -371,12 +359,5 @@ impl Builder {
         config.rack = self.rack;
         config.cluster.leader_return = self.leader_return.or(config.cluster.leader_return);
         Broker::start(config, self.disk.unwrap_or_else(|| Arc::new(OsDisk))).await
-    }
-}
-
-impl fmt::Debug for ClientCredentials {
-    /// Without the key.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientCredentials").finish_non_exhaustive()
     }
 }

@@ -1,101 +1,88 @@
-//! Topics as clients see them: what the metadata image says, joined with the state of the logs held here.
+//! Topics as clients see them: the metadata image, and the state of the logs on this broker.
 
-use quire_engine::controller::image;
-use quire_protocol::rpc::control::{self, TopicSummary};
-use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
+use std::sync::Arc;
 
+use quire_engine::controller::image::Topic;
+use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+
+use super::access;
+use super::caller::Caller;
 use crate::error::RequestError;
 use crate::shard::Partitions;
 
-/// Whether answers say how each partition's log stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LogState {
-    /// With offsets and sizes, of the partitions held here.
-    Included,
-    /// Without.
-    Omitted,
+/// Most names in a request whose unknown ones are answered with the nearest known one.
+const SUGGESTED_NAMES_MAX: usize = 16;
+
+/// Why a topic is not described.
+pub(crate) struct Missing {
+    pub(crate) error: RequestError,
+    /// A topic with a similar name.
+    pub(crate) suggestion: Option<Arc<str>>,
 }
 
-/// One topic in a list.
-pub(crate) fn summary(topic: &image::Topic) -> TopicSummary {
-    TopicSummary {
-        name: topic.name.to_string(),
-        id: topic.id.as_bytes().to_vec(),
-        partitions: topic.partitions.len() as u32,
-        replicas: topic.replicas,
+/// A replica on this broker, leader or not.
+#[derive(Debug, Default)]
+pub(crate) struct LogState {
+    pub(crate) log_start: Offset,
+    pub(crate) high_watermark: Offset,
+    pub(crate) log_end: Offset,
+    pub(crate) size_bytes: u64,
+    /// Why it does not serve.
+    pub(crate) error: Option<RequestError>,
+}
+
+/// The topics that the caller has any permission on, by name.
+pub(crate) fn list(caller: &Caller) -> Vec<Arc<Topic>> {
+    let image = caller.context.metadata.image();
+    let visible = image.topics().filter(|topic| access::may_look(&image, &caller.principal, &topic.name));
+    let mut topics: Vec<_> = visible.cloned().collect();
+    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics
+}
+
+/// Finds each topic; an unknown one does not fail the others.
+///
+/// # Errors
+/// If the topics have more partitions than one response holds.
+pub(crate) fn find(
+    caller: &Caller,
+    names: &[String],
+) -> Result<Vec<Result<Arc<Topic>, Missing>>, RequestError> {
+    let image = caller.context.metadata.image();
+    let may_look = |name: &str| access::may_look(&image, &caller.principal, name);
+    let known = names.iter().filter_map(|name| image.topic_named(name));
+    let partitions: usize = known.map(|topic| topic.partitions.len()).sum();
+    // Checked before the answer is built, so that a name repeated thousands of times costs nothing.
+    if partitions > limits::BROKER_PARTITIONS_MAX as usize {
+        let message = format!("the topics have {partitions} partitions together; ask for fewer at once");
+        return Err(RequestError::new(ErrorCode::LimitExceeded, message));
     }
-}
-
-/// Everything about a topic.
-pub(crate) fn describe(topic: &image::Topic, partitions: &Partitions, log_state: LogState) -> control::Topic {
-    let described = topic.partitions.iter().map(|partition| {
-        let mut described = assignment(partition);
-        if log_state == LogState::Included {
-            add_log_state(
-                &mut described,
-                partitions,
-                TopicPartition { topic: topic.id, partition: partition.index },
-            );
+    // A suggestion compares the name with all topics: worth it for one that was typed, not for thousands from a list.
+    let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
+    let found = names.iter().map(|name| match image.topic_named(name) {
+        _ if !may_look(name) => {
+            Err(Missing { error: access::may_not_look(&caller.principal, name), suggestion: None })
         }
-        described
+        Some(topic) => Ok(Arc::clone(topic)),
+        None => Err(Missing {
+            error: RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\"")),
+            suggestion: is_typed.then(|| image.nearest_name(name)).flatten().filter(|name| may_look(name)),
+        }),
     });
-    control::Topic {
-        name: topic.name.to_string(),
-        error: None,
-        id: topic.id.as_bytes().to_vec(),
-        replicas: topic.replicas,
-        partitions: described.collect(),
-        overrides: topic.overrides.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
-        config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect(),
-        suggestion: String::new(),
-    }
+    Ok(found.collect())
 }
 
-/// The answer about a name that no topic has.
-pub(crate) fn unknown(name: &str, suggestion: Option<&str>) -> control::Topic {
-    let error = RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\""));
-    control::Topic {
-        name: name.to_owned(),
-        error: Some(error.into()),
-        suggestion: suggestion.unwrap_or_default().to_owned(),
-        ..control::Topic::default()
-    }
-}
-
-/// The answer about a topic that is not to be known.
-pub(crate) fn refused(name: &str, error: RequestError) -> control::Topic {
-    control::Topic { name: name.to_owned(), error: Some(error.into()), ..control::Topic::default() }
-}
-
-/// A partition, without the state of its log.
-pub(crate) fn assignment(partition: &image::Partition) -> control::Partition {
-    let ids = |brokers: &[BrokerId]| brokers.iter().map(|broker| broker.0).collect();
-    control::Partition {
-        index: partition.index.0,
-        leader: partition.leader.map(|leader| leader.0),
-        leader_epoch: partition.leader_epoch.0,
-        replicas: ids(&partition.replicas),
-        in_sync_replicas: ids(&partition.in_sync),
-        eligible_leader_replicas: ids(&partition.eligible),
-        partition_epoch: partition.partition_epoch,
-        adding_replicas: ids(&partition.adding),
-        removing_replicas: ids(&partition.removing),
-        is_recovering: partition.is_recovering,
-        ..control::Partition::default()
-    }
-}
-
-/// How the log here stands, whether it is the leader's or not.
-fn add_log_state(described: &mut control::Partition, partitions: &Partitions, id: TopicPartition) {
-    match partitions.find_replica(id) {
-        Ok(partition) => {
-            let reader = partition.reader();
-            described.log_start_offset = reader.log_start().0;
-            described.high_watermark = reader.high_watermark().0;
-            described.log_end_offset = reader.end_offset().0;
-            described.size_bytes = reader.size_bytes();
-            described.error = partition.state().error().map(Into::into);
-        }
-        Err(error) => described.error = Some(error.into()),
+pub(crate) fn log_state(partitions: &Partitions, id: TopicPartition) -> LogState {
+    let partition = match partitions.find_replica(id) {
+        Ok(partition) => partition,
+        Err(error) => return LogState { error: Some(error), ..LogState::default() },
+    };
+    let reader = partition.reader();
+    LogState {
+        log_start: reader.log_start(),
+        high_watermark: reader.high_watermark(),
+        log_end: reader.end_offset(),
+        size_bytes: reader.size_bytes(),
+        error: partition.state().error(),
     }
 }

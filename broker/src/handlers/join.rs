@@ -4,21 +4,18 @@ use std::time::Duration;
 
 use quire_engine::controller::image::Operation;
 use quire_protocol::ErrorCode;
-use quire_protocol::rpc::control::{CreateJoinTokenRequest, CreateJoinTokenResponse};
 
 use super::caller::Caller;
 use crate::cluster;
 use crate::error::RequestError;
 use crate::tls::certificates::ADMINISTRATOR;
+use crate::tls::token::JoinToken;
 
 /// Makes a token.
 ///
 /// # Errors
 /// If the client is no administrator, or the cluster does not keep the token.
-pub(crate) async fn create_token(
-    caller: &Caller,
-    asked: CreateJoinTokenRequest,
-) -> Result<CreateJoinTokenResponse, RequestError> {
+pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
     let (context, principal) = (&caller.context, &caller.principal);
     let image = context.metadata.image();
     let is_given =
@@ -27,8 +24,7 @@ pub(crate) async fn create_token(
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
-    let age = Duration::from_millis(asked.age_ms);
     let token = cluster::issue_token(&*context.metadata, context.gate.fingerprint(), age).await?;
     tracing::info!(principal, "made a join token");
-    Ok(CreateJoinTokenResponse { token: token.to_string() })
+    Ok(token)
 }

@@ -1,4 +1,5 @@
-//! What clients ask for: each handler checks, routes and answers. Handlers keep no state beyond their stream.
+//! What clients ask for: each handler checks, routes and answers. Handlers take a [`caller::Caller`] and plain values, and know
+//! no transport and no message format.
 
 pub(crate) mod access;
 pub(crate) mod acl;
@@ -9,11 +10,11 @@ pub(crate) mod describe;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod join;
-pub(crate) mod metadata;
 pub(crate) mod offsets;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod producers;
 pub(crate) mod reading;
+pub(crate) mod status;
 pub(crate) mod topics;
 pub(crate) mod trim;

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 
 use quire_protocol::frame::FrameHeader;
-use quire_protocol::rpc::control::{
-    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionPosition, position::At,
-};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::{LogReader, Residency};
 
@@ -23,31 +20,59 @@ pub(crate) struct Found {
     pub(crate) timestamp: Timestamp,
 }
 
-/// Answers each partition asked for; one that fails does not fail the others.
-///
-/// # Errors
-/// If the request names no topic.
-pub(crate) async fn list(
-    caller: &Caller,
-    request: ListOffsetsRequest,
-) -> Result<ListOffsetsResponse, RequestError> {
-    let topic = TopicId::from_slice(&request.topic_id)
-        .ok_or_else(|| RequestError::new(ErrorCode::InvalidRequest, "a topic id has 16 bytes"))?;
-    let context = &caller.context;
-    check_known(caller, topic)?;
-    let mut partitions = Vec::with_capacity(request.partitions.len());
-    for wanted in request.partitions {
-        let asked = wanted.position.and_then(|position| position.at);
-        let mut answer = answer(context, topic, wanted).await;
-        if let (true, Some(At::Offset(offset))) = (request.with_ages, asked) {
-            let id = TopicPartition { topic, partition: PartitionIndex(answer.partition) };
-            // A record that is gone is as old as the oldest there is.
-            let offset = Offset(offset.max(answer.log_start_offset));
-            answer.age_ms = age(context, id, offset).await;
-        }
-        partitions.push(answer);
+/// A place in a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Position {
+    Beginning,
+    End,
+    Offset(Offset),
+    /// So many records before the end.
+    BeforeEnd(u64),
+    Timestamp(Timestamp),
+}
+
+/// The answer about one partition.
+pub(crate) struct Listed {
+    pub(crate) found: Result<Found, RequestError>,
+    pub(crate) log_start: Offset,
+    pub(crate) high_watermark: Offset,
+}
+
+/// Finds positions in one topic.
+pub(crate) struct Finder<'a> {
+    context: &'a Context,
+    topic: TopicId,
+}
+
+impl<'a> Finder<'a> {
+    /// # Errors
+    /// If the caller has no permission on the topic.
+    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<Finder<'a>, RequestError> {
+        check_known(caller, topic)?;
+        Ok(Finder { context: &caller.context, topic })
     }
-    Ok(ListOffsetsResponse { partitions })
+
+    pub(crate) async fn find(&self, partition: PartitionIndex, at: Position) -> Listed {
+        match self.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
+            Ok(partition) => Listed {
+                log_start: partition.reader().log_start(),
+                high_watermark: partition.reader().high_watermark(),
+                found: find(self.context, &partition, at).await,
+            },
+            Err(error) => error.into(),
+        }
+    }
+
+    /// How long ago the record at this offset was appended, if it can be read.
+    pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
+        age(self.context, TopicPartition { topic: self.topic, partition }, offset).await
+    }
+}
+
+impl From<RequestError> for Listed {
+    fn from(error: RequestError) -> Listed {
+        Listed { found: Err(error), log_start: Offset::ZERO, high_watermark: Offset::ZERO }
+    }
 }
 
 fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
@@ -60,42 +85,18 @@ fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
     }
 }
 
-async fn answer(context: &Context, topic: TopicId, wanted: PartitionPosition) -> PartitionOffset {
-    let mut answer =
-        PartitionOffset { partition: wanted.partition, timestamp: Timestamp::NONE.0, ..Default::default() };
-    let id = TopicPartition { topic, partition: PartitionIndex(wanted.partition) };
-    let found = match context.partitions.find(id) {
-        Ok(partition) => {
-            let reader = partition.reader();
-            answer.log_start_offset = reader.log_start().0;
-            answer.high_watermark = reader.high_watermark().0;
-            find(context, &partition, wanted.position.and_then(|position| position.at)).await
-        }
-        Err(error) => Err(error),
-    };
-    match found {
-        Ok(found) => {
-            answer.offset = found.offset.0;
-            answer.timestamp = found.timestamp.0;
-        }
-        Err(error) => answer.error = Some(error.into()),
-    }
-    answer
-}
-
-async fn find(context: &Context, partition: &PartitionHandle, at: Option<At>) -> Result<Found, RequestError> {
+async fn find(context: &Context, partition: &PartitionHandle, at: Position) -> Result<Found, RequestError> {
     let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
-    if !matches!(at, Some(At::Beginning(_))) {
+    if at != Position::Beginning {
         end_is_known(partition)?;
     }
     let offset = match at {
-        Some(At::Beginning(_)) => log_start,
-        Some(At::End(_)) => high_watermark,
-        Some(At::Offset(offset)) => in_range(reader, Offset(offset))?,
-        Some(At::BeforeEnd(records)) => Offset(high_watermark.0.saturating_sub(records)).max(log_start),
-        Some(At::Timestamp(timestamp)) => return at_time(context, partition, Timestamp(timestamp)).await,
-        None => return Err(RequestError::new(ErrorCode::InvalidRequest, "a position is missing")),
+        Position::Beginning => log_start,
+        Position::End => high_watermark,
+        Position::Offset(offset) => in_range(reader, offset)?,
+        Position::BeforeEnd(records) => Offset(high_watermark.0.saturating_sub(records)).max(log_start),
+        Position::Timestamp(timestamp) => return at_time(context, partition, timestamp).await,
     };
     Ok(Found { offset, timestamp: Timestamp::NONE })
 }

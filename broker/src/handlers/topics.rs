@@ -4,44 +4,15 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::{Operation, Topic};
 use quire_engine::controller::{AlterTopic, CreateTopic, Request, Response};
-use quire_protocol::rpc::control::{
-    AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DeleteTopicResponse,
-};
 use quire_protocol::{ErrorCode, is_internal_topic, limits};
 use tokio::time::timeout;
 
 use super::access;
 use super::caller::Caller;
 use super::context::Context;
-use super::describe;
-use super::describe::LogState;
-use crate::error::RequestError;
-use crate::error::unexpected;
+use crate::error::{RequestError, unexpected};
 
-/// Creates a topic; answered when its partitions can be used.
-///
-/// # Errors
-/// What the controller refuses.
-pub(crate) async fn create_asked(
-    caller: &Caller,
-    request: CreateTopicRequest,
-) -> Result<CreateTopicResponse, RequestError> {
-    let context = &caller.context;
-    let validate_only = request.validate_only;
-    let wanted = CreateTopic {
-        name: request.name,
-        partitions: request.partitions,
-        replicas: Some(request.replicas).filter(|replicas| *replicas != 0),
-        config: request.config.into_iter().collect(),
-        validate_only,
-    };
-    let topic = create(caller, wanted).await?;
-    let log_state = if validate_only { LogState::Omitted } else { LogState::Included };
-    Ok(CreateTopicResponse { topic: Some(describe::describe(&topic, &context.partitions, log_state)) })
-}
-
-/// Creates a topic, whatever the protocol of the caller; returns when its partitions can be used.
+/// Creates a topic; returns when its partitions can be used.
 ///
 /// # Errors
 /// If the caller may not, or the controller refuses.
@@ -65,50 +36,22 @@ pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<To
 ///
 /// # Errors
 /// What the controller refuses.
-pub(crate) async fn alter(
-    caller: &Caller,
-    request: AlterTopicRequest,
-) -> Result<AlterTopicResponse, RequestError> {
-    access::check(caller, Operation::Manage, &request.name)?;
-    if request.partitions != 0 {
-        check_own(
-            &request.name,
-            "has as many partitions as it had first: what is in it is found by their count",
-        )?;
+pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+    access::check(caller, Operation::Manage, &alter.name)?;
+    if alter.partitions.is_some() {
+        check_own(&alter.name, "cannot get more partitions: groups are placed by their number")?;
     }
-    let altered = request.set_config.keys().chain(&request.unset_config);
+    let altered = alter.set_config.keys().chain(&alter.unset_config);
     for key in altered.filter(|key| OWN_SETTINGS.contains(&key.as_str())) {
-        check_own(
-            &request.name,
-            &format!("loses what is committed with another {key} than it was made with"),
-        )?;
+        check_own(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
     }
-    let context = &caller.context;
-    let alter = AlterTopic {
-        name: request.name,
-        partitions: Some(request.partitions).filter(|partitions| *partitions != 0),
-        set_config: request.set_config.into_iter().collect(),
-        unset_config: request.unset_config,
-    };
-    let topic = propose_topic(context, Request::AlterTopic(alter)).await?;
+    let topic = propose_topic(&caller.context, Request::AlterTopic(alter)).await?;
     tracing::info!(topic = %topic.name, id = %topic.id, principal = caller.principal, "topic altered");
-    opened(context, &topic).await;
-    let described = describe::describe(&topic, &context.partitions, LogState::Included);
-    Ok(AlterTopicResponse { topic: Some(described) })
+    opened(&caller.context, &topic).await;
+    Ok(topic)
 }
 
-/// Deletes a topic; its records cannot be read any more when this is answered, its files follow.
-///
-/// # Errors
-/// What the controller refuses.
-pub(crate) async fn delete_asked(
-    caller: &Caller,
-    request: DeleteTopicRequest,
-) -> Result<DeleteTopicResponse, RequestError> {
-    delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
-}
-
-/// Deletes a topic, whatever the protocol of the caller.
+/// Deletes a topic. Its records cannot be read any more when this returns; its files follow.
 ///
 /// # Errors
 /// If the caller may not, or the controller refuses.
@@ -141,7 +84,7 @@ pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
     if !is_internal_topic(name) {
         return Ok(());
     }
-    let message = format!("the topic is the brokers' own: \"{name}\" {why}");
+    let message = format!("the internal topic \"{name}\" {why}");
     Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use quire_engine::controller::image::Operation;
 use quire_protocol::frame::FrameHeader;
-use quire_protocol::rpc::control::{PartitionTrim, TrimTopicRequest, TrimTopicResponse, TrimmedPartition};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_storage::Residency;
 use tokio::time::timeout;
@@ -17,6 +16,13 @@ use super::{access, offsets, topics};
 use crate::error::RequestError;
 use crate::shard::PartitionHandle;
 
+/// Which records to delete.
+pub(crate) struct Trim {
+    pub(crate) topic: TopicId,
+    pub(crate) before: Vec<(PartitionIndex, Offset)>,
+    pub(crate) validate_only: bool,
+}
+
 /// Answers each partition asked for, once its records are gone from this broker; one that fails does not fail the others. With
 /// `validate_only` nothing is deleted, and the answer is where each log would start.
 ///
@@ -24,54 +30,43 @@ use crate::shard::PartitionHandle;
 /// If there is no such topic, the client may not manage it, or it is the brokers' own.
 pub(crate) async fn trim(
     caller: &Caller,
-    request: TrimTopicRequest,
-) -> Result<TrimTopicResponse, RequestError> {
+    request: Trim,
+) -> Result<Vec<Result<Offset, RequestError>>, RequestError> {
     let context = &caller.context;
-    let topic = TopicId::from_slice(&request.topic_id)
-        .ok_or_else(|| RequestError::new(ErrorCode::InvalidRequest, "a topic id has 16 bytes"))?;
+    let topic = request.topic;
     let image = context.metadata.image();
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
     access::check(caller, Operation::Manage, &known.name)?;
-    topics::check_own(&known.name, "is trimmed by them alone")?;
-    check_named_once(&request.partitions)?;
+    topics::check_own(&known.name, "cannot be trimmed: committed offsets would be lost")?;
+    check_named_once(&request.before)?;
     if !request.validate_only {
-        let partitions = request.partitions.len();
+        let partitions = request.before.len();
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
     }
-    let mut found = Vec::with_capacity(request.partitions.len());
+    let mut found = Vec::with_capacity(request.before.len());
     // One after another, because each may read a batch from disk. The logs then delete at the same time.
-    for asked in request.partitions {
-        let id = TopicPartition { topic, partition: PartitionIndex(asked.partition) };
-        found.push((asked.partition, find_start(context, id, Offset(asked.before)).await));
+    for (partition, before) in request.before {
+        let id = TopicPartition { topic, partition };
+        found.push(find_start(context, id, before).await);
     }
-    let trimmed = found.into_iter().map(async |(partition, found)| {
-        let start = match found {
-            Ok((_, to)) if request.validate_only => Ok(to),
-            Ok((handle, to)) => delete_before(&handle, to).await,
-            Err(error) => Err(error),
-        };
-        answer(partition, start)
+    let trimmed = found.into_iter().map(async |found| match found {
+        Ok((_, to)) if request.validate_only => Ok(to),
+        Ok((handle, to)) => delete_before(&handle, to).await,
+        Err(error) => Err(error),
     });
-    Ok(TrimTopicResponse { partitions: join_all(trimmed).await })
+    Ok(join_all(trimmed).await)
 }
 
-fn check_named_once(partitions: &[PartitionTrim]) -> Result<(), RequestError> {
+fn check_named_once(partitions: &[(PartitionIndex, Offset)]) -> Result<(), RequestError> {
     let mut named = BTreeSet::new();
-    match partitions.iter().find(|asked| !named.insert(asked.partition)) {
-        Some(PartitionTrim { partition, .. }) => {
+    match partitions.iter().find(|(partition, _)| !named.insert(partition)) {
+        Some((partition, _)) => {
             let message = format!("partition {partition} is named twice");
             Err(RequestError::new(ErrorCode::InvalidRequest, message))
         }
         None => Ok(()),
-    }
-}
-
-fn answer(partition: u32, start: Result<Offset, RequestError>) -> TrimmedPartition {
-    match start {
-        Ok(start) => TrimmedPartition { partition, log_start_offset: start.0, error: None },
-        Err(error) => TrimmedPartition { partition, log_start_offset: 0, error: Some(error.into()) },
     }
 }
 
@@ -130,10 +125,8 @@ mod tests {
     #[test]
     fn a_partition_is_named_once() {
         let named = |partitions: &[u32]| {
-            let asked: Vec<_> = partitions
-                .iter()
-                .map(|partition| PartitionTrim { partition: *partition, before: 1 })
-                .collect();
+            let asked: Vec<_> =
+                partitions.iter().map(|partition| (PartitionIndex(*partition), Offset(1))).collect();
             check_named_once(&asked).is_ok()
         };
         assert!(named(&[]) && named(&[2, 0, 1]) && !named(&[2, 0, 2]));

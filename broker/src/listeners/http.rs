@@ -11,12 +11,13 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use quire_engine::controller::image::Partition;
+use quire_protocol::{TopicId, TopicPartition};
 use serde::Serialize;
 use tokio::net::TcpListener;
 
 use crate::handlers::context::Context;
 use crate::handlers::describe;
-use crate::handlers::describe::LogState;
 use crate::process;
 use crate::shard::PartitionState;
 use crate::shutdown::Stopping;
@@ -156,29 +157,28 @@ async fn topics(State(admin): State<Admin>) -> Json<Vec<TopicView>> {
     let mut topics: Vec<_> = image.topics().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     let views = topics.into_iter().map(|topic| {
-        let described = describe::describe(topic, &admin.context.partitions, LogState::Included);
+        let view = |partition: &Arc<Partition>| partition_view(&admin.context, topic.id, partition);
         TopicView {
-            name: described.name,
+            name: topic.name.to_string(),
             id: topic.id.to_string(),
-            replicas: described.replicas,
-            config: described.config.into_iter().collect(),
-            partitions: described.partitions.into_iter().map(partition_view).collect(),
+            replicas: topic.replicas,
+            config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect(),
+            partitions: topic.partitions.iter().map(view).collect(),
         }
     });
     Json(views.collect())
 }
 
-fn partition_view(partition: quire_protocol::rpc::control::Partition) -> PartitionView {
+fn partition_view(context: &Context, topic: TopicId, partition: &Partition) -> PartitionView {
+    let log = describe::log_state(&context.partitions, TopicPartition { topic, partition: partition.index });
     PartitionView {
-        partition: partition.index,
-        leader: partition.leader,
-        leader_epoch: partition.leader_epoch,
-        log_start_offset: partition.log_start_offset,
-        high_watermark: partition.high_watermark,
-        log_end_offset: partition.log_end_offset,
-        size_bytes: partition.size_bytes,
-        error: partition
-            .error
-            .map(|error| ErrorView { code: error.error_code().name(), message: error.message }),
+        partition: partition.index.0,
+        leader: partition.leader.map(|leader| leader.0),
+        leader_epoch: partition.leader_epoch.0,
+        log_start_offset: log.log_start.0,
+        high_watermark: log.high_watermark.0,
+        log_end_offset: log.log_end.0,
+        size_bytes: log.size_bytes,
+        error: log.error.map(|error| ErrorView { code: error.code.name(), message: error.message }),
     }
 }

@@ -29,26 +29,6 @@ const OUTSIDE: &[(&str, &[&str])] = &[
     ("control", &["listeners/quic"]),
 ];
 
-/// What does not keep to this yet: this list only gets shorter.
-const NOT_YET: &[(&str, &str)] = &[
-    ("error.rs", "control"),
-    ("handlers/acl.rs", "control"),
-    ("handlers/cluster.rs", "control"),
-    ("handlers/describe.rs", "control"),
-    ("handlers/fetch.rs", "quinn"),
-    ("handlers/groups.rs", "control"),
-    ("handlers/join.rs", "control"),
-    ("handlers/metadata.rs", "control"),
-    ("handlers/offsets.rs", "control"),
-    ("handlers/produce.rs", "listeners"),
-    ("handlers/produce.rs", "quinn"),
-    ("handlers/producers.rs", "control"),
-    ("handlers/topics.rs", "control"),
-    ("handlers/trim.rs", "control"),
-    ("listeners/http.rs", "control"),
-    ("running.rs", "lib"),
-];
-
 fn floor(part: &str) -> usize {
     FLOORS.iter().position(|parts| parts.contains(&part)).unwrap_or(FLOORS.len())
 }
@@ -61,8 +41,12 @@ fn part(file: &SourceFile) -> &str {
 
 /// The parts that a line names after `crate::`. Items of the crate's root belong to `lib`.
 fn named(line: &str) -> impl Iterator<Item = &str> {
-    line.split("crate::").skip(1).filter_map(|after| {
-        let name = after.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
+    let paths = line.split("crate::").skip(1).flat_map(|after| match after.strip_prefix('{') {
+        Some(list) => list.split(", ").collect(),
+        None => vec![after],
+    });
+    paths.filter_map(|path| {
+        let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
         Some(if name.starts_with(char::is_uppercase) { "lib" } else { name })
     })
 }
@@ -89,10 +73,8 @@ fn imports_go_down() {
             }
         }
     }
-    let known: BTreeSet<_> =
-        NOT_YET.iter().map(|(path, to)| ((*path).to_owned(), (*to).to_owned())).collect();
-    let new: Vec<_> = found.difference(&known).collect();
-    assert!(new.is_empty(), "these import what stands above them, or a crate that is not theirs: {new:#?}");
-    let mended: Vec<_> = known.difference(&found).collect();
-    assert!(mended.is_empty(), "these keep to the rules now, and go from the list: {mended:#?}");
+    assert!(
+        found.is_empty(),
+        "these import what stands above them, or a crate that is not theirs: {found:#?}"
+    );
 }

@@ -1,14 +1,13 @@
 //! Connections and their streams: admits, authenticates, and hands each stream to the handler of its kind.
 //!
 //! ```text
-//! endpoint ─► admit ─► handshake ─► hello ─► streams ─► handlers/{rpc, produce, fetch}
+//! endpoint ─► admit ─► handshake ─► hello ─► streams ─► rpc, produce, consume
 //! ```
 //! Everything a client can hold without doing anything has a deadline or a limit: handshakes, connections, the time to
 //! the hello exchange, the time from a stream's first byte to the end of its header. An error ends its stream with a
 //! code, never the connection.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt};
@@ -19,39 +18,16 @@ use quire_protocol::{ErrorCode, limits, window};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::message;
-use super::permits::StreamPermits;
+use super::session::Session;
+use super::{consume, message, produce};
 use crate::error::RequestError;
+use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::{self, caller::Caller};
 use crate::net::endpoint::close_code;
 use crate::tls::clients;
 
 /// A client that has answers to confirm, which are sent again until it does, and is silent for so long, is gone.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// One client's connection, as its streams see it.
-pub(crate) struct Session {
-    pub(crate) caller: Caller,
-    connection: Connection,
-    permits: StreamPermits,
-    greeted: AtomicBool,
-}
-
-impl Session {
-    /// Marks the hello exchange as done, which permits everything else.
-    pub(crate) fn greet(&self) {
-        if let Some(first) = self.permits.greeted() {
-            self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
-        }
-        self.greeted.store(true, Ordering::Release);
-    }
-
-    /// Whether the hello exchange is done.
-    pub(crate) fn is_greeted(&self) -> bool {
-        self.greeted.load(Ordering::Acquire)
-    }
-}
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(endpoint: Endpoint, context: Arc<Context>) {
@@ -106,12 +82,8 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     tracing::debug!(%address, principal, "client connected");
     connection.set_send_window(window::send_window_bytes(connection.rtt()));
     let _alive = context.connections.enter();
-    let session = Arc::new(Session {
-        caller: Caller::new(Arc::clone(&context), principal, address.ip()),
-        connection: connection.clone(),
-        permits: StreamPermits::new(),
-        greeted: AtomicBool::new(false),
-    });
+    let caller = Caller::new(Arc::clone(&context), principal, address.ip());
+    let session = Arc::new(Session::new(caller, connection.clone()));
     serve_streams(&session, &connection).await;
     tracing::debug!(%address, "client disconnected");
 }
@@ -231,7 +203,7 @@ async fn dispatch(
     }
     match kind {
         StreamKind::Produce => match read_produce_header(recv, version).await? {
-            Some(header) => Box::pin(handlers::produce::serve(&session.caller, header, send, recv)).await,
+            Some(header) => Box::pin(produce::serve(&session.caller, header, send, recv)).await,
             None => Ok(()),
         },
         StreamKind::Replicate => Err(RequestError::new(
@@ -239,7 +211,7 @@ async fn dispatch(
             "only brokers replicate, over their own connections",
         )),
         StreamKind::Consume | StreamKind::Rpc => match read_consume_header(recv, version).await? {
-            Some(header) => Box::pin(handlers::fetch::serve(&session.caller, header, send, recv)).await,
+            Some(header) => Box::pin(consume::serve(&session.caller, header, send, recv)).await,
             None => Ok(()),
         },
     }

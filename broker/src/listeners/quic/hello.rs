@@ -4,7 +4,7 @@ use quire_protocol::ErrorCode;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
 
-use super::connection::Session;
+use super::session::Session;
 use crate::error::RequestError;
 
 /// Settles the version, and permits everything else on the connection.

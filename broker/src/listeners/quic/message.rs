@@ -9,6 +9,20 @@ use tokio::time::timeout;
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
+/// Why a stream ends early.
+pub(super) enum End {
+    /// The client is gone, or wants no more.
+    Gone,
+    /// The client receives this error.
+    Refused(RequestError),
+}
+
+impl From<RequestError> for End {
+    fn from(error: RequestError) -> End {
+        End::Refused(error)
+    }
+}
+
 /// Reads a stream's header; `None` if the client ended the stream or is gone.
 pub(crate) async fn read_header<const N: usize>(
     recv: &mut RecvStream,

@@ -1,7 +1,11 @@
 //! Quire's own protocol: QUIC streams of frames and protobuf messages.
 
 pub(crate) mod connection;
+mod consume;
+mod control;
 mod hello;
-pub(crate) mod message;
+mod message;
 mod permits;
+mod produce;
 mod rpc;
+mod session;

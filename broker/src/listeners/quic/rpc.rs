@@ -13,14 +13,13 @@ use quire_protocol::{ErrorCode, limits};
 use tokio::sync::{AcquireError, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::connection::Session;
-use super::{hello, message};
+use super::session::Session;
+use super::{control, hello, message};
 use crate::error::RequestError;
-use crate::handlers::{acl, cluster, groups, join, metadata, offsets, producers, topics, trim};
 use crate::net::endpoint::close_code;
 
 /// Serves one request.
-pub(crate) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
+pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     let received = timeout(limits::MESSAGE_TIME_MAX, receive(session, recv)).await;
     let outcome = match received.unwrap_or_else(|_| Err(message::too_slow("the request"))) {
         Ok(None) => return,
@@ -70,51 +69,16 @@ async fn receive<'a>(
     }
 }
 
-async fn answer(session: &Arc<Session>, request: Request) -> Result<response::Body, RequestError> {
-    use {request::Body as Asked, response::Body as Answered};
-    let (caller, context) = (&session.caller, &session.caller.context);
-    let asked = request.body.ok_or_else(|| invalid("the request asks for nothing this broker knows"))?;
-    let asked = match asked {
-        Asked::Hello(hello) => return hello::hello(session, &hello).map(Answered::Hello),
-        _ if !session.is_greeted() => return Err(invalid("the first request of a connection must be hello")),
-        _ if context.stopping.is_requested() => return Err(RequestError::shutting_down()),
-        asked => asked,
-    };
-    Ok(match asked {
-        Asked::Hello(_) => return Err(invalid("hello was said before")),
-        Asked::DescribeCluster(_) => Answered::DescribeCluster(metadata::describe_cluster(context)),
-        Asked::ListTopics(_) => Answered::ListTopics(metadata::list_topics(caller)),
-        Asked::DescribeTopics(asked) => Answered::DescribeTopics(metadata::describe_topics(caller, &asked)?),
-        Asked::CreateTopic(asked) => Answered::CreateTopic(topics::create_asked(caller, asked).await?),
-        Asked::AlterTopic(asked) => Answered::AlterTopic(topics::alter(caller, asked).await?),
-        Asked::DeleteTopic(asked) => Answered::DeleteTopic(topics::delete_asked(caller, asked).await?),
-        Asked::TrimTopic(asked) => Answered::TrimTopic(trim::trim(caller, asked).await?),
-        Asked::CreateJoinToken(asked) => Answered::CreateJoinToken(join::create_token(caller, asked).await?),
-        Asked::ListOffsets(asked) => Answered::ListOffsets(offsets::list(caller, asked).await?),
-        Asked::ClusterStatus(_) => Answered::ClusterStatus(cluster::status(caller)?),
-        Asked::DrainBroker(asked) => Answered::DrainBroker(cluster::drain(caller, asked).await?),
-        Asked::RemoveBroker(asked) => Answered::RemoveBroker(cluster::remove(caller, asked).await?),
-        Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked)?),
-        Asked::Reassign(asked) => Answered::Reassign(cluster::reassign(caller, asked).await?),
-        Asked::ElectLeaders(asked) => Answered::ElectLeaders(cluster::elect(caller, asked).await?),
-        Asked::ChangeAcl(asked) => Answered::ChangeAcl(acl::change(caller, asked).await?),
-        Asked::ListAcls(_) => Answered::ListAcls(acl::list(caller)?),
-        Asked::FindCoordinator(asked) => {
-            Answered::FindCoordinator(groups::find_coordinator(caller, asked).await?)
+async fn answer(session: &Session, request: Request) -> Result<response::Body, RequestError> {
+    match request.body {
+        None => Err(RequestError::invalid("the request asks for nothing this broker knows")),
+        Some(request::Body::Hello(hello)) => hello::hello(session, &hello).map(response::Body::Hello),
+        _ if !session.is_greeted() => {
+            Err(RequestError::invalid("the first request of a connection must be hello"))
         }
-        Asked::GroupHeartbeat(asked) => Answered::GroupHeartbeat(groups::heartbeat(caller, asked).await?),
-        Asked::CommitOffsets(asked) => Answered::CommitOffsets(groups::commit(caller, asked).await?),
-        Asked::FetchOffsets(asked) => Answered::FetchOffsets(groups::fetch(caller, asked).await?),
-        Asked::ListGroups(_) => Answered::ListGroups(groups::list(caller).await),
-        Asked::DescribeGroup(asked) => Answered::DescribeGroup(groups::describe(caller, asked).await?),
-        Asked::ResetOffsets(asked) => Answered::ResetOffsets(groups::reset(caller, asked).await?),
-        Asked::DeleteGroup(asked) => Answered::DeleteGroup(groups::delete(caller, asked).await?),
-        Asked::InitProducer(_) => Answered::InitProducer(producers::init(context).await?),
-    })
-}
-
-fn invalid(message: &str) -> RequestError {
-    RequestError::new(ErrorCode::InvalidRequest, message)
+        _ if session.caller.context.stopping.is_requested() => Err(RequestError::shutting_down()),
+        Some(asked) => control::answer(&session.caller, asked).await,
+    }
 }
 
 /// Room for one message, until it is dropped.

@@ -3,110 +3,51 @@
 //! What can fail for reasons outside comes first, so that a second start in the same place, a taken port or a damaged
 //! certificate is told before anything is opened.
 
+mod credentials;
+mod error;
+mod listening;
+mod opening;
+
 use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::Endpoint;
-use quire_engine::controller::{Image, RegisterBroker};
+use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, ErrorCode};
 use quire_storage::disk::Disk;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::ClientCredentials;
 use crate::clock::SystemClock;
-use crate::cluster::{self, Cluster, ClusterError, ClusterOptions, EntryError, tls_dir};
-use crate::config::reachable;
-use crate::config::{Config, HostPort};
-use crate::controller::raft::standalone::ConversionError;
+use crate::config::{Config, reachable};
 use crate::coordinator::Coordinators;
-use crate::descriptors;
 use crate::handlers::context::{Context, Memory};
 use crate::handlers::producer_ids::ProducerIds;
-use crate::identity::{DataDirectory, DataDirectoryError};
 use crate::listeners::http;
-use crate::listeners::http::AdminListener;
-use crate::listeners::kafka::{KafkaListener, KafkaServer};
+use crate::listeners::kafka::KafkaServer;
 use crate::listeners::quic::connection;
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
-use crate::net::endpoint::close_code;
-use crate::net::endpoint::{self, HeldSocket};
-use crate::random::random;
-use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
+use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::shutdown::{ShutdownReport, StopSignal, Stopping, Underway};
-use crate::threads;
-use crate::threads::blocking;
-use crate::tls::certificates::CertificatesError;
-use crate::tls::clients::{self, BrokerCertificate, TlsError};
-use crate::tls::member::{self, Member};
+use crate::tls::clients::{self, BrokerCertificate};
 use crate::tls::peers::Revoked;
 use crate::tls::token::JoinToken;
+use crate::{cluster, descriptors, threads};
+use credentials::prepare;
+use listening::{bind_admin, bind_kafka};
+use opening::{ClosedLogs, Logs, Opening};
+
+pub use credentials::ClientCredentials;
+pub use error::{StartError, TokenError};
 
 /// How long connections are given to take their closing, whatever the drain time.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// Why a broker did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The builder was not given one.
-    #[error("no data directory was given")]
-    NoDataDirectory,
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDirectory(#[from] DataDirectoryError),
-    /// The certificates cannot be read or made.
-    #[error(transparent)]
-    Certificates(#[from] CertificatesError),
-    /// The certificates cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// Which.
-        address: SocketAddr,
-        /// Why.
-        source: io::Error,
-    },
-    /// The metadata of an earlier version cannot be read.
-    #[error(transparent)]
-    Metadata(#[from] ConversionError),
-    /// The broker could not become, or be, one of a cluster's.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// The operating system gives no more threads.
-    #[error("cannot start the broker's threads: {0}")]
-    Threads(io::Error),
-}
-
-impl From<EntryError> for StartError {
-    fn from(error: EntryError) -> StartError {
-        match error {
-            EntryError::DataDirectory(error) => error.into(),
-            EntryError::Certificates(error) => error.into(),
-            EntryError::Conversion(error) => error.into(),
-            EntryError::Cluster(error) => error.into(),
-        }
-    }
-}
-
-/// Why there is no join token.
-#[derive(Debug, thiserror::Error)]
-pub enum TokenError {
-    /// Earlier versions gave no token for a standalone broker. It is not returned any more.
-    #[error("this broker is in no cluster")]
-    Alone,
-    /// The cluster does not keep it.
-    #[error("the cluster can not keep a token now: {0}")]
-    NotKept(String),
-}
 
 /// A broker that serves.
 pub(crate) struct Running {
@@ -133,24 +74,6 @@ struct Parts {
 struct Admin {
     end: StopSignal,
     served: JoinHandle<()>,
-}
-
-/// Everything that has files open.
-struct Logs {
-    clock: SystemClock,
-    shards: Shards,
-    cluster: Box<Cluster>,
-    directory: DataDirectory,
-}
-
-/// What is left of [`Logs`] once no file is open any more.
-struct ClosedLogs {
-    partitions: usize,
-    is_clean: bool,
-    /// See [`Cluster::close`].
-    socket_for_brokers: Option<HeldSocket>,
-    /// No other broker has it before this is dropped.
-    directory: DataDirectory,
 }
 
 impl Running {
@@ -362,83 +285,10 @@ impl Admin {
     }
 }
 
-impl Logs {
-    async fn close(self) -> ClosedLogs {
-        let closed = self.shards.close().await;
-        let (is_clean, socket_for_brokers) = self.cluster.close().await;
-        ClosedLogs {
-            partitions: closed.partitions,
-            is_clean: is_clean && closed.clean == closed.partitions,
-            socket_for_brokers,
-            directory: self.directory,
-        }
-    }
-}
-
 impl fmt::Debug for Running {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Running").field("address", &self.address).finish_non_exhaustive()
     }
-}
-
-/// Takes the data directory, and reads or makes the certificates in it.
-async fn prepare(
-    config: &Config,
-    disk: Arc<dyn Disk>,
-    clock: &SystemClock,
-) -> Result<(DataDirectory, Member), StartError> {
-    let names = certificate_names(config);
-    let directory = cluster::enter(config, Arc::clone(&disk), names.clone(), clock).await?;
-    let (dir, passphrase, broker) =
-        (config.data_dir.clone(), config.cluster.passphrase.clone(), directory.identity.broker);
-    let member = blocking(move || {
-        cluster::renew_authority(&*disk, &dir, broker, &names)?;
-        member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))
-    });
-    Ok((directory, member.await?))
-}
-
-fn certificate_names(config: &Config) -> Vec<String> {
-    let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
-    names.extend(config.network.advertise.as_ref().map(|advertise| advertise.host.clone()));
-    let listen = config.network.listen.ip();
-    names.extend((!listen.is_unspecified()).then(|| listen.to_string()));
-    names.extend(config.tls.names.iter().cloned());
-    names.sort();
-    names.dedup();
-    names
-}
-
-async fn bind_admin(listen: Option<SocketAddr>) -> Result<Option<(AdminListener, SocketAddr)>, StartError> {
-    let Some(address) = listen else { return Ok(None) };
-    let listening = |source| StartError::Listen { address, source };
-    let listener = AdminListener::bind(address).await.map_err(listening)?;
-    let bound = listener.address().map_err(listening)?;
-    if !bound.ip().is_loopback() {
-        tracing::warn!(address = %bound, "the admin server has no access control and is not on loopback");
-    }
-    Ok(Some((listener, bound)))
-}
-
-async fn bind_kafka(config: &Config) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
-    let mut listeners = Vec::new();
-    for listen in &config.additions().kafka.listen {
-        let listening = |source| StartError::Listen { address: listen.address, source };
-        let listener = match KafkaListener::bind(listen.clone()).await {
-            Err(error) if listen.is_optional && error.kind() == io::ErrorKind::AddrInUse => continue,
-            bound => bound.map_err(listening)?,
-        };
-        let address = listener.address().map_err(listening)?;
-        if !address.ip().is_loopback() {
-            tracing::warn!(
-                %address, principal = listen.principal,
-                "Kafka's clients are neither encrypted nor authenticated here: everybody who reaches the port has this \
-                 principal's permissions"
-            );
-        }
-        listeners.push((listener, address));
-    }
-    Ok(listeners)
 }
 
 fn context(
@@ -480,100 +330,5 @@ fn context(
         is_heard: logs.cluster.is_heard(),
         clock: logs.clock.clone(),
         revoked,
-    }
-}
-
-/// What the logs are opened with.
-struct Opening<'a> {
-    config: &'a Config,
-    disk: Arc<dyn Disk>,
-    directory: DataDirectory,
-    clock: SystemClock,
-    member: &'a Member,
-    certificate: Arc<BrokerCertificate>,
-    revoked: Arc<Revoked>,
-    advertised: &'a HostPort,
-    metrics: &'a Metrics,
-}
-
-impl Opening<'_> {
-    fn registration(&self) -> RegisterBroker {
-        let identity = &self.directory.identity;
-        RegisterBroker {
-            cluster_id: identity.cluster_id.clone(),
-            broker: identity.broker,
-            incarnation: random(),
-            directory: identity.directory,
-            host: self.advertised.host.clone(),
-            port: self.advertised.port,
-            rack: self.config.rack.clone(),
-            ..RegisterBroker::default()
-        }
-    }
-
-    /// Opens the metadata, starts the shards that follow it, and registers the broker in it.
-    async fn open(self) -> Result<Logs, StartError> {
-        let (clock, member) = (self.clock.clone(), self.member);
-        let mut cluster = Cluster::start(ClusterOptions {
-            config: self.config,
-            disk: Arc::clone(&self.disk),
-            clock: clock.clone(),
-            identity: &self.directory.identity,
-            member,
-            certificate: Arc::clone(&self.certificate),
-            revoked: Arc::clone(&self.revoked),
-            names: certificate_names(self.config),
-        })
-        .await?;
-        let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
-        let (outgoing, wanted) = mpsc::unbounded_channel();
-        let shards = self.start_shards(clock.clone(), metadata, cluster.registration(), outgoing)?;
-        let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
-        cluster.replicate(broker, &partitions, wanted);
-        // Replicas that may lack records are reported with the registration, so their logs are opened first. The only broker has no other
-        // replicas to compare with, and serves each partition as soon as its log is open.
-        if !cluster.is_only_broker(broker) {
-            partitions.all_opened().await;
-        }
-        let peer = cluster.peer_address(self.config);
-        let registration = RegisterBroker {
-            peer_host: peer.host,
-            peer_port: peer.port,
-            node: cluster.metadata.node_id(),
-            suspects: partitions.suspects(),
-            ..self.registration()
-        };
-        cluster.register(registration, &partitions, self.config.cluster.session).await?;
-        cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
-        cluster.unfenced().await;
-        Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
-    }
-
-    fn start_shards(
-        &self,
-        clock: SystemClock,
-        metadata: Arc<dyn Metadata>,
-        registration: watch::Receiver<Option<u64>>,
-        outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
-    ) -> Result<Shards, StartError> {
-        let options = ShardsOptions {
-            broker: self.directory.identity.broker,
-            disk: Arc::clone(&self.disk),
-            dir: self.config.data_dir.join("topics"),
-            shards: self.config.shards,
-            clock: Arc::new(clock),
-            retention_interval: ShardsOptions::RETENTION_INTERVAL,
-            deletion_grace: self.config.deletion_grace,
-            replica_lag: self.config.cluster.replica_lag,
-            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
-            scrub: ScrubOptions {
-                bytes_per_second: self.config.scrub.bytes_per_second,
-                interval: self.config.scrub.interval,
-            },
-            registration,
-            outgoing,
-            metrics: Arc::clone(&self.metrics.shards),
-        };
-        Shards::start(options, metadata).map_err(StartError::Threads)
     }
 }

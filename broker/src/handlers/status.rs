@@ -1,0 +1,132 @@
+//! The state of the cluster, as this broker knows it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quire_engine::controller::image::{Image, Operation};
+use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
+
+use super::access;
+use super::caller::Caller;
+use super::context::Context;
+use crate::error::RequestError;
+use crate::metadata_log::Quorum;
+
+/// The cluster, and this broker's own troubles.
+pub(crate) struct Status {
+    pub(crate) image: Arc<Image>,
+    pub(crate) quorum: Quorum,
+    pub(crate) counts: Counts,
+    pub(crate) suspects: Vec<Suspect>,
+    /// Why this broker cannot write records.
+    pub(crate) cannot_write: Option<String>,
+    /// How far this broker's clock is ahead, if it is wrong.
+    pub(crate) clock_ahead_ms: Option<i64>,
+}
+
+/// Partitions, by their state.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) partitions: u32,
+    pub(crate) under_replicated: u32,
+    pub(crate) offline: u32,
+    pub(crate) recovering: u32,
+    pub(crate) reassigning: u32,
+    /// Their preferred leader is in sync and does not lead.
+    pub(crate) unbalanced: u32,
+    pub(crate) brokers: BTreeMap<BrokerId, BrokerCounts>,
+}
+
+/// One broker's partitions.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct BrokerCounts {
+    pub(crate) replicas: u32,
+    pub(crate) in_sync: u32,
+    pub(crate) leads: u32,
+    pub(crate) preferred: u32,
+}
+
+/// A replica on this broker that may lack acknowledged records.
+pub(crate) struct Suspect {
+    pub(crate) topic: Arc<str>,
+    pub(crate) partition: PartitionIndex,
+    pub(crate) why: String,
+}
+
+/// # Errors
+/// If the caller is not an administrator.
+pub(crate) fn status(caller: &Caller) -> Result<Status, RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    let context = &caller.context;
+    let image = context.metadata.image();
+    let trouble = context.partitions.health().trouble();
+    Ok(Status {
+        quorum: context.metadata.quorum(),
+        counts: count(&image),
+        suspects: suspects(context, &image),
+        cannot_write: trouble.map(|why| format!("{why}: {}", context.config.data_dir.display())),
+        clock_ahead_ms: context.clock.wrong_by_ms(),
+        image,
+    })
+}
+
+/// This broker's replicas that may lack what was acknowledged: those that say so themselves, those that do not know since their
+/// last stop, and those of which others do. One of the latter two that is in sync again has everything.
+fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
+    let broker = context.identity.broker;
+    let own: BTreeSet<_> = context.partitions.suspects().into_iter().collect();
+    let told = image.topics().flat_map(|topic| {
+        let suspects = topic.partitions.iter().filter(move |partition| partition.suspects.contains(&broker));
+        suspects.map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
+    });
+    let all: BTreeSet<_> = own.iter().copied().chain(told).collect();
+    let shown = all.into_iter().filter_map(|id| {
+        let topic = image.topic(id.topic)?;
+        let error = match context.partitions.find_replica(id) {
+            Ok(partition) => partition.state().error(),
+            Err(error) => Some(error),
+        };
+        let partition = topic.partition(id.partition)?;
+        let is_in_sync = partition.in_sync.contains(&broker);
+        let why = match error {
+            Some(error) => error.message,
+            None if is_in_sync => return None,
+            None if own.contains(&id) => "its last stop may have lost records".to_owned(),
+            None if partition.leader.is_some() => {
+                "it lacked acknowledged records, and has not caught up yet".to_owned()
+            }
+            None => format!(
+                "it lacks acknowledged records, and no replica that has them can lead; start the brokers that are down, or give \
+                 these records up: quire topic elect {} --unclean {}",
+                topic.name, id.partition
+            ),
+        };
+        Some(Suspect { topic: Arc::clone(&topic.name), partition: id.partition, why })
+    });
+    shown.collect()
+}
+
+fn count(image: &Image) -> Counts {
+    let mut counts = Counts::default();
+    for partition in image.topics().flat_map(|topic| &topic.partitions) {
+        counts.partitions += 1;
+        counts.under_replicated += u32::from(partition.is_under_replicated());
+        counts.offline += u32::from(partition.leader.is_none());
+        counts.recovering += u32::from(partition.is_recovering);
+        counts.reassigning += u32::from(partition.is_reassigning());
+        let preferred = partition.replicas.first();
+        let is_able = preferred.is_some_and(|id| partition.in_sync.contains(id));
+        counts.unbalanced += u32::from(is_able && partition.leader.as_ref() != preferred);
+        let mut count = |ids: &[BrokerId], one: fn(&mut BrokerCounts)| {
+            for id in ids {
+                one(counts.brokers.entry(*id).or_default());
+            }
+        };
+        count(&partition.replicas, |broker| broker.replicas += 1);
+        count(&partition.in_sync, |broker| broker.in_sync += 1);
+        count(partition.leader.as_slice(), |broker| broker.leads += 1);
+        count(preferred.map_or(&[], std::slice::from_ref), |broker| broker.preferred += 1);
+    }
+
+    counts
+}

@@ -1,0 +1,180 @@
+//! One consume stream: frames out as far as credit and the high watermark allow, credit in.
+//!
+//! Frames go out as slices of the log's maps. A consumer that waits is one small future: it sleeps until the
+//! partition changes, credit comes, or somebody leaves.
+
+use bytes::Bytes;
+use quinn::{RecvStream, SendStream};
+use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
+use quire_protocol::{ErrorCode, Offset, limits};
+use tokio::time::timeout;
+
+use super::message::End;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::fetch::{self, Reader};
+use crate::handlers::reading::Read;
+use crate::net::endpoint::close_code;
+
+const CREDIT_LEN: usize = 8;
+
+/// Serves a stream to its end.
+///
+/// # Errors
+/// The client receives it in place of further frames.
+pub(super) async fn serve(
+    caller: &Caller,
+    header: ConsumeHeader,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+) -> Result<(), RequestError> {
+    let served = match fetch::open(caller, header.partition, header.start).await? {
+        Ok(reader) => {
+            let mut credit = Credit::default();
+            credit.grant(header.credit)?;
+            Consumption { sent_range: reader.range(), reader, credit, send }.run(recv).await
+        }
+        Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new()).await,
+    };
+    match served {
+        Ok(()) | Err(End::Gone) => Ok(()),
+        Err(End::Refused(error)) => Err(error),
+    }
+}
+
+/// What a consumer still takes: granted by the client, overdrawn by at most one frame.
+#[derive(Debug, Default)]
+struct Credit {
+    bytes: i64,
+    /// Bytes of the next grant, as far as they came.
+    partial: [u8; CREDIT_LEN],
+    filled: usize,
+}
+
+impl Credit {
+    /// How much may be read for the consumer now.
+    fn available(&self) -> usize {
+        usize::try_from(self.bytes).unwrap_or(0)
+    }
+
+    fn grant(&mut self, bytes: u64) -> Result<(), RequestError> {
+        let granted = i64::try_from(bytes).ok().and_then(|bytes| self.bytes.checked_add(bytes));
+        let limit = limits::CONSUME_CREDIT_BYTES_MAX;
+        self.bytes = granted.filter(|sum| *sum <= limit as i64).ok_or_else(|| {
+            let message = format!("a consume stream may hold credit for at most {limit} bytes");
+            RequestError::new(ErrorCode::InvalidRequest, message)
+        })?;
+        Ok(())
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.bytes -= bytes as i64;
+    }
+
+    /// Waits for bytes of a grant; takes it when it is complete. Cancel-safe.
+    async fn receive(&mut self, recv: &mut RecvStream) -> Result<(), End> {
+        match recv.read(&mut self.partial[self.filled..]).await {
+            Ok(Some(count)) => self.filled += count,
+            // A client that will grant no more has left, or is about to.
+            Ok(None) | Err(_) => return Err(End::Gone),
+        }
+        if self.filled == CREDIT_LEN {
+            self.filled = 0;
+            self.grant(u64::from_le_bytes(self.partial))?;
+        }
+        Ok(())
+    }
+}
+
+/// A consumer being served.
+struct Consumption<'a> {
+    reader: Reader<'a>,
+    credit: Credit,
+    /// Log start and high watermark, as last sent.
+    sent_range: (Offset, Offset),
+    send: &'a mut SendStream,
+}
+
+impl Consumption<'_> {
+    async fn run(&mut self, recv: &mut RecvStream) -> Result<(), End> {
+        self.open().await?;
+        loop {
+            if let Some(Read { slice, memory: _memory }) = self.reader.next(self.credit.available()).await? {
+                self.credit.spend(slice.bytes);
+                self.send_frames(slice.frames, slice.bytes).await?;
+                // A consumer that keeps up never waits, and must still let others run.
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
+            let range @ (_, high_watermark) = self.reader.range();
+            if self.reader.position() >= high_watermark && self.sent_range != range {
+                self.send_frames(Vec::new(), 0).await?;
+            }
+            tokio::select! {
+                changed = self.reader.changed() => changed?,
+                received = self.credit.receive(recv) => received?,
+                _ = self.send.stopped() => return Err(End::Gone),
+            }
+        }
+    }
+
+    async fn open(&mut self) -> Result<(), End> {
+        let (log_start, high_watermark) = self.sent_range;
+        let opened = Opened {
+            leader_epoch: self.reader.leader_epoch(),
+            window: 0,
+            batch_bytes_max: 0,
+            next_offset: self.reader.position(),
+            log_start,
+            high_watermark,
+        };
+        write(self.send, Answer::Opened(opened), Vec::new()).await
+    }
+
+    /// Sends frames of `length` bytes together, or none, with the range that can be read now.
+    async fn send_frames(&mut self, frames: Vec<Bytes>, length: usize) -> Result<(), End> {
+        self.sent_range = self.reader.range();
+        let (log_start, high_watermark) = self.sent_range;
+        write(self.send, Answer::Frames(Frames { length: length as u32, high_watermark, log_start }), frames)
+            .await
+    }
+}
+
+/// Writes an answer and its frames in time, or gives the stream up: its client granted credit and takes nothing.
+async fn write(send: &mut SendStream, answer: Answer, mut frames: Vec<Bytes>) -> Result<(), End> {
+    let mut head = Vec::with_capacity(64);
+    answer.encode(&mut head);
+    frames.insert(0, head.into());
+    match timeout(limits::CONSUME_STALL_MAX, send.write_all_chunks(&mut frames)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err(End::Gone),
+        Err(_) => {
+            // A part may have been written: only a reset ends such a stream without passing for an answer.
+            let _ = send.reset(close_code(ErrorCode::TimedOut));
+            Err(End::Gone)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credit_is_overdrawn_by_one_frame_and_paid_back() {
+        let mut credit = Credit::default();
+        credit.grant(100).expect("below the limit");
+        credit.spend(150);
+        assert_eq!(credit.available(), 0);
+        credit.grant(60).expect("below the limit");
+        assert_eq!(credit.available(), 10);
+    }
+
+    #[test]
+    fn credit_beyond_the_limit_is_refused() {
+        let mut credit = Credit::default();
+        credit.grant(limits::CONSUME_CREDIT_BYTES_MAX).expect("at the limit");
+        assert_eq!(credit.grant(1).map_err(|error| error.code), Err(ErrorCode::InvalidRequest));
+        assert!(Credit::default().grant(u64::MAX).is_err());
+    }
+}

@@ -1,0 +1,153 @@
+//! Messages about brokers, and about where replicas and leaders are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_engine::controller::image::{self, BrokerState};
+use quire_protocol::rpc::control::{
+    self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
+    DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, ElectLeadersRequest,
+    ElectLeadersResponse, PartitionMove, PlanRebalanceRequest, PlanRebalanceResponse, ReassignRequest,
+    ReassignResponse, RemoveBrokerRequest, RemoveBrokerResponse, SuspectReplica,
+};
+use quire_protocol::{BrokerId, PartitionIndex};
+
+use super::values::{assignment, broker_ids};
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::context::Context;
+use crate::handlers::status::{self, BrokerCounts, Status};
+use crate::handlers::{cluster, join};
+
+/// Most suspect replicas that one answer names; how many there are it says anyway.
+const SUSPECTS_SHOWN: usize = 100;
+
+pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
+    let image = context.metadata.image();
+    let brokers = image.brokers().map(describe_broker);
+    DescribeClusterResponse {
+        cluster_id: context.identity.cluster_id.clone(),
+        // 0 while nobody leads the metadata.
+        controller_id: context.metadata.quorum().leader.map_or(0, |(_, broker)| broker.0),
+        brokers: brokers.collect(),
+    }
+}
+
+pub(super) fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestError> {
+    let Status { image, quorum, counts, suspects, cannot_write, clock_ahead_ms } = status::status(caller)?;
+    let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
+        let brokers: BTreeSet<_> = nodes.values().map(|broker| broker.0).collect();
+        brokers.into_iter().collect()
+    };
+    let brokers = image
+        .brokers()
+        .map(|broker| broker_status(broker, counts.brokers.get(&broker.id).copied().unwrap_or_default()));
+    let shown = suspects.iter().take(SUSPECTS_SHOWN).map(|suspect| SuspectReplica {
+        topic: suspect.topic.to_string(),
+        partition: suspect.partition.0,
+        why: suspect.why.clone(),
+    });
+    Ok(ClusterStatusResponse {
+        cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
+        controller_id: quorum.leader.map(|(_, broker)| broker.0),
+        controller_term: quorum.term,
+        voters: brokers_of(&quorum.voters),
+        learners: brokers_of(&quorum.learners),
+        brokers: brokers.collect(),
+        partitions: counts.partitions,
+        under_replicated: counts.under_replicated,
+        offline: counts.offline,
+        recovering: counts.recovering,
+        reassigning: counts.reassigning,
+        unbalanced: counts.unbalanced,
+        suspect_count: suspects.len() as u32,
+        suspects: shown.collect(),
+        answered_by: caller.context.identity.broker.0,
+        cannot_write: cannot_write.unwrap_or_default(),
+        clock_ahead_ms,
+    })
+}
+
+pub(super) async fn create_token(
+    caller: &Caller,
+    asked: CreateJoinTokenRequest,
+) -> Result<CreateJoinTokenResponse, RequestError> {
+    let token = join::create_token(caller, Duration::from_millis(asked.age_ms)).await?;
+    Ok(CreateJoinTokenResponse { token: token.to_string() })
+}
+
+pub(super) async fn drain(
+    caller: &Caller,
+    asked: DrainBrokerRequest,
+) -> Result<DrainBrokerResponse, RequestError> {
+    let broker = BrokerId(asked.broker_id);
+    let leaderships = match asked.undo {
+        true => cluster::undrain(caller, broker).await.map(|()| 0)?,
+        false => cluster::drain(caller, broker).await?,
+    };
+    Ok(DrainBrokerResponse { leaderships })
+}
+
+pub(super) async fn remove(
+    caller: &Caller,
+    asked: RemoveBrokerRequest,
+) -> Result<RemoveBrokerResponse, RequestError> {
+    cluster::remove(caller, BrokerId(asked.broker_id)).await.map(|()| RemoveBrokerResponse {})
+}
+
+pub(super) fn plan(
+    caller: &Caller,
+    asked: &PlanRebalanceRequest,
+) -> Result<PlanRebalanceResponse, RequestError> {
+    let planned = cluster::plan(caller, &asked.without.iter().copied().map(BrokerId).collect())?;
+    let image = caller.context.metadata.image();
+    let moves = planned.into_iter().filter_map(|planned| {
+        Some(PartitionMove {
+            topic: image.topic(planned.partition.topic)?.name.to_string(),
+            partition: planned.partition.partition.0,
+            from: broker_ids(&planned.from),
+            to: broker_ids(&planned.to),
+        })
+    });
+    Ok(PlanRebalanceResponse { moves: moves.collect() })
+}
+
+pub(super) async fn reassign(
+    caller: &Caller,
+    asked: ReassignRequest,
+) -> Result<ReassignResponse, RequestError> {
+    let replicas = (!asked.give_up).then(|| asked.replicas.into_iter().map(BrokerId).collect());
+    let state = cluster::reassign(caller, &asked.topic, PartitionIndex(asked.partition), replicas).await?;
+    Ok(ReassignResponse { partition: Some(assignment(&state)) })
+}
+
+pub(super) async fn elect(
+    caller: &Caller,
+    asked: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, RequestError> {
+    let topic = Some(asked.topic.as_str()).filter(|name| !name.is_empty());
+    let elected = cluster::elect(caller, topic, asked.unclean_partition.map(PartitionIndex)).await?;
+    Ok(ElectLeadersResponse { elected })
+}
+
+fn broker_status(broker: &image::Broker, counts: BrokerCounts) -> BrokerStatus {
+    let BrokerCounts { replicas, in_sync, leads, preferred } = counts;
+    let described = describe_broker(broker);
+    let state = described.state;
+    BrokerStatus { broker: Some(described), epoch: broker.epoch, state, replicas, in_sync, leads, preferred }
+}
+
+fn describe_broker(broker: &image::Broker) -> control::Broker {
+    let state = match broker.state {
+        BrokerState::Unfenced => control::BrokerState::Unfenced,
+        BrokerState::Draining | BrokerState::Relieved => control::BrokerState::Draining,
+        BrokerState::Fenced => control::BrokerState::Fenced,
+    };
+    control::Broker {
+        id: broker.id.0,
+        host: broker.host.clone(),
+        port: broker.port.into(),
+        rack: broker.rack.clone(),
+        state: state.into(),
+    }
+}

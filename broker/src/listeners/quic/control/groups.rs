@@ -1,0 +1,313 @@
+//! Messages about groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::group::description::{
+    GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
+};
+use quire_engine::group::records::{Committed, Protocol};
+use quire_engine::group::request::{Asker, Commit, FetchOffsets, Heartbeat, OffsetToCommit, ResetOffsets};
+use quire_engine::group::{Assignor, Generation, Overdue, Partitions};
+use quire_protocol::rpc::control;
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+
+use super::values::read_topic;
+use crate::coordinator::Departure;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::context::Context;
+use crate::handlers::groups;
+
+pub(super) async fn find_coordinator(
+    caller: &Caller,
+    asked: control::FindCoordinatorRequest,
+) -> Result<control::FindCoordinatorResponse, RequestError> {
+    let place = groups::coordinator_of(caller, &asked.group).await?;
+    Ok(control::FindCoordinatorResponse {
+        broker_id: place.leader.0,
+        partition: place.partition.partition.0,
+        leader_epoch: place.leader_epoch.0,
+    })
+}
+
+pub(super) async fn heartbeat(
+    caller: &Caller,
+    asked: control::GroupHeartbeatRequest,
+) -> Result<control::GroupHeartbeatResponse, RequestError> {
+    let member_epoch = asked.member_epoch;
+    let image = caller.context.metadata.image();
+    let Some(answer) = groups::heartbeat(caller, read_heartbeat(caller, asked)?).await? else {
+        return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
+    };
+    Ok(control::GroupHeartbeatResponse {
+        member_epoch: answer.epoch.0,
+        heartbeat_interval_ms: millis(answer.interval),
+        has_assignment: answer.assignment.is_some(),
+        assignment: answer.assignment.iter().flat_map(|assigned| write(&image, assigned)).collect(),
+        revision: answer.revision,
+        revoke_within_ms: answer.revoke_within.map(millis),
+        session_timeout_ms: millis(answer.session),
+    })
+}
+
+pub(super) async fn commit(
+    caller: &Caller,
+    asked: control::CommitOffsetsRequest,
+) -> Result<control::CommitOffsetsResponse, RequestError> {
+    let offsets = read_offsets(&asked.offsets)?;
+    let asker = (!asked.member.is_empty()).then(|| Asker {
+        member: asked.member.as_str().into(),
+        epoch: Generation(asked.member_epoch),
+        principal: caller.principal.as_str().into(),
+        instance: None,
+    });
+    let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false };
+    let outcomes = groups::commit(caller, commit).await?;
+    Ok(control::CommitOffsetsResponse {
+        errors: outcomes
+            .into_iter()
+            .map(|(partition, outcome)| match outcome.code() {
+                Some(code) => control::Error::new(code, format!("{partition}: {outcome}")),
+                None => control::Error::default(),
+            })
+            .collect(),
+    })
+}
+
+pub(super) async fn fetch(
+    caller: &Caller,
+    asked: control::FetchOffsetsRequest,
+) -> Result<control::FetchOffsetsResponse, RequestError> {
+    let wanted = read_partitions(&asked.partitions)?;
+    let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
+    let offsets = groups::fetch(caller, FetchOffsets { group: asked.group.into(), partitions }).await?;
+    let image = caller.context.metadata.image();
+    Ok(control::FetchOffsetsResponse {
+        offsets: offsets.iter().map(|(id, committed)| write_offset(&image, *id, committed)).collect(),
+    })
+}
+
+pub(super) async fn list(caller: &Caller) -> control::ListGroupsResponse {
+    let (groups, loading) = groups::list(caller).await;
+    control::ListGroupsResponse {
+        groups: groups.iter().map(write_summary).collect(),
+        loading: loading.into_iter().map(|partition| partition.0).collect(),
+    }
+}
+
+pub(super) async fn describe(
+    caller: &Caller,
+    asked: control::DescribeGroupRequest,
+) -> Result<control::DescribeGroupResponse, RequestError> {
+    let description = groups::describe(caller, &asked.group).await?;
+    Ok(write_description(&caller.context, &caller.context.metadata.image(), &description))
+}
+
+pub(super) async fn reset(
+    caller: &Caller,
+    asked: control::ResetOffsetsRequest,
+) -> Result<control::ResetOffsetsResponse, RequestError> {
+    let offsets = read_offsets(&asked.offsets)?;
+    let forget = read_partitions(&asked.forget)?.into_iter().collect();
+    groups::reset(caller, ResetOffsets { group: asked.group.into(), offsets, forget }).await?;
+    Ok(control::ResetOffsetsResponse {})
+}
+
+pub(super) async fn delete(
+    caller: &Caller,
+    asked: control::DeleteGroupRequest,
+) -> Result<control::DeleteGroupResponse, RequestError> {
+    groups::delete(caller, &asked.group).await.map(|()| control::DeleteGroupResponse {})
+}
+
+fn read_heartbeat(caller: &Caller, asked: control::GroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
+    let text = |text: String| Some(text).filter(|text| !text.is_empty()).map(Arc::from);
+    let time = |ms: u32| (ms > 0).then(|| Duration::from_millis(ms.into()));
+    let assignor = match asked.assignor.as_str() {
+        "" => None,
+        name => Some(Assignor::named(name).ok_or_else(|| {
+            let known = Assignor::ALL.map(Assignor::name).join(", ");
+            RequestError::invalid(format!("no assignor is called \"{name}\"; there are {known}"))
+        })?),
+    };
+    Ok(Heartbeat {
+        group: asked.group.as_str().into(),
+        member: asked.member.into(),
+        epoch: Generation(asked.member_epoch),
+        principal: caller.principal.as_str().into(),
+        instance: text(asked.instance_id),
+        rack: text(asked.rack),
+        client: asked.client_name.into(),
+        host: caller.host.to_string().into(),
+        session: time(asked.session_timeout_ms),
+        rebalance: time(asked.rebalance_timeout_ms),
+        topics: asked
+            .has_subscription
+            .then(|| asked.topics.iter().map(|topic| topic.as_str().into()).collect()),
+        assignor,
+        owned: asked.has_owned.then(|| read_partitions(&asked.owned)).transpose()?,
+        seen: asked.seen_revision,
+        reads_max: asked.reads_max,
+    })
+}
+
+fn read_partitions(told: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
+    let count = told.iter().map(|told| told.partitions.len()).sum::<usize>();
+    let max = limits::GROUP_PARTITIONS_MAX;
+    if count > max {
+        let message = format!("{count} partitions at once, at most {max} are allowed");
+        return Err(RequestError::new(ErrorCode::LimitExceeded, message));
+    }
+    let mut partitions = Partitions::new();
+    for told in told {
+        let topic = read_topic(&told.topic_id)?;
+        let id = |index: &u32| TopicPartition { topic, partition: PartitionIndex(*index) };
+        partitions.extend(told.partitions.iter().map(id));
+    }
+    Ok(partitions)
+}
+
+fn read_offsets(told: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
+    let read = |told: &control::CommittedOffset| {
+        if Offset(told.offset) > Offset::MAX {
+            return Err(RequestError::invalid(format!(
+                "offset {} is above {}, the largest there is",
+                told.offset,
+                Offset::MAX
+            )));
+        }
+        Ok(OffsetToCommit {
+            partition: TopicPartition {
+                topic: read_topic(&told.topic_id)?,
+                partition: PartitionIndex(told.partition),
+            },
+            offset: Offset(told.offset),
+            leader_epoch: told.leader_epoch.map(LeaderEpoch),
+            metadata: told.metadata.as_str().into(),
+        })
+    };
+    told.iter().map(read).collect()
+}
+
+fn name_of(image: &Image, topic: TopicId) -> String {
+    image.topic(topic).map(|topic| topic.name.to_string()).unwrap_or_default()
+}
+
+/// By topic.
+fn write(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
+    let mut topics: Vec<control::TopicPartitions> = Vec::new();
+    for id in partitions {
+        match topics.last_mut() {
+            Some(last) if last.topic_id == id.topic.as_bytes() => last.partitions.push(id.partition.0),
+            _ => topics.push(control::TopicPartitions {
+                topic_id: id.topic.as_bytes().to_vec(),
+                partitions: vec![id.partition.0],
+                topic: name_of(image, id.topic),
+            }),
+        }
+    }
+    topics
+}
+
+fn write_offset(image: &Image, id: TopicPartition, committed: &Committed) -> control::CommittedOffset {
+    control::CommittedOffset {
+        topic_id: id.topic.as_bytes().to_vec(),
+        partition: id.partition.0,
+        offset: committed.offset.0,
+        leader_epoch: committed.leader_epoch.map(|epoch| epoch.0),
+        metadata: committed.metadata.to_string(),
+        committed_at: committed.committed_at.0,
+        topic: name_of(image, id.topic),
+    }
+}
+
+fn write_summary(group: &GroupSummary) -> control::GroupSummary {
+    let state = match group.state {
+        GroupState::Empty => control::GroupState::Empty,
+        GroupState::Rebalancing => control::GroupState::Reconciling,
+        GroupState::Stable => control::GroupState::Stable,
+    };
+    control::GroupSummary {
+        group: group.group.to_string(),
+        state: state.into(),
+        generation: group.generation.0.max(0) as u32,
+        members: group.members as u32,
+        topics: group.topics.iter().map(ToString::to_string).collect(),
+    }
+}
+
+fn write_description(
+    context: &Context,
+    image: &Image,
+    group: &GroupDescription,
+) -> control::DescribeGroupResponse {
+    let now = crate::clock::Clock::now(&crate::clock::SystemClock::new()).timestamp;
+    let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
+    let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
+    control::DescribeGroupResponse {
+        group: Some(write_summary(&group.summary)),
+        broker_id: context.identity.broker.0,
+        assignor: match &group.summary.protocol {
+            Protocol::Native => group.assignor.name().to_owned(),
+            Protocol::Classic(classic) => classic.protocol.to_string(),
+        },
+        protocol: group.summary.protocol.name().to_owned(),
+        members: group.members.iter().map(|member| write_member(image, member)).collect(),
+        offsets: group.offsets.iter().map(|(id, committed)| write_offset(image, *id, committed)).collect(),
+        since_ms: rebalancing_for.or(empty_for),
+        unassigned: write(image, &group.unassigned),
+        removed: context.coordinators.departures(&group.summary.group).iter().map(write_departure).collect(),
+        offsets_retention_ms: Some(group.offsets_retention.map_or(0, |time| time.as_millis() as u64)),
+    }
+}
+
+fn write_departure(departure: &Departure) -> control::RemovedMember {
+    control::RemovedMember {
+        member: departure.member.to_string(),
+        ago_ms: departure.at.elapsed().as_millis() as u64,
+        kept_partitions: departure.why != Overdue::Silent,
+    }
+}
+
+fn write_member(image: &Image, member: &MemberDescription) -> control::GroupMember {
+    let about = &member.about;
+    let text = |text: &Option<Arc<str>>| text.as_deref().unwrap_or_default().to_owned();
+    let (revoking, revoking_for) = match &member.state {
+        MemberState::Revoking { partitions, revoking_for } => (write(image, partitions), *revoking_for),
+        _ => (Vec::new(), None),
+    };
+    let awaited = match &member.state {
+        MemberState::Waiting { partitions } => partitions.as_slice(),
+        _ => &[],
+    };
+    let awaited = awaited.iter().map(|(id, owner)| control::AwaitedPartition {
+        topic_id: id.topic.as_bytes().to_vec(),
+        partition: id.partition.0,
+        topic: name_of(image, id.topic),
+        owner: owner.to_string(),
+    });
+    control::GroupMember {
+        member: member.member.to_string(),
+        instance_id: text(&about.instance),
+        rack: text(&about.rack),
+        client_name: about.client.to_string(),
+        host: about.host.to_string(),
+        member_epoch: member.epoch.0,
+        topics: about.topics.iter().map(ToString::to_string).collect(),
+        assigned: write(image, &member.assigned),
+        target: write(image, &member.target),
+        revoking,
+        revoking_for_ms: revoking_for.map(|time| time.as_millis() as u64),
+        silent_for_ms: member.silent_for.map(|time| time.as_millis() as u64),
+        session_timeout_ms: millis(about.session),
+        rebalance_timeout_ms: millis(about.rebalance),
+        awaited: awaited.collect(),
+        is_away: member.state == MemberState::Away,
+    }
+}
+
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,57 @@
+//! Translates control messages: a protobuf request becomes a handler's call, and its result a response.
+
+mod acl;
+mod cluster;
+mod groups;
+mod offsets;
+mod topics;
+mod values;
+
+use quire_protocol::rpc::control::InitProducerResponse;
+use quire_protocol::rpc::control::request::Body as Asked;
+use quire_protocol::rpc::control::response::Body as Answered;
+
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::producers;
+
+/// Answers every request that follows the hello.
+pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, RequestError> {
+    let context = &caller.context;
+    Ok(match asked {
+        Asked::Hello(_) => return Err(RequestError::invalid("hello was said before")),
+        Asked::DescribeCluster(_) => Answered::DescribeCluster(cluster::describe(context)),
+        Asked::ListTopics(_) => Answered::ListTopics(topics::list(caller)),
+        Asked::DescribeTopics(asked) => Answered::DescribeTopics(topics::describe(caller, asked)?),
+        Asked::CreateTopic(asked) => Answered::CreateTopic(topics::create(caller, asked).await?),
+        Asked::AlterTopic(asked) => Answered::AlterTopic(topics::alter(caller, asked).await?),
+        Asked::DeleteTopic(asked) => Answered::DeleteTopic(topics::delete(caller, asked).await?),
+        Asked::TrimTopic(asked) => Answered::TrimTopic(offsets::trim(caller, asked).await?),
+        Asked::CreateJoinToken(asked) => {
+            Answered::CreateJoinToken(cluster::create_token(caller, asked).await?)
+        }
+        Asked::ListOffsets(asked) => Answered::ListOffsets(offsets::list(caller, asked).await?),
+        Asked::ClusterStatus(_) => Answered::ClusterStatus(cluster::status(caller)?),
+        Asked::DrainBroker(asked) => Answered::DrainBroker(cluster::drain(caller, asked).await?),
+        Asked::RemoveBroker(asked) => Answered::RemoveBroker(cluster::remove(caller, asked).await?),
+        Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked)?),
+        Asked::Reassign(asked) => Answered::Reassign(cluster::reassign(caller, asked).await?),
+        Asked::ElectLeaders(asked) => Answered::ElectLeaders(cluster::elect(caller, asked).await?),
+        Asked::ChangeAcl(asked) => Answered::ChangeAcl(acl::change(caller, asked).await?),
+        Asked::ListAcls(_) => Answered::ListAcls(acl::list(caller)?),
+        Asked::FindCoordinator(asked) => {
+            Answered::FindCoordinator(groups::find_coordinator(caller, asked).await?)
+        }
+        Asked::GroupHeartbeat(asked) => Answered::GroupHeartbeat(groups::heartbeat(caller, asked).await?),
+        Asked::CommitOffsets(asked) => Answered::CommitOffsets(groups::commit(caller, asked).await?),
+        Asked::FetchOffsets(asked) => Answered::FetchOffsets(groups::fetch(caller, asked).await?),
+        Asked::ListGroups(_) => Answered::ListGroups(groups::list(caller).await),
+        Asked::DescribeGroup(asked) => Answered::DescribeGroup(groups::describe(caller, asked).await?),
+        Asked::ResetOffsets(asked) => Answered::ResetOffsets(groups::reset(caller, asked).await?),
+        Asked::DeleteGroup(asked) => Answered::DeleteGroup(groups::delete(caller, asked).await?),
+        Asked::InitProducer(_) => Answered::InitProducer(InitProducerResponse {
+            producer_id: producers::next_id(context).await?.0,
+            producer_epoch: 0,
+        }),
+    })
+}

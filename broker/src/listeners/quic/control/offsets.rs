@@ -1,0 +1,81 @@
+//! Messages about positions in partitions.
+
+use quire_protocol::rpc::control::position::At;
+use quire_protocol::rpc::control::{
+    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, TrimTopicRequest, TrimTopicResponse,
+    TrimmedPartition,
+};
+use quire_protocol::{Offset, PartitionIndex, Timestamp};
+
+use super::values::read_topic;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::offsets::{Finder, Listed, Position};
+use crate::handlers::trim::{self, Trim};
+
+/// A partition that fails does not fail the others.
+pub(super) async fn list(
+    caller: &Caller,
+    asked: ListOffsetsRequest,
+) -> Result<ListOffsetsResponse, RequestError> {
+    let finder = Finder::open(caller, read_topic(&asked.topic_id)?)?;
+    let mut partitions = Vec::with_capacity(asked.partitions.len());
+    for wanted in asked.partitions {
+        let index = PartitionIndex(wanted.partition);
+        let at = wanted.position.and_then(|position| position.at).map(read_position);
+        let Listed { found, log_start, high_watermark } = match at {
+            Some(at) => finder.find(index, at).await,
+            None => RequestError::invalid("a position is missing").into(),
+        };
+        let age_ms = match at {
+            // A deleted record counts as being as old as the oldest one that is left.
+            Some(Position::Offset(offset)) if asked.with_ages => {
+                finder.age_ms(index, offset.max(log_start)).await
+            }
+            _ => None,
+        };
+        partitions.push(PartitionOffset {
+            partition: index.0,
+            offset: found.as_ref().map_or(0, |found| found.offset.0),
+            timestamp: found.as_ref().map_or(Timestamp::NONE, |found| found.timestamp).0,
+            log_start_offset: log_start.0,
+            high_watermark: high_watermark.0,
+            age_ms,
+            error: found.err().map(Into::into),
+        });
+    }
+    Ok(ListOffsetsResponse { partitions })
+}
+
+pub(super) async fn trim(
+    caller: &Caller,
+    asked: TrimTopicRequest,
+) -> Result<TrimTopicResponse, RequestError> {
+    let before = asked.partitions.iter().map(|asked| (PartitionIndex(asked.partition), Offset(asked.before)));
+    let wanted = Trim {
+        topic: read_topic(&asked.topic_id)?,
+        before: before.collect(),
+        validate_only: asked.validate_only,
+    };
+    let starts = trim::trim(caller, wanted).await?;
+    let partitions =
+        asked.partitions.iter().zip(starts).map(|(asked, start)| trimmed(asked.partition, start));
+    Ok(TrimTopicResponse { partitions: partitions.collect() })
+}
+
+fn read_position(at: At) -> Position {
+    match at {
+        At::Beginning(_) => Position::Beginning,
+        At::End(_) => Position::End,
+        At::Offset(offset) => Position::Offset(Offset(offset)),
+        At::BeforeEnd(records) => Position::BeforeEnd(records),
+        At::Timestamp(timestamp) => Position::Timestamp(Timestamp(timestamp)),
+    }
+}
+
+fn trimmed(partition: u32, start: Result<Offset, RequestError>) -> TrimmedPartition {
+    match start {
+        Ok(start) => TrimmedPartition { partition, log_start_offset: start.0, error: None },
+        Err(error) => TrimmedPartition { partition, log_start_offset: 0, error: Some(error.into()) },
+    }
+}

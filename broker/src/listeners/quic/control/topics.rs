@@ -1,0 +1,110 @@
+//! Messages about topics.
+
+use quire_engine::controller::{AlterTopic, CreateTopic, image};
+use quire_protocol::TopicPartition;
+use quire_protocol::rpc::control::{
+    self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
+    DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse, TopicSummary,
+};
+
+use super::values::assignment;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::describe::{self, Missing};
+use crate::handlers::topics;
+use crate::shard::Partitions;
+
+pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
+    ListTopicsResponse { topics: describe::list(caller).iter().map(|topic| summary(topic)).collect() }
+}
+
+pub(super) fn describe(
+    caller: &Caller,
+    asked: DescribeTopicsRequest,
+) -> Result<DescribeTopicsResponse, RequestError> {
+    let logs = asked.with_log_state.then_some(&caller.context.partitions);
+    let found = describe::find(caller, &asked.names)?;
+    let topics = found.into_iter().zip(asked.names).map(|(found, name)| match found {
+        Ok(topic) => write(&topic, logs),
+        Err(Missing { error, suggestion }) => control::Topic {
+            name,
+            error: Some(error.into()),
+            suggestion: suggestion.as_deref().unwrap_or_default().to_owned(),
+            ..control::Topic::default()
+        },
+    });
+    Ok(DescribeTopicsResponse { topics: topics.collect() })
+}
+
+pub(super) async fn create(
+    caller: &Caller,
+    asked: CreateTopicRequest,
+) -> Result<CreateTopicResponse, RequestError> {
+    let logs = (!asked.validate_only).then_some(&caller.context.partitions);
+    let wanted = CreateTopic {
+        name: asked.name,
+        partitions: asked.partitions,
+        replicas: Some(asked.replicas).filter(|replicas| *replicas != 0),
+        config: asked.config.into_iter().collect(),
+        validate_only: asked.validate_only,
+    };
+    let topic = topics::create(caller, wanted).await?;
+    Ok(CreateTopicResponse { topic: Some(write(&topic, logs)) })
+}
+
+pub(super) async fn alter(
+    caller: &Caller,
+    asked: AlterTopicRequest,
+) -> Result<AlterTopicResponse, RequestError> {
+    let wanted = AlterTopic {
+        name: asked.name,
+        partitions: Some(asked.partitions).filter(|partitions| *partitions != 0),
+        set_config: asked.set_config.into_iter().collect(),
+        unset_config: asked.unset_config,
+    };
+    let topic = topics::alter(caller, wanted).await?;
+    Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&caller.context.partitions))) })
+}
+
+pub(super) async fn delete(
+    caller: &Caller,
+    asked: DeleteTopicRequest,
+) -> Result<DeleteTopicResponse, RequestError> {
+    topics::delete(caller, &asked.name).await.map(|()| DeleteTopicResponse {})
+}
+
+/// One topic in a list.
+fn summary(topic: &image::Topic) -> TopicSummary {
+    TopicSummary {
+        name: topic.name.to_string(),
+        id: topic.id.as_bytes().to_vec(),
+        partitions: topic.partitions.len() as u32,
+        replicas: topic.replicas,
+    }
+}
+
+/// Everything about a topic; with `logs`, also the offsets and sizes of the replicas on this broker.
+fn write(topic: &image::Topic, logs: Option<&Partitions>) -> control::Topic {
+    let described = topic.partitions.iter().map(|partition| {
+        let id = TopicPartition { topic: topic.id, partition: partition.index };
+        let log = logs.map(|logs| describe::log_state(logs, id)).unwrap_or_default();
+        control::Partition {
+            log_start_offset: log.log_start.0,
+            high_watermark: log.high_watermark.0,
+            log_end_offset: log.log_end.0,
+            size_bytes: log.size_bytes,
+            error: log.error.map(Into::into),
+            ..assignment(partition)
+        }
+    });
+    control::Topic {
+        name: topic.name.to_string(),
+        error: None,
+        id: topic.id.as_bytes().to_vec(),
+        replicas: topic.replicas,
+        partitions: described.collect(),
+        overrides: topic.overrides.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect(),
+        suggestion: String::new(),
+    }
+}

@@ -1,0 +1,38 @@
+//! Values that stand in several kinds of message.
+
+use quire_engine::controller::image;
+use quire_protocol::rpc::control;
+use quire_protocol::{BrokerId, TopicId};
+
+use crate::error::RequestError;
+
+impl From<RequestError> for control::Error {
+    fn from(error: RequestError) -> control::Error {
+        control::Error::new(error.code, error.message)
+    }
+}
+
+pub(super) fn read_topic(bytes: &[u8]) -> Result<TopicId, RequestError> {
+    TopicId::from_slice(bytes).ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))
+}
+
+pub(super) fn broker_ids(brokers: &[BrokerId]) -> Vec<u32> {
+    brokers.iter().map(|broker| broker.0).collect()
+}
+
+/// A partition, without the state of its log.
+pub(super) fn assignment(partition: &image::Partition) -> control::Partition {
+    control::Partition {
+        index: partition.index.0,
+        leader: partition.leader.map(|leader| leader.0),
+        leader_epoch: partition.leader_epoch.0,
+        replicas: broker_ids(&partition.replicas),
+        in_sync_replicas: broker_ids(&partition.in_sync),
+        eligible_leader_replicas: broker_ids(&partition.eligible),
+        partition_epoch: partition.partition_epoch,
+        adding_replicas: broker_ids(&partition.adding),
+        removing_replicas: broker_ids(&partition.removing),
+        is_recovering: partition.is_recovering,
+        ..control::Partition::default()
+    }
+}

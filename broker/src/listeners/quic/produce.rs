@@ -1,0 +1,307 @@
+//! One produce stream: batches in, acknowledgements out, in order.
+//!
+//! Two halves run side by side in one task. The first takes whole batches off the stream, checks them, and hands them to
+//! the partition's shard; the second writes the shard's answers. Between them stands the window: a batch is read only
+//! once fewer than the window are unanswered, so that the reply channel always has room.
+//!
+//! An error ends the stream and answers the oldest unanswered batch and all later ones. So an error of the first half is
+//! told only after everything before it was answered.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use bytes::BufMut;
+use quinn::{RecvStream, SendStream};
+use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
+use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
+use quire_protocol::{ErrorCode, limits};
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::message::{self, End};
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::context::Context;
+use crate::handlers::produce::{self, Appender, Batch, check, check_len};
+use crate::shard::ProduceReply;
+
+const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
+/// Bytes of a batch that tell its length.
+const PREFIX_LEN: usize = 12;
+
+/// Serves a stream to its end.
+///
+/// # Errors
+/// What the client is to be told in place of further acknowledgements.
+pub(super) async fn serve(
+    caller: &Caller,
+    header: ProduceHeader,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+) -> Result<(), RequestError> {
+    let context = &caller.context;
+    let (appender, opened) = produce::open(caller, &header)?;
+    let served = match open(opened, send).await {
+        Ok(()) => exchange(caller, &appender, &header, send, recv).await,
+        Err(end) => Err(end),
+    };
+    match served {
+        Ok(()) | Err(End::Gone) => Ok(()),
+        Err(End::Refused(error)) => {
+            context.metrics.produce_refused.increment(1);
+            Err(error)
+        }
+    }
+}
+
+async fn open(opened: Opened, send: &mut SendStream) -> Result<(), End> {
+    let mut bytes = Vec::with_capacity(64);
+    Answer::Opened(opened).encode(&mut bytes);
+    send.write_all(&bytes).await.map_err(|_| End::Gone)
+}
+
+async fn exchange(
+    caller: &Caller,
+    appender: &Appender<'_>,
+    header: &ProduceHeader,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+) -> Result<(), End> {
+    // One more than the window: a failure may come where no acknowledgement is asked for.
+    let (reply, replies) = mpsc::channel(WINDOW + 1);
+    let unanswered = Unanswered::default();
+    let context = &*caller.context;
+    let batches = Batches { context, appender, header, unanswered: &unanswered };
+    let received = batches.receive_all(recv, reply);
+    let answered = answer_all(context, &unanswered, replies, send);
+    tokio::pin!(received, answered);
+    tokio::select! {
+        // Either the shard refused a batch or the client is gone: nothing more is to be received.
+        answered = &mut answered => answered,
+        received = &mut received => {
+            answered.await?;
+            received
+        }
+    }
+}
+
+/// The batches of a stream that the shard has and has not answered, oldest first: when each was received.
+struct Unanswered {
+    window: Semaphore,
+    since: Mutex<VecDeque<Instant>>,
+}
+
+impl Default for Unanswered {
+    fn default() -> Unanswered {
+        Unanswered { window: Semaphore::new(WINDOW), since: Mutex::default() }
+    }
+}
+
+impl Unanswered {
+    /// Waits until one more batch may be unanswered.
+    async fn admit(&self) {
+        if let Ok(slot) = self.window.acquire().await {
+            slot.forget();
+        }
+    }
+
+    fn received(&self) {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back(Instant::now());
+    }
+
+    /// Notes the oldest as answered; gives the time it was received.
+    fn answered(&self) -> Option<Instant> {
+        self.window.add_permits(1);
+        self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+    }
+}
+
+/// The receiving half.
+struct Batches<'a> {
+    context: &'a Context,
+    appender: &'a Appender<'a>,
+    header: &'a ProduceHeader,
+    unanswered: &'a Unanswered,
+}
+
+impl Batches<'_> {
+    /// Hands every batch to the shard, until the client ends its side. `reply` lives as long as answers may come.
+    async fn receive_all(&self, recv: &mut RecvStream, reply: mpsc::Sender<ProduceReply>) -> Result<(), End> {
+        loop {
+            if self.header.acks != Acks::None {
+                self.unanswered.admit().await;
+            }
+            let Some(first) = self.next_batch(recv).await? else { return Ok(()) };
+            let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
+            let batch = received.map_err(|_| message::too_slow("a batch"))??;
+            if self.header.acks != Acks::None {
+                self.unanswered.received();
+            }
+            self.appender.append(batch, reply.clone().into()).await?;
+        }
+    }
+
+    /// Waits for the first bytes of a batch, for as long as it takes; `None` at the stream's regular end.
+    async fn next_batch(&self, recv: &mut RecvStream) -> Result<Option<Prefix>, End> {
+        let mut prefix = Prefix { bytes: [0; PREFIX_LEN], filled: 0 };
+        let mut stopping = self.context.stopping.clone();
+        let read = tokio::select! {
+            biased;
+            () = stopping.requested() => return Err(RequestError::shutting_down().into()),
+            read = recv.read(&mut prefix.bytes) => read,
+        };
+        match read {
+            Ok(Some(count)) => {
+                prefix.filled = count;
+                Ok(Some(prefix))
+            }
+            Ok(None) => Ok(None),
+            Err(_) => Err(End::Gone),
+        }
+    }
+
+    /// Receives the rest of a batch and checks it. Its memory is accounted for before it is allocated.
+    async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, End> {
+        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| End::Gone)?;
+        let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
+        let (_receiving, permit) = self.appender.reserve(len).await?;
+        let mut batch = Vec::with_capacity(len);
+        batch.extend_from_slice(&prefix.bytes);
+        read_rest(recv, &mut batch, len).await?;
+        let header = check_of_stream(&batch, self.header.producer)?;
+        Ok(Batch { header, bytes: batch, permit })
+    }
+}
+
+/// The first bytes of a batch, as far as they are there.
+struct Prefix {
+    bytes: [u8; PREFIX_LEN],
+    filled: usize,
+}
+
+/// The length of a batch that begins with `prefix`, if it may be received.
+fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usize, RequestError> {
+    let field = i32::from_be_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]);
+    let Some(len) = usize::try_from(field).ok().map(|len| len + PREFIX_LEN) else {
+        return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(field.into()).to_string()));
+    };
+    check_len(len, message_bytes_max).map(|()| len)
+}
+
+/// Copies once, from the network's buffers into the batch.
+async fn read_rest(recv: &mut RecvStream, batch: &mut Vec<u8>, len: usize) -> Result<(), End> {
+    while batch.len() < len {
+        let missing = len - batch.len();
+        match recv.read_buf(&mut (&mut *batch).limit(missing)).await {
+            Ok(0) | Err(_) => return Err(End::Gone),
+            Ok(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// As [`check`], of a batch of a stream; `producer` is who numbers them.
+fn check_of_stream(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
+    let (header, numbering) = check(batch)?;
+    if numbering.map(|numbering| numbering.producer) != producer {
+        let message = "the batch names another producer than its stream";
+        return Err(RequestError::new(ErrorCode::InvalidBatch, message));
+    }
+    Ok(header)
+}
+
+/// The answering half: writes answers in order, as many at once as are there, until no more can come.
+async fn answer_all(
+    context: &Context,
+    unanswered: &Unanswered,
+    mut replies: mpsc::Receiver<ProduceReply>,
+    send: &mut SendStream,
+) -> Result<(), End> {
+    let mut ready = Vec::with_capacity(WINDOW);
+    let mut bytes = Vec::new();
+    while replies.recv_many(&mut ready, WINDOW).await > 0 {
+        let mut refused = None;
+        for reply in ready.drain(..) {
+            match reply {
+                Ok(ack) => {
+                    Answer::Ack(ack).encode(&mut bytes);
+                    context.metrics.produce_batches.increment(1);
+                    if let Some(since) = unanswered.answered() {
+                        context.metrics.produce_seconds.record(since.elapsed());
+                    }
+                }
+                Err(error) => refused = refused.or(Some(error)),
+            }
+        }
+        send.write_all(&bytes).await.map_err(|_| End::Gone)?;
+        bytes.clear();
+        if let Some(error) = refused {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::batch::{BatchBuilder, Compression, Record};
+    use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+
+    use super::*;
+
+    fn batch() -> Vec<u8> {
+        let mut builder = BatchBuilder::new(Compression::None);
+        let record = Record { value: Some("v".into()), ..Record::default() };
+        builder.push(&record, Timestamp(1)).expect("a small record fits");
+        builder.finish().expect("nothing to compress").to_vec()
+    }
+
+    fn prefix(len_field: i32) -> [u8; PREFIX_LEN] {
+        let mut prefix = [0; PREFIX_LEN];
+        prefix[8..].copy_from_slice(&len_field.to_be_bytes());
+        prefix
+    }
+
+    #[test]
+    fn a_length_is_judged_before_anything_is_received_for_it() {
+        let code = |field, max| batch_len(&prefix(field), max).map_err(|error| error.code);
+        assert_eq!(code(100, 1024), Ok(112));
+        assert_eq!(code(1013, 1024), Err(ErrorCode::RecordTooLarge));
+        assert_eq!(code(i32::MAX, usize::MAX), Err(ErrorCode::RecordTooLarge));
+        assert_eq!(code(-1, 1024), Err(ErrorCode::InvalidBatch));
+        assert_eq!(code(10, 1024), Err(ErrorCode::InvalidBatch), "shorter than a header");
+    }
+
+    #[test]
+    fn a_damaged_batch_may_be_sent_again_and_a_wrong_one_may_not() {
+        let intact = batch();
+        assert!(check_of_stream(&intact, None).is_ok());
+        let mut damaged = intact.clone();
+        *damaged.last_mut().expect("not empty") ^= 1;
+        assert_eq!(check_of_stream(&damaged, None).map_err(|error| error.code), Err(ErrorCode::CorruptBatch));
+        let mut other_format = intact;
+        other_format[16] = 1;
+        assert_eq!(
+            check_of_stream(&other_format, None).map_err(|error| error.code),
+            Err(ErrorCode::InvalidBatch)
+        );
+    }
+
+    #[test]
+    fn a_batch_is_its_streams_producers_or_nobodys() {
+        let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(1) };
+        let mut numbered = batch();
+        quire_protocol::batch::number(&mut numbered, producer, Sequence(5));
+        let code =
+            |batch: &[u8], producer| check_of_stream(batch, producer).map(|_| ()).map_err(|error| error.code);
+        assert_eq!(code(&numbered, Some(producer)), Ok(()));
+        assert_eq!(code(&batch(), None), Ok(()));
+        let refused = Err(ErrorCode::InvalidBatch);
+        assert_eq!(code(&numbered, None), refused, "nobody said who numbers it");
+        assert_eq!(code(&batch(), Some(producer)), refused);
+        let later = ProducerIdentity { epoch: ProducerEpoch(2), ..producer };
+        assert_eq!(code(&numbered, Some(later)), refused);
+    }
+}

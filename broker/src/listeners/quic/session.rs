@@ -1,0 +1,35 @@
+//! What the streams of one connection share.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quinn::{Connection, VarInt};
+
+use super::permits::StreamPermits;
+use crate::handlers::caller::Caller;
+
+/// One client's connection, as its streams see it.
+pub(super) struct Session {
+    pub(super) caller: Caller,
+    pub(super) connection: Connection,
+    pub(super) permits: StreamPermits,
+    greeted: AtomicBool,
+}
+
+impl Session {
+    pub(super) fn new(caller: Caller, connection: Connection) -> Session {
+        Session { caller, connection, permits: StreamPermits::new(), greeted: AtomicBool::new(false) }
+    }
+
+    /// Marks the hello exchange as done, which permits everything else.
+    pub(super) fn greet(&self) {
+        if let Some(first) = self.permits.greeted() {
+            self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
+        }
+        self.greeted.store(true, Ordering::Release);
+    }
+
+    /// Whether the hello exchange is done.
+    pub(super) fn is_greeted(&self) -> bool {
+        self.greeted.load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,43 @@
+//! Takes the TCP addresses before anything is opened, so that a port in use is reported at once.
+
+use std::io;
+use std::net::SocketAddr;
+
+use super::error::StartError;
+use crate::config::Config;
+use crate::listeners::http::AdminListener;
+use crate::listeners::kafka::KafkaListener;
+
+pub(super) async fn bind_admin(
+    listen: Option<SocketAddr>,
+) -> Result<Option<(AdminListener, SocketAddr)>, StartError> {
+    let Some(address) = listen else { return Ok(None) };
+    let listening = |source| StartError::Listen { address, source };
+    let listener = AdminListener::bind(address).await.map_err(listening)?;
+    let bound = listener.address().map_err(listening)?;
+    if !bound.ip().is_loopback() {
+        tracing::warn!(address = %bound, "the admin server has no access control and is not on loopback");
+    }
+    Ok(Some((listener, bound)))
+}
+
+pub(super) async fn bind_kafka(config: &Config) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
+    let mut listeners = Vec::new();
+    for listen in &config.additions().kafka.listen {
+        let listening = |source| StartError::Listen { address: listen.address, source };
+        let listener = match KafkaListener::bind(listen.clone()).await {
+            Err(error) if listen.is_optional && error.kind() == io::ErrorKind::AddrInUse => continue,
+            bound => bound.map_err(listening)?,
+        };
+        let address = listener.address().map_err(listening)?;
+        if !address.ip().is_loopback() {
+            tracing::warn!(
+                %address, principal = listen.principal,
+                "Kafka's clients are neither encrypted nor authenticated here: everybody who reaches the port has this \
+                 principal's permissions"
+            );
+        }
+        listeners.push((listener, address));
+    }
+    Ok(listeners)
+}

@@ -1,0 +1,149 @@
+//! Opens the metadata and the partitions' logs, and closes them.
+
+use std::sync::Arc;
+
+use quire_engine::controller::RegisterBroker;
+use quire_protocol::limits;
+use quire_storage::disk::Disk;
+use tokio::sync::{mpsc, watch};
+
+use super::credentials::certificate_names;
+use super::error::StartError;
+use crate::clock::SystemClock;
+use crate::cluster::{Cluster, ClusterOptions};
+use crate::config::{Config, HostPort};
+use crate::identity::DataDirectory;
+use crate::metadata_log::Metadata;
+use crate::metrics::Metrics;
+use crate::net::endpoint::HeldSocket;
+use crate::random::random;
+use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
+use crate::tls::clients::BrokerCertificate;
+use crate::tls::member::Member;
+use crate::tls::peers::Revoked;
+
+/// Everything that has files open.
+pub(super) struct Logs {
+    pub(super) clock: SystemClock,
+    pub(super) shards: Shards,
+    pub(super) cluster: Box<Cluster>,
+    pub(super) directory: DataDirectory,
+}
+
+/// What is left of [`Logs`] once no file is open any more.
+pub(super) struct ClosedLogs {
+    pub(super) partitions: usize,
+    pub(super) is_clean: bool,
+    /// See [`Cluster::close`].
+    pub(super) socket_for_brokers: Option<HeldSocket>,
+    /// No other broker has it before this is dropped.
+    pub(super) directory: DataDirectory,
+}
+
+/// What the logs are opened with.
+pub(super) struct Opening<'a> {
+    pub(super) config: &'a Config,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) directory: DataDirectory,
+    pub(super) clock: SystemClock,
+    pub(super) member: &'a Member,
+    pub(super) certificate: Arc<BrokerCertificate>,
+    pub(super) revoked: Arc<Revoked>,
+    pub(super) advertised: &'a HostPort,
+    pub(super) metrics: &'a Metrics,
+}
+
+impl Opening<'_> {
+    fn registration(&self) -> RegisterBroker {
+        let identity = &self.directory.identity;
+        RegisterBroker {
+            cluster_id: identity.cluster_id.clone(),
+            broker: identity.broker,
+            incarnation: random(),
+            directory: identity.directory,
+            host: self.advertised.host.clone(),
+            port: self.advertised.port,
+            rack: self.config.rack.clone(),
+            ..RegisterBroker::default()
+        }
+    }
+
+    /// Opens the metadata, starts the shards that follow it, and registers the broker in it.
+    pub(super) async fn open(self) -> Result<Logs, StartError> {
+        let (clock, member) = (self.clock.clone(), self.member);
+        let mut cluster = Cluster::start(ClusterOptions {
+            config: self.config,
+            disk: Arc::clone(&self.disk),
+            clock: clock.clone(),
+            identity: &self.directory.identity,
+            member,
+            certificate: Arc::clone(&self.certificate),
+            revoked: Arc::clone(&self.revoked),
+            names: certificate_names(self.config),
+        })
+        .await?;
+        let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
+        let (outgoing, wanted) = mpsc::unbounded_channel();
+        let shards = self.start_shards(clock.clone(), metadata, cluster.registration(), outgoing)?;
+        let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
+        cluster.replicate(broker, &partitions, wanted);
+        // Replicas that may lack records are reported with the registration, so their logs are opened first. The only broker has no other
+        // replicas to compare with, and serves each partition as soon as its log is open.
+        if !cluster.is_only_broker(broker) {
+            partitions.all_opened().await;
+        }
+        let peer = cluster.peer_address(self.config);
+        let registration = RegisterBroker {
+            peer_host: peer.host,
+            peer_port: peer.port,
+            node: cluster.metadata.node_id(),
+            suspects: partitions.suspects(),
+            ..self.registration()
+        };
+        cluster.register(registration, &partitions, self.config.cluster.session).await?;
+        cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
+        cluster.unfenced().await;
+        Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
+    }
+
+    fn start_shards(
+        &self,
+        clock: SystemClock,
+        metadata: Arc<dyn Metadata>,
+        registration: watch::Receiver<Option<u64>>,
+        outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
+    ) -> Result<Shards, StartError> {
+        let options = ShardsOptions {
+            broker: self.directory.identity.broker,
+            disk: Arc::clone(&self.disk),
+            dir: self.config.data_dir.join("topics"),
+            shards: self.config.shards,
+            clock: Arc::new(clock),
+            retention_interval: ShardsOptions::RETENTION_INTERVAL,
+            deletion_grace: self.config.deletion_grace,
+            replica_lag: self.config.cluster.replica_lag,
+            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            scrub: ScrubOptions {
+                bytes_per_second: self.config.scrub.bytes_per_second,
+                interval: self.config.scrub.interval,
+            },
+            registration,
+            outgoing,
+            metrics: Arc::clone(&self.metrics.shards),
+        };
+        Shards::start(options, metadata).map_err(StartError::Threads)
+    }
+}
+
+impl Logs {
+    pub(super) async fn close(self) -> ClosedLogs {
+        let closed = self.shards.close().await;
+        let (is_clean, socket_for_brokers) = self.cluster.close().await;
+        ClosedLogs {
+            partitions: closed.partitions,
+            is_clean: is_clean && closed.clean == closed.partitions,
+            socket_for_brokers,
+            directory: self.directory,
+        }
+    }
+}
