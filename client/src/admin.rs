@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
@@ -21,10 +21,10 @@ pub use groups::{
     MemberPartition, ProgressLog, RemovedMember,
 };
 
-use crate::Client;
+use crate::client::Client;
 use crate::connection::{Connection, broker_error};
 use crate::error::Error;
-use crate::offsets;
+use crate::offsets::{self, PartitionOffset};
 use crate::position::Position;
 
 /// A topic to be created.
@@ -207,21 +207,6 @@ impl PartitionDescription {
     }
 }
 
-/// Where a position lies in one partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PartitionOffset {
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The offset of the position.
-    pub offset: Offset,
-    /// The timestamp of the record there, where a time was looked for and found.
-    pub timestamp: Option<Timestamp>,
-    /// The oldest offset still there.
-    pub log_start: Offset,
-    /// The first offset not yet committed.
-    pub high_watermark: Offset,
-}
-
 /// A broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
@@ -250,6 +235,13 @@ pub struct ClusterDescription {
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
+}
+
+impl Client {
+    /// Topics and the cluster.
+    pub fn admin(&self) -> Admin {
+        Admin::new(self.clone())
+    }
 }
 
 impl Admin {

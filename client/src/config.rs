@@ -7,7 +7,12 @@ use quire_protocol::limits;
 use crate::error::Error;
 use crate::retry::Backoff;
 use crate::sockets::Sockets;
-use crate::streams::PARTITION_STREAMS_MAX;
+
+/// Ended streams that a broker may not have replaced yet: QUIC announces new ones by the eighth, to save packets.
+const UNANNOUNCED_MAX: u32 = limits::STREAMS_MAX / 8;
+/// Most streams that are always there and not left to requests.
+pub(crate) const PARTITION_STREAMS_MAX: usize =
+    (limits::STREAMS_MAX - UNANNOUNCED_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
 
 /// How long a client waits for brokers, and how it comes back to them. The defaults suit a LAN and a WAN.
 #[derive(Debug, Clone)]

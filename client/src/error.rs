@@ -3,11 +3,13 @@
 //! [`Error`] is about brokers and the way to them; producing ([`crate::SendError`]) and consuming
 //! ([`crate::ConsumeError`]) have their own, which carry it where it is the cause.
 
+mod profile;
+
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 
-use crate::profile::ProfileError;
+pub use profile::ProfileError;
 
 /// Why a broker could not be asked, or what it answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

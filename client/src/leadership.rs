@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::PartitionIndex;
 
-use crate::Client;
+use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
 /// Without any answer for so long, other brokers are asked who leads.

@@ -107,6 +107,8 @@
 
 mod admin;
 mod answers;
+mod client;
+mod clock;
 mod config;
 mod connection;
 mod consumer;
@@ -129,21 +131,24 @@ mod transport;
 pub use admin::{
     Acl, AclOperation, Admin, Broker, BrokerState, BrokerStatus, ClusterDescription, ClusterReport,
     ClusterStatus, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState,
-    GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove, PartitionOffset,
-    ProgressLog, RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDescription, TopicSummary,
+    GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove, ProgressLog,
+    RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDescription, TopicSummary,
     UnwritableBroker, WrongClock,
 };
+pub use client::Client;
+pub use clock::now;
 pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT};
 pub use consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, PartitionChain, PartitionLag};
-pub use error::Error;
+pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
+pub use offsets::PartitionOffset;
 pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
     Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, RecordMetadata, SendError,
 };
-pub use profile::{PROFILE_VARIABLE, Profile, ProfileError};
+pub use profile::{PROFILE_VARIABLE, Profile};
 pub use replay::{
     Extent, InvalidSpeed, Rehearsal, Replay, ReplayBuilder, ReplayControl, ReplayPosition, Speed,
 };
@@ -157,138 +162,3 @@ pub use quire_protocol::stream::Acks;
 pub use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 };
-
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use futures_util::future::BoxFuture;
-
-use connection::Brokers;
-use metadata::Metadata;
-use patience::Hindrance;
-use transport::Transport;
-
-/// The time, as records have it: of this machine's clock.
-pub fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-}
-
-/// A client of one cluster. Cheap to clone; clones share their connections.
-#[derive(Debug, Clone)]
-pub struct Client {
-    shared: Arc<Shared>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    brokers: Arc<Brokers>,
-    metadata: Metadata,
-    cluster_id: String,
-    principal: String,
-}
-
-impl Client {
-    /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that answers, with the certificates of the default profile.
-    ///
-    /// # Errors
-    /// If there is no such profile, nobody answers, or one side refuses the other's certificate.
-    pub async fn connect(address: &str) -> Result<Client, Error> {
-        Client::connect_with(Profile::load(None)?.at(address)).await
-    }
-
-    /// Connects with this profile.
-    ///
-    /// # Errors
-    /// If the profile is incomplete, nobody answers, or one side refuses the other's certificate.
-    pub async fn connect_with(profile: Profile) -> Result<Client, Error> {
-        Client::connect_configured(profile, ClientConfig::default()).await
-    }
-
-    /// Connects with this profile and these settings.
-    ///
-    /// # Errors
-    /// As [`Client::connect_with`].
-    pub async fn connect_configured(profile: Profile, config: ClientConfig) -> Result<Client, Error> {
-        Client::connecting(profile, config).await
-    }
-
-    /// Boxed, so that connections are compiled with this crate, and not again with each program that has one.
-    fn connecting(profile: Profile, config: ClientConfig) -> BoxFuture<'static, Result<Client, Error>> {
-        Box::pin(Client::open(profile, config))
-    }
-
-    async fn open(profile: Profile, config: ClientConfig) -> Result<Client, Error> {
-        let transport = Transport::new(&profile, &config)?;
-        let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, transport, config));
-        let addresses: Vec<_> = profile.parsed_addresses()?.iter().map(ToString::to_string).collect();
-        let what = format!("waiting for a broker at {}", addresses.join(", "));
-        let connection = patience::with_warnings(&what, &Hindrance::default(), brokers.any()).await?;
-        let shared = Shared {
-            metadata: Metadata::new(Arc::clone(&brokers)),
-            brokers,
-            cluster_id: connection.greeting.cluster_id.clone(),
-            principal: connection.greeting.principal.clone(),
-        };
-        Ok(Client { shared: Arc::new(shared) })
-    }
-
-    /// A producer's settings, to be built.
-    pub fn producer(&self) -> ProducerBuilder {
-        ProducerBuilder::new(self.clone())
-    }
-
-    /// A consumer's settings, to be built.
-    pub fn consumer(&self) -> ConsumerBuilder {
-        ConsumerBuilder::new(self.clone())
-    }
-
-    /// A replay's settings, to be built.
-    pub fn replay(&self) -> ReplayBuilder {
-        ReplayBuilder::new(self.clone())
-    }
-
-    /// Topics and the cluster.
-    pub fn admin(&self) -> Admin {
-        Admin::new(self.clone())
-    }
-
-    /// The cluster's id, as the broker told it at connecting.
-    pub fn cluster_id(&self) -> &str {
-        &self.shared.cluster_id
-    }
-
-    /// The principal the broker authenticated this client as.
-    pub fn principal(&self) -> &str {
-        &self.shared.principal
-    }
-
-    /// Closes every connection, and waits until the brokers were told. What still uses the client fails, or connects
-    /// again: close producers and drop consumers first.
-    pub async fn close(&self) {
-        self.shared.brokers.close().await;
-    }
-
-    /// One that has never connected, for tests of what is done beside the connections.
-    #[cfg(test)]
-    pub(crate) fn of_nobody() -> Client {
-        let key = rcgen::KeyPair::generate().expect("a key");
-        let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
-        let profile = Profile::new("quire://localhost").authority_pem(certificate);
-        let config = ClientConfig::default();
-        let transport = Transport::new(&profile, &config).expect("a usable profile");
-        let addresses = profile.parsed_addresses().expect("an address");
-        let brokers = Arc::new(Brokers::new(addresses, transport, config));
-        let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared = Shared { brokers, metadata, cluster_id: String::new(), principal: String::new() };
-        Client { shared: Arc::new(shared) }
-    }
-
-    pub(crate) fn brokers(&self) -> &Brokers {
-        &self.shared.brokers
-    }
-
-    pub(crate) fn metadata(&self) -> &Metadata {
-        &self.shared.metadata
-    }
-}

@@ -9,8 +9,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp};
 use tokio::time::sleep_until;
 
-use crate::Client;
-use crate::admin::PartitionOffset;
+use crate::client::Client;
 use crate::connection::broker_error;
 use crate::error::Error;
 use crate::leadership;
@@ -18,6 +17,21 @@ use crate::metadata::TopicMetadata;
 use crate::patience::{self, Hindrance};
 use crate::position::Position;
 use crate::retry::{Jitter, Retry};
+
+/// Where a position lies in one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartitionOffset {
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The offset of the position.
+    pub offset: Offset,
+    /// The timestamp of the record there, where a time was looked for and found.
+    pub timestamp: Option<Timestamp>,
+    /// The oldest offset still there.
+    pub log_start: Offset,
+    /// The first offset not yet committed.
+    pub high_watermark: Offset,
+}
 
 /// Most partitions asked about in one request.
 const PARTITIONS_PER_REQUEST: usize = 2048;

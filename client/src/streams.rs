@@ -8,16 +8,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quire_protocol::limits;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-use crate::config::ClientConfig;
+use crate::config::{ClientConfig, PARTITION_STREAMS_MAX};
 
-/// Ended streams that a broker may not have replaced yet: QUIC announces new ones by the eighth, to save packets.
-const UNANNOUNCED_MAX: u32 = limits::STREAMS_MAX / 8;
-/// Most streams that are always there and not left to requests.
-pub(crate) const PARTITION_STREAMS_MAX: usize =
-    (limits::STREAMS_MAX - UNANNOUNCED_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
 /// Streams that consumers leave to producers, who can share them; at most half of all.
 const LEFT_TO_PRODUCERS: usize = 96;
 
@@ -150,7 +144,7 @@ mod tests {
     /// Brokers assume this for members of groups that do not report what they can read.
     #[test]
     fn a_client_can_consume_so_many_partitions_by_default() {
-        assert_eq!(consume_max(&ClientConfig::default()), limits::GROUP_MEMBER_READS_DEFAULT);
+        assert_eq!(consume_max(&ClientConfig::default()), quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT);
     }
 
     #[tokio::test]

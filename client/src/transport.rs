@@ -20,8 +20,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::timeout;
 
 use crate::config::{Address, Cipher, ClientConfig};
-use crate::error::Error;
-use crate::profile::{Profile, ProfileError};
+use crate::error::{Error, ProfileError};
+use crate::profile::Profile;
 use crate::sockets::Sockets;
 
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.

@@ -4,9 +4,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client};
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, quoted};
 
 /// What to do with rights.

@@ -1,8 +1,5 @@
 //! The command line as a whole: its commands in groups, and what every command takes.
 
-use std::path::PathBuf;
-
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -48,19 +45,6 @@ impl Common {
         let from_environment = || std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty());
         self.profile.clone().or_else(from_environment)
     }
-}
-
-/// Reads a path; `~` before it is the home folder.
-pub fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(quire_broker::config::from_home)
-}
-
-/// Answers as JSON.
-#[derive(Debug, Clone, Copy, Args)]
-pub struct JsonArg {
-    /// Answer in JSON, one object a line
-    #[arg(long)]
-    pub json: bool,
 }
 
 /// Every command.

@@ -10,19 +10,16 @@ use quire_client::Profile;
 use quire_protocol::limits;
 use sd_notify::NotifyState;
 
-use crate::args::path;
 use crate::cluster;
-use crate::dev;
-use crate::embedded;
+use crate::embedded::{self, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
+use crate::flags::path;
 use crate::output;
 use crate::secret_file;
 use crate::signals::{self, StopSignals};
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN: &str = "join-token";
-/// The file in a data directory with what clients need.
-pub(crate) const CLIENT_PROFILE: &str = "client-profile.toml";
 
 /// Run a broker: a cluster of one, or one of several.
 #[derive(Debug, Args)]
@@ -121,7 +118,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
     let (data, listens_as_told) = (config.data_dir.clone(), config.network.advertise.clone());
-    let is_new = dev::is_new(&data);
+    let is_new = embedded::is_new(&data);
     let starting = Broker::from_config(config);
     let Some(broker) = embedded::start(starting, &mut stop).await? else { return Ok(Exit::Done) };
     if is_new {
@@ -141,7 +138,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     tell_service_manager(NotifyState::Stopping);
     stop.force_on_next();
     let report = broker.shutdown().await;
-    output::note(&dev::stopping(&report));
+    output::note(&embedded::stopping(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 

@@ -15,11 +15,10 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::args::{JsonArg, path};
-use crate::broker::CLIENT_PROFILE;
 use crate::connect;
-use crate::dev;
+use crate::embedded::{self, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
+use crate::flags::{JsonArg, path};
 use crate::output;
 
 /// The profile that is written unless another is named.
@@ -205,7 +204,7 @@ fn read_profile(data: &Path) -> Result<Profile, Failure> {
     if file.exists() {
         return Ok(Profile::load_file(&file)?);
     }
-    if dev::is_new(data) {
+    if embedded::is_new(data) {
         return Err(Failure::failed(format!("{} holds no broker", data.display()))
             .hint("name the data directory of a broker that was started on this machine"));
     }

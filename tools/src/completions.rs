@@ -4,7 +4,7 @@ use clap::Args;
 use clap_complete::Shell;
 
 use crate::failure::{Exit, Failure};
-use crate::{args, output};
+use crate::output;
 
 /// Prints a completion script: bash: quire completions bash > ~/.local/share/bash-completion/completions/quire
 #[derive(Debug, Args)]
@@ -17,13 +17,13 @@ pub struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Writes the script to standard output.
+/// Writes the script for this command line to standard output.
 ///
 /// # Errors
 /// If it can not be written.
-pub fn run(args: &CompletionsArgs) -> Result<Exit, Failure> {
+pub fn run(args: &CompletionsArgs, mut command: clap::Command) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut args::command(), "quire", &mut script);
+    clap_complete::generate(args.shell, &mut command, "quire", &mut script);
     output::print(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Done)
 }

@@ -7,19 +7,17 @@ mod group;
 mod sources;
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt;
-use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, PartitionIndex, Position,
-};
+use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, Position};
 use quire_protocol::limits;
 use tokio::time::timeout;
 
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::PartitionRange;
 use crate::output::{self, counted};
 use crate::position::PositionArg;
 use crate::record_format::{self, Shown, Template};
@@ -134,35 +132,6 @@ impl ConsumeArgs {
     fn follows(&self, on_terminal: bool) -> bool {
         let bounded = self.until.is_some() || self.count.is_some();
         self.follow || (!self.no_follow && !bounded && on_terminal)
-    }
-}
-
-/// One partition, or all from one to another.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PartitionRange {
-    first: u32,
-    last: u32,
-}
-
-impl PartitionRange {
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionIndex> + use<> {
-        (self.first..=self.last).map(PartitionIndex)
-    }
-}
-
-impl FromStr for PartitionRange {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<PartitionRange, String> {
-        let number = |text: &str| text.parse::<u32>().ok();
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let range = number(first).zip(number(last)).filter(|(first, last)| first <= last);
-        let (first, last) = range.ok_or("write a partition, e.g. 3, or a range of them, e.g. 0-99")?;
-        // No topic has more, and a list is made of what is asked for.
-        if last - first >= limits::TOPIC_PARTITIONS_MAX {
-            return Err(format!("a topic has at most {} partitions", limits::TOPIC_PARTITIONS_MAX));
-        }
-        Ok(PartitionRange { first, last })
     }
 }
 
@@ -488,7 +457,7 @@ mod tests {
             .collect();
         assert_eq!(read, [1, 2, 5, 6, 7]);
         for wrong in ["5-3", "-", "x", "1-", "0-4294967295"] {
-            assert!(PartitionRange::from_str(wrong).is_err(), "{wrong}");
+            assert!(wrong.parse::<PartitionRange>().is_err(), "{wrong}");
         }
     }
 

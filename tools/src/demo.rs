@@ -11,9 +11,9 @@ use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Position, Record, Timestamp};
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::embedded;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::flights::{self, Tally, Totals};
 use crate::output::{self, Align, Palette, Table, thousands, thousands_signed};
 use crate::progress::{self, Progress};

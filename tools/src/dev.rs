@@ -9,15 +9,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quire_broker::config::listen_address;
-use quire_broker::{Broker, Builder, ShutdownReport};
+use quire_broker::{Broker, Builder};
 use quire_client::{DEFAULT_PORT, Profile};
 use serde::Serialize;
 
-use crate::args::{JsonArg, path};
-use crate::broker::CLIENT_PROFILE;
-use crate::embedded;
+use crate::embedded::{self, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
-use crate::output::{self, Palette, counted};
+use crate::flags::{JsonArg, path};
+use crate::output::{self, Palette};
 use crate::signals::{self, StopSignals};
 use crate::time;
 
@@ -26,8 +25,6 @@ const ADMIN_PORT: u16 = 9644;
 const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 /// Ports that others of ours have by default: peers, and Kafka's clients.
 const PORTS_SPOKEN_FOR: &[u16] = &[9441, KAFKA.port()];
-/// The part of a data directory that every broker has.
-const METADATA: &str = "metadata";
 /// How far the next free port is looked for.
 const PORTS_TRIED: u16 = 100;
 /// The profile that is written unless another is named, and the folder that data is kept in.
@@ -79,7 +76,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
         .listen(args.listen.map_or_else(|| next_free(DEFAULT_PORT, is_free_udp), Ok)?)
         .admin(Some(args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?));
     let builder = with_kafka(args, builder)?;
-    let is_new = is_new(data.path());
+    let is_new = embedded::is_new(data.path());
     let Some(broker) = embedded::start(builder.start(), &mut stop).await? else { return Ok(Exit::Done) };
     embedded::keep_profile(&embedded::profile(&broker), &data.path().join(CLIENT_PROFILE));
     let profile = WrittenProfile::of(name, &broker)?;
@@ -91,7 +88,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     if args.ephemeral {
         remove_profile(&written, &address);
     }
-    output::note(&stopping(&report));
+    output::note(&embedded::stopping(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 
@@ -106,11 +103,6 @@ fn with_kafka(args: &DevArgs, builder: Builder) -> Result<Builder, Failure> {
         None if args.no_kafka => Ok(builder),
         None => Ok(builder.kafka_if_free(KAFKA)),
     }
-}
-
-/// Whether no broker ever ran in a data directory: its path may be mistyped.
-pub fn is_new(data: &Path) -> bool {
-    !data.join(METADATA).exists()
 }
 
 /// Takes away the profile of a broker whose data is gone, unless it leads to another one by now.
@@ -269,21 +261,9 @@ fn short(path: &Path) -> String {
     }
 }
 
-/// `stopping: 2 clients told, 8 partitions synced, clean (41 ms)`
-pub fn stopping(report: &ShutdownReport) -> String {
-    format!(
-        "stopping: {} told, {} synced, {} ({})",
-        counted(report.connections as u64, "client"),
-        counted(report.partitions as u64, "partition"),
-        if report.clean { "clean" } else { "NOT clean: the next start recovers" },
-        time::show_took(report.took)
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn a_taken_port_is_passed_over() {
@@ -298,12 +278,5 @@ mod tests {
         let free = |_| Ok(());
         assert_eq!(next_free(9441, free).map(|address| address.port()), Ok(9442));
         assert!(next_free(9440, |_| Err(io::ErrorKind::AddrInUse.into())).is_err());
-    }
-
-    #[test]
-    fn the_last_line_says_what_was_stopped() {
-        let report =
-            ShutdownReport { connections: 2, partitions: 1, clean: true, took: Duration::from_millis(41) };
-        assert_eq!(stopping(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
     }
 }

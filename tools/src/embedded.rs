@@ -4,12 +4,18 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use quire_broker::{Broker, DataDirectoryError, StartError};
+use quire_broker::{Broker, DataDirectoryError, ShutdownReport, StartError};
 use quire_client::Profile;
 
 use crate::failure::{Failure, describe_io};
-use crate::output;
+use crate::output::{self, counted};
 use crate::signals::StopSignals;
+use crate::time;
+
+/// The file in a data directory with what clients need.
+pub const CLIENT_PROFILE: &str = "client-profile.toml";
+/// The part of a data directory that every broker has.
+const METADATA: &str = "metadata";
 
 /// Starts a broker, unless it is to stop before that is done: then `None`. A log that is being recovered is left as it
 /// is, for the next start.
@@ -90,9 +96,34 @@ pub fn explain_start(error: &StartError) -> Failure {
     Failure::failed(what).hint(next)
 }
 
+/// Whether no broker ever ran in a data directory: its path may be mistyped.
+pub fn is_new(data: &Path) -> bool {
+    !data.join(METADATA).exists()
+}
+
+/// `stopping: 2 clients told, 8 partitions synced, clean (41 ms)`
+pub fn stopping(report: &ShutdownReport) -> String {
+    format!(
+        "stopping: {} told, {} synced, {} ({})",
+        counted(report.connections as u64, "client"),
+        counted(report.partitions as u64, "partition"),
+        if report.clean { "clean" } else { "NOT clean: the next start recovers" },
+        time::show_took(report.took)
+    )
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn the_last_line_says_what_was_stopped() {
+        let report =
+            ShutdownReport { connections: 2, partitions: 1, clean: true, took: Duration::from_millis(41) };
+        assert_eq!(stopping(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
+    }
 
     #[test]
     fn a_taken_port_is_named_with_a_way_out() {

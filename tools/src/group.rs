@@ -14,9 +14,9 @@ use quire_client::{Client, Error, ErrorCode, GroupState, GroupSummary, Groups};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
 use crate::time;

@@ -6,6 +6,7 @@
 
 pub mod args;
 pub mod failure;
+pub mod flags;
 pub mod flights;
 pub mod help;
 pub mod input_kind;
@@ -13,8 +14,10 @@ pub mod input_source;
 pub mod output;
 pub mod position;
 pub mod progress;
+pub mod random;
 pub mod record_format;
 pub mod record_input;
+pub mod schedule;
 pub mod secret_file;
 pub mod signals;
 pub mod time;
@@ -49,7 +52,7 @@ use failure::{Exit, Failure};
 pub fn run(cli: Cli) -> Exit {
     logging::start(&cli);
     let outcome = match cli.command {
-        Command::Completions(args) => completions::run(&args),
+        Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),
         command => {
             output::set_verbose(cli.common.verbose > 0);
@@ -77,7 +80,7 @@ async fn dispatch(profile: Option<&str>, command: Command) -> Result<Exit, Failu
         Command::Replay(args) => replay::run(profile, &args).await,
         Command::Drill(args) => drill::run(profile, &args).await,
         Command::Bench(command) => bench::run(profile, &command).await,
-        Command::Completions(args) => completions::run(&args),
+        Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),
     }
 }

@@ -13,8 +13,8 @@ use quire_protocol::frame::Chain;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::InspectError;
 
-use crate::args::{JsonArg, path};
 use crate::failure::{Exit, Failure, describe_io};
+use crate::flags::{JsonArg, path};
 use crate::output;
 
 /// What to do with logs on this machine's disk. The broker need not run.

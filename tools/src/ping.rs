@@ -7,9 +7,9 @@ use quire_client::{Broker, Client, Error, Profile};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted};
 
 /// Requests to each broker; the fastest counts.

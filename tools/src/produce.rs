@@ -21,9 +21,9 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::args::{JsonArg, path};
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::{JsonArg, path};
 use crate::input_kind::Invocation;
 use crate::input_source::InputSource;
 use crate::obstacles;

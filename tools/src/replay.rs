@@ -12,7 +12,6 @@ pub mod keyboard;
 pub mod status;
 
 use std::io::{self, IsTerminal, Write};
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -24,8 +23,9 @@ use quire_protocol::quantity;
 use serde::Serialize;
 
 use crate::connect;
-use crate::consume::{self, Form, PartitionRange, RECORDS_BETWEEN_LOOKS, RecordWriter};
+use crate::consume::{self, Form, RECORDS_BETWEEN_LOOKS, RecordWriter};
 use crate::failure::{Exit, Failure};
+use crate::flags::{HeaderArg, PartitionRange};
 use crate::output::{self, counted, thousands};
 use crate::position::PositionArg;
 use crate::record_format::Template;
@@ -150,26 +150,6 @@ fn speed(text: &str) -> Result<f64, String> {
     match quantity::number(text.trim().trim_end_matches(['x', 'X', '×'])) {
         Some(factor) if factor.is_finite() && factor > 0.0 => Ok(factor),
         _ => Err("write how many times as fast, a number above 0: 10, or 0.5; or use --flat-out".into()),
-    }
-}
-
-/// A header that records must have.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HeaderArg {
-    pub(crate) name: String,
-    pub(crate) value: String,
-}
-
-impl FromStr for HeaderArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<HeaderArg, String> {
-        match text.split_once('=') {
-            Some((name, value)) if !name.is_empty() => {
-                Ok(HeaderArg { name: name.to_owned(), value: value.to_owned() })
-            }
-            _ => Err("write the header's name and its value, e.g. carrier=UA".into()),
-        }
     }
 }
 

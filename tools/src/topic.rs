@@ -12,9 +12,9 @@ use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, Top
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
 use crate::time;

@@ -9,7 +9,7 @@ use quire_protocol::stream::Start;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition, limits};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::Client;
+use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
 use super::cursor::{Bound, Cursor};

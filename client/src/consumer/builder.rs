@@ -8,12 +8,10 @@ use quire_protocol::stream::Start;
 use quire_protocol::{Offset, PartitionIndex, limits};
 use tokio::task::JoinSet;
 
-use crate::Client;
-use crate::admin::PartitionOffset;
-use crate::group::GroupConsumerBuilder;
+use crate::client::Client;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, Refused, Waiting};
+use crate::offsets::{self, PartitionOffset, Refused, Waiting};
 use crate::position::Position;
 use crate::streams;
 
@@ -30,8 +28,8 @@ const LEADER_TIME_MAX: Duration = Duration::from_secs(2);
 /// A consumer's settings.
 #[derive(Debug, Clone)]
 pub struct ConsumerBuilder {
-    client: Client,
-    options: ConsumerOptions,
+    pub(crate) client: Client,
+    pub(crate) options: ConsumerOptions,
 }
 
 #[derive(Debug, Clone)]
@@ -45,6 +43,13 @@ pub(crate) struct ConsumerOptions {
     pub memory_bytes: usize,
     pub retry_timeout: Duration,
     pub rack: Option<String>,
+}
+
+impl Client {
+    /// A consumer's settings, to be built.
+    pub fn consumer(&self) -> ConsumerBuilder {
+        ConsumerBuilder::new(self.clone())
+    }
 }
 
 impl ConsumerBuilder {
@@ -68,21 +73,6 @@ impl ConsumerBuilder {
     pub fn topic(mut self, topic: impl Into<String>) -> ConsumerBuilder {
         self.options.topic = topic.into();
         self
-    }
-
-    /// Consumes as a member of this group instead, which says which partitions. Topic, [`ConsumerBuilder::from`], rack, memory and
-    /// retry timeout stay what they are.
-    pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
-        let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, .. } = self.options;
-        let builder = GroupConsumerBuilder::new(self.client, name.into())
-            .from(from)
-            .memory_bytes(memory_bytes)
-            .retry_timeout(retry_timeout)
-            .rack(rack.unwrap_or_default());
-        match topic.is_empty() {
-            true => builder,
-            false => builder.topics([topic]),
-        }
     }
 
     /// Only these partitions. Default all.

@@ -11,8 +11,8 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, 
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use tokio::time::{sleep_until, timeout};
 
-use crate::Client;
 use crate::answers::{self, AnswerStream, Refused};
+use crate::client::Client;
 use crate::connection::Connection;
 use crate::error::Error;
 use crate::leadership;

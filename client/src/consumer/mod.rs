@@ -26,6 +26,7 @@ mod slow;
 
 pub(crate) use assigned::{Addition, Assigned, Reading};
 pub use builder::ConsumerBuilder;
+pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;
 pub(crate) use history::Reached;
 
@@ -44,7 +45,7 @@ use quire_protocol::stream::Start;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp};
 use tokio::task::JoinSet;
 
-use crate::Client;
+use crate::client::Client;
 use crate::offsets::{self, Waiting};
 use crate::position::Position;
 

@@ -9,8 +9,8 @@ use quire_protocol::group_name::{self, control_character};
 use quire_protocol::limits;
 use tokio::sync::mpsc;
 
-use crate::Client;
-use crate::consumer::{Assigned, ConsumeError, Reading};
+use crate::client::Client;
+use crate::consumer::{Assigned, ConsumeError, ConsumerBuilder, ConsumerOptions, Reading};
 use crate::position::Position;
 use crate::retry::Jitter;
 use crate::streams::consume_max;
@@ -78,6 +78,23 @@ impl fmt::Debug for GroupConsumerBuilder {
             .field("reading", &self.reading)
             .field("commit_interval", &self.commit_interval)
             .finish_non_exhaustive()
+    }
+}
+
+impl ConsumerBuilder {
+    /// Consumes as a member of this group instead, which says which partitions. Topic, [`ConsumerBuilder::from`], rack, memory and
+    /// retry timeout stay what they are.
+    pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
+        let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, .. } = self.options;
+        let builder = GroupConsumerBuilder::new(self.client, name.into())
+            .from(from)
+            .memory_bytes(memory_bytes)
+            .retry_timeout(retry_timeout)
+            .rack(rack.unwrap_or_default());
+        match topic.is_empty() {
+            true => builder,
+            false => builder.topics([topic]),
+        }
     }
 }
 

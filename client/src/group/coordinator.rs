@@ -7,7 +7,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::sleep_until;
 
-use crate::Client;
+use crate::client::Client;
 use crate::connection::lock;
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};

@@ -10,13 +10,12 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use crate::Client;
-use crate::admin::PartitionOffset;
+use crate::client::Client;
 use crate::consumer::{Addition, Reached};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, Refused, Waiting};
+use crate::offsets::{self, PartitionOffset, Refused, Waiting};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, unexpected};

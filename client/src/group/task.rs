@@ -14,7 +14,7 @@ use quire_protocol::{ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::Client;
+use crate::client::Client;
 use crate::connection::broker_error;
 use crate::consumer::{Addition, Reached};
 use crate::error::Error;

@@ -3,7 +3,7 @@ use std::task::Waker;
 use quire_protocol::{LeaderEpoch, TopicId};
 
 use super::*;
-use crate::Client;
+use crate::client::Client;
 use crate::consumer::{Addition, Reading};
 use crate::metadata::tests::led_by;
 

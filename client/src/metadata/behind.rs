@@ -14,11 +14,11 @@ use tokio::sync::mpsc;
 
 use super::tests::described;
 use super::*;
+use crate::client::Client;
 use crate::config::{Address, ClientConfig};
 use crate::connection::lock;
 use crate::profile::Profile;
 use crate::transport::Transport;
-use crate::{Client, Shared};
 
 /// What each broker says of the topic: its id, or that there is none. `None` for a broker that says nothing.
 type Script = Arc<Mutex<Vec<Option<Option<u8>>>>>;
@@ -63,10 +63,7 @@ impl Talkers {
     }
 
     pub(crate) fn client(&self) -> Client {
-        let brokers = Arc::clone(&self.brokers);
-        let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared = Shared { brokers, metadata, cluster_id: String::new(), principal: String::new() };
-        Client { shared: Arc::new(shared) }
+        Client::of_brokers(Arc::clone(&self.brokers))
     }
 
     /// Where the next consume stream was to start.

@@ -34,7 +34,7 @@ use quire_protocol::stream::Acks;
 use quire_protocol::{PartitionIndex, limits};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::Client;
+use crate::client::Client;
 use crate::connection::lock;
 use crate::metadata::TopicMetadata;
 use crate::patience::{self, Hindrance};
@@ -72,6 +72,13 @@ pub(crate) struct ProducerOptions {
     pub delivery_timeout: Duration,
     pub partitioner: Partitioner,
     pub is_idempotent: bool,
+}
+
+impl Client {
+    /// A producer's settings, to be built.
+    pub fn producer(&self) -> ProducerBuilder {
+        ProducerBuilder::new(self.clone())
+    }
 }
 
 impl ProducerBuilder {
@@ -447,7 +454,7 @@ impl Shared {
             Err(_) => self.wait_for_memory(memory).await?,
         };
         let queue = topic.queue(choice, memory);
-        let appended = lock(&queue.accumulator).append(record, memory, crate::now(), Instant::now)?;
+        let appended = lock(&queue.accumulator).append(record, memory, crate::clock::now(), Instant::now)?;
         permit.forget();
         // Once a batch, and not for each record.
         if appended.wake {

@@ -15,8 +15,8 @@ use quire_protocol::{ErrorCode, PartitionIndex};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep_until, timeout};
 
-use crate::Client;
 use crate::answers::{self, AnswerStream, Refused};
+use crate::client::Client;
 use crate::connection::{Connection, lock};
 use crate::error::Error;
 use crate::leadership::{self, Progress};

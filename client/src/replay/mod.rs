@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use quire_protocol::{PartitionIndex, limits};
 
-use crate::Client;
+use crate::client::Client;
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder};
 use crate::position::Position;
 
@@ -58,6 +58,13 @@ pub struct ReplayBuilder {
 pub struct Replay {
     player: Player<Consumer>,
     records_max: u64,
+}
+
+impl Client {
+    /// A replay's settings, to be built.
+    pub fn replay(&self) -> ReplayBuilder {
+        ReplayBuilder::new(self.clone())
+    }
 }
 
 impl ReplayBuilder {

@@ -1,5 +1,6 @@
 //! The house rules that a machine can check.
 
+mod circles;
 mod dependencies;
 mod floors;
 mod tidy;

@@ -13,8 +13,8 @@ use super::probe::AdminUrl;
 use super::report::{Scenario, Settings};
 use super::size::{self, RecordSize, RecordSizes};
 use super::warm_up;
-use crate::args::path;
 use crate::failure::Failure;
+use crate::flags::path;
 use crate::time::span;
 use crate::topic::setting;
 

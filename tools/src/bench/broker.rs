@@ -18,10 +18,10 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
 use super::probe::{BrokerProbe, Probe};
-use crate::args::path;
 use crate::drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
 use crate::embedded;
 use crate::failure::{Exit, Failure, describe_io};
+use crate::flags::path;
 use crate::output;
 
 /// A child that has not ended by itself after so long is killed.

@@ -11,8 +11,8 @@ use serde::Serialize;
 use super::figure::{FIGURES, Figure, Measured};
 use super::report::{Report, Spread};
 use super::{html, setting};
-use crate::args::{JsonArg, path};
 use crate::failure::{Exit, Failure};
+use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette};
 
 /// Which reports, and how to show them.

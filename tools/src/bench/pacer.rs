@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::schedule::Schedule;
 use crate::failure::Failure;
+use crate::schedule::Schedule;
 
 /// Records due within so short a time are told together: a thread does not wake more often than this.
 const PAUSE_MIN: Duration = Duration::from_micros(50);

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quire_client::{Compression, Record};
 
-use super::random::{hash, incompressible};
 use super::size::RecordSize;
+use crate::random::{hash, incompressible};
 
 /// Length of the stamp (bytes); shorter records have none.
 pub const STAMP_LEN: usize = 24;

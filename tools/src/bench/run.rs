@@ -17,11 +17,11 @@ use super::pacer::{Gate, Pacer};
 use super::payload::{Contents, Phase, RecordMaker};
 use super::progress::ProgressLine;
 use super::report::{LatencyKind, Process, Run, Scenario};
-use super::schedule::Schedule;
 use super::timeline::{Memory, Sampler, Samples, Sources};
 use super::verify::{self, Ledger};
 use crate::failure::Failure;
 use crate::output;
+use crate::schedule::Schedule;
 
 /// What every repetition of a plan shares.
 #[derive(Debug)]

@@ -171,8 +171,8 @@ impl FromStr for RecordSizes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::random::hash;
     use super::*;
+    use crate::random::hash;
     use proptest::prelude::*;
 
     fn size(text: &str) -> RecordSize {

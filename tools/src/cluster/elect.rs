@@ -8,8 +8,8 @@ use quire_client::{BrokerState, Client, PartitionIndex};
 use quire_protocol::ErrorCode;
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::failure::Failure;
+use crate::flags::JsonArg;
 use crate::output::{self, counted};
 use crate::question;
 

@@ -7,8 +7,8 @@ use quire_client::{
 use quire_protocol::BrokerId;
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 use super::verdict::{Verdict, verdict};

@@ -6,9 +6,9 @@ use clap::Args;
 use quire_client::{BrokerId, Client, ErrorCode, PartitionDescription, PartitionMove};
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::bench::size;
 use crate::failure::Failure;
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 /// How often progress is looked at.

@@ -14,9 +14,9 @@ use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::args::{JsonArg, path};
-use crate::broker::CLIENT_PROFILE;
+use crate::embedded::CLIENT_PROFILE;
 use crate::failure::Failure;
+use crate::flags::{JsonArg, path};
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
 use crate::time;

@@ -3,7 +3,7 @@
 use clap::Args;
 use quire_client::ConsumedRecord;
 
-use crate::replay::HeaderArg;
+use crate::flags::HeaderArg;
 
 /// As `quire replay` has it.
 #[derive(Debug, Default, Args)]

@@ -22,9 +22,8 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::relay::{Conditions, Direction, UdpRelay};
+use crate::embedded::CLIENT_PROFILE;
 
-/// The file in a data directory with what clients of a cluster need.
-const CLIENT_PROFILE: &str = "client-profile.toml";
 /// How long a broker may take until it serves.
 pub const START_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a broker may take to end when it is asked to.

@@ -37,8 +37,8 @@ use quire_client::{BrokerId, Client, Profile};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::args::{JsonArg, path};
 use crate::failure::{Exit, Failure, describe_io};
+use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette, thousands};
 use crate::signals::StopSignals;
 use crate::time;
@@ -386,7 +386,7 @@ impl Folder {
 /// A seed that was not asked for: any one will do.
 fn any_seed() -> u32 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    crate::bench::random::hash(u64::from(std::process::id()), now.as_nanos() as u64) as u32
+    crate::random::hash(u64::from(std::process::id()), now.as_nanos() as u64) as u32
 }
 
 /// `0x5eed1f2a`, or the same in decimal digits.

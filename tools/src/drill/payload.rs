@@ -4,8 +4,8 @@
 //! producer u32 │ counter u64 │ bytes that follow from both and the seed, as many as they say   (little-endian)
 //! ```
 
-use crate::bench::random::{hash, incompressible};
 use crate::drill::history::Value;
+use crate::random::{hash, incompressible};
 
 const HEAD_LEN: usize = 12;
 /// The shortest and the longest record (bytes).

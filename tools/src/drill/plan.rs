@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::bench::random::hash;
+use crate::random::hash;
 
 /// Time between two faults, at most and at least.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);

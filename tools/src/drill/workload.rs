@@ -21,7 +21,7 @@ use super::group::{GroupLoad, GroupReport};
 use super::history::{Action, Kind, Phase, Process, Read, Value};
 use super::payload;
 use super::record::Record;
-use crate::bench::schedule::Schedule;
+use crate::schedule::Schedule;
 
 /// Records of one poll at most.
 const POLL_RECORDS_MAX: usize = 256;

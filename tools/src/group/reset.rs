@@ -8,9 +8,9 @@ use quire_client::{
 };
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::Failure;
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::position::{PositionArg, refuse_time_in_digits};
 use crate::question;

@@ -9,9 +9,9 @@ use quire_storage::disk::Disk;
 
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
-use crate::args::path;
-use crate::consume::{Form, PartitionRange, RecordWriter};
+use crate::consume::{Form, RecordWriter};
 use crate::failure::{Exit, Failure};
+use crate::flags::{PartitionRange, path};
 use crate::output::{self, counted};
 use crate::position::{PositionArg, refuse_time_in_digits};
 use crate::record_format::Template;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use clap::Args;
 use quire_protocol::batch::{Header, Record};
 
+use crate::flags::HeaderArg;
 use crate::record_input::InputRecord;
-use crate::replay::HeaderArg;
 
 /// The key and the headers of every record, unless its line has others.
 #[derive(Debug, Default, Args)]

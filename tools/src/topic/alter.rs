@@ -9,9 +9,9 @@ use quire_client::{
 };
 
 use super::{TopicJson, headline, setting, setting_of};
-use crate::args::JsonArg;
 use crate::connect;
 use crate::failure::Failure;
+use crate::flags::JsonArg;
 use crate::output::{self, Palette, counted};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";

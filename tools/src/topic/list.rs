@@ -9,8 +9,8 @@ use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::args::JsonArg;
 use crate::failure::Failure;
+use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 use super::{records, told_records_short};

@@ -6,10 +6,9 @@ use clap::Args;
 use quire_client::{Client, Offset, PartitionIndex, PartitionOffset, Position};
 use serde::Serialize;
 
-use crate::args::JsonArg;
 use crate::connect;
-use crate::consume::PartitionRange;
 use crate::failure::Failure;
+use crate::flags::{JsonArg, PartitionRange};
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::position::{PositionArg, refuse_time_in_digits};
 use crate::question;

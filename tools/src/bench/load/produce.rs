@@ -9,7 +9,7 @@ use super::outstanding::{Account, Outstanding, Sent};
 use crate::bench::measure::{Clock, Meter, nanos};
 use crate::bench::pacer::Gate;
 use crate::bench::payload::{Phase, RecordMaker, Stamp};
-use crate::bench::schedule::Schedule;
+use crate::schedule::Schedule;
 
 /// Work between two pauses in which other tasks of the thread have their turn; a record is one and its size more.
 const WORK_PER_TURN: u64 = 64;

@@ -8,8 +8,8 @@ use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::{Property, Verdict, check};
-use crate::bench::random::hash;
 use crate::drill::history::{Action, Kind, Operation, Phase, Process, Read, Value};
+use crate::random::hash;
 
 const PARTITIONS: u32 = 2;
 const PRODUCERS: u32 = 3;

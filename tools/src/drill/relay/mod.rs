@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::bench::random::hash;
+use crate::random::hash;
 
 /// Senders that one relay keeps apart; the one that was silent for longest makes room.
 pub const SENDERS_MAX: usize = 256;

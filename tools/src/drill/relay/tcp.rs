@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::{Conditions, Decider, Direction, SENDERS_MAX, Weather, flip};
-use crate::bench::random::hash;
+use crate::random::hash;
 
 /// Bytes that one direction of a connection holds at most.
 const CHUNK_BYTES: usize = 16 * 1024;

@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Conditions, Decider, Direction, QUEUED_MAX, SENDERS_MAX, Weather, flip};
-use crate::bench::random::hash;
+use crate::random::hash;
 
 /// The largest datagram there is (bytes).
 const DATAGRAM_BYTES_MAX: usize = 65_536;

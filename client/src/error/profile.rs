@@ -1,0 +1,63 @@
+//! Why there is no usable profile.
+
+use std::path::PathBuf;
+
+/// Why there is no usable profile.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProfileError {
+    /// No profile was named and none is the default.
+    #[error("no profile is set up on this machine (looked for {})", .looked_for.display())]
+    NoDefault {
+        /// The file that would name it.
+        looked_for: PathBuf,
+    },
+    /// No profile of this name.
+    #[error("there is no profile \"{name}\" ({})", .path.display())]
+    Missing {
+        /// The name.
+        name: String,
+        /// Where it would be.
+        path: PathBuf,
+    },
+    /// A name that can not be a file's.
+    #[error("\"{0}\" can not be a profile's name: use letters, digits, '-' and '_'")]
+    Name(String),
+    /// The file could not be read or written.
+    #[error("profile {}: {why}", .path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's answer.
+        why: String,
+    },
+    /// The file, or what was given in its place, does not hold a profile.
+    #[error("profile{}: {why}", .path.as_ref().map(|p| format!(" {}", p.display())).unwrap_or_default())]
+    Invalid {
+        /// The file, if there is one.
+        path: Option<PathBuf>,
+        /// What is wrong.
+        why: String,
+    },
+    /// The system names no configuration folder for this user.
+    #[error("this user has no configuration folder (HOME is not set)")]
+    NoConfigFolder,
+}
+
+impl ProfileError {
+    /// A sentence that says what to do.
+    pub fn advice(&self) -> String {
+        match self {
+            ProfileError::NoDefault { .. } => {
+                "Start a broker with 'quire dev', which writes a profile, or name one with --profile.".into()
+            }
+            ProfileError::Missing { .. } => {
+                "Check the name, or run 'quire dev', which writes the profile \"dev\".".into()
+            }
+            ProfileError::Name(_) => "Choose another name.".into(),
+            ProfileError::File { .. } => "Check the file's permissions.".into(),
+            ProfileError::Invalid { .. } => "Correct it, or have it written again by 'quire dev'.".into(),
+            ProfileError::NoConfigFolder => "Set HOME or XDG_CONFIG_HOME.".into(),
+        }
+    }
+}

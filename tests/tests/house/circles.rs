@@ -1,0 +1,52 @@
+//! The parts of the client and of the command line import each other one way. A part is a file of `src/` with its folder.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_tests::repository::shipped_files;
+
+/// The crate's root, which imports every part.
+const ROOT: &str = "lib";
+
+#[test]
+fn no_circle_crosses_parts() {
+    for folder in ["client/src/", "tools/src/"] {
+        let mut imports = imports(folder);
+        assert!(imports.values().filter(|used| !used.is_empty()).count() > 10, "{folder}: {imports:?}");
+        // Whatever imports nothing, or is not imported, is in no circle.
+        loop {
+            let before = imports.clone();
+            imports.retain(|part, used| {
+                used.retain(|other| before.contains_key(other));
+                !used.is_empty() && before.values().any(|used| used.contains(part))
+            });
+            if imports == before {
+                break;
+            }
+        }
+        assert!(imports.is_empty(), "these parts of {folder} import each other: {imports:#?}");
+    }
+}
+
+fn imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let files = shipped_files(folder);
+    let parts: BTreeSet<_> =
+        files.iter().map(|file| first_name(&file.path[folder.len()..]).to_owned()).collect();
+    let mut imports = BTreeMap::from([(ROOT.to_owned(), parts.clone())]);
+    for file in &files {
+        let part = first_name(&file.path[folder.len()..]);
+        let code: String = file.code_lines().map(|(_, line)| line).collect();
+        let named = code.split("crate::").skip(1).flat_map(|after| match after.strip_prefix('{') {
+            Some(list) => list.split('}').next().unwrap_or_default().split(',').map(first_name).collect(),
+            None => vec![first_name(after)],
+        });
+        let named = named.filter(|name| !name.is_empty());
+        let used = imports.entry(part.to_owned()).or_default();
+        used.extend(named.map(|name| if parts.contains(name) { name } else { ROOT }.to_owned()));
+        used.remove(part);
+    }
+    imports
+}
+
+fn first_name(text: &str) -> &str {
+    text.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+}
