@@ -134,7 +134,7 @@ impl Address {
 const BOOTSTRAP_MAX: usize = 64;
 
 impl Address {
-    /// Reads `quire://HOST:PORT,HOST:PORT`: any of a cluster's brokers, to be asked one after the other until one answers.
+    /// Reads `quire://HOST:PORT,HOST:PORT`: any of a cluster's brokers, tried in this order, 250 ms apart, until one answers.
     /// The scheme may stand before each.
     ///
     /// # Errors

@@ -3,13 +3,13 @@
 //! A [`Link`] is the way to one broker. While the pause after a failed attempt lasts its circuit is open: whoever asks
 //! gets the last failure at once, so that a dead broker costs its callers nothing.
 
+mod staggered;
+
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use quinn::{ConnectionError, RecvStream, SendStream};
 use quire_protocol::rpc::PROTOCOL_VERSION;
@@ -153,7 +153,7 @@ impl Link {
         lock(&self.current).clone().filter(|connection| connection.is_open())
     }
 
-    /// Resolves the host and tries its addresses one after the other.
+    /// Resolves the host and tries its addresses side by side.
     async fn establish(&self) -> Result<Connection, Error> {
         let unreachable = |why: String| Error::Unreachable { address: self.address.to_string(), why };
         let resolved = timeout(
@@ -165,18 +165,14 @@ impl Link {
             Ok(Err(error)) => return Err(unreachable(error.to_string())),
             Err(_) => return Err(unreachable("looking up the name took too long".into())),
         };
-        let share = self.config.connect_timeout / remotes.len().max(1) as u32;
-        let mut failure = unreachable("the name has no address".into());
-        for remote in remotes {
-            failure = match timeout(share, self.establish_at(remote)).await {
-                Ok(Ok(connection)) => return Ok(connection),
-                // Somebody is there and there is a reason: another of its addresses does not change it.
-                Ok(Err(error)) if !error.is_unreachable() => return Err(error),
-                Ok(Err(error)) => error,
-                Err(_) => unreachable(format!("no answer within {share:?}")),
-            };
-        }
-        Err(failure)
+        let after = self.config.connect_timeout;
+        let attempts = remotes.into_iter().map(|remote| async move {
+            let established = timeout(after, self.establish_at(remote)).await;
+            established.unwrap_or_else(|_| Err(unreachable(format!("no answer within {after:?}"))))
+        });
+        // A broker that refuses does so at each of its addresses.
+        let first = staggered::first(attempts.collect(), |error| !error.is_unreachable()).await;
+        first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
     }
 
     async fn establish_at(&self, remote: std::net::SocketAddr) -> Result<Connection, Error> {
@@ -211,10 +207,6 @@ impl Link {
         Ok(Connection { quic, address, config, greeting, streams, compares_nothing })
     }
 }
-
-/// A broker that has not answered what any broker can answer after so long is not waited for alone: the next one is asked
-/// too. One that was killed says nothing, and its connection stands until the idle timeout.
-const NEXT_BROKER_AFTER: Duration = Duration::from_millis(250);
 
 /// Who is to answer what any broker can.
 #[derive(Debug, Clone, Copy)]
@@ -269,14 +261,8 @@ impl Brokers {
         if let Some(connection) = candidates.iter().find_map(|link| link.open_connection()) {
             return Ok(connection);
         }
-        let mut failure = None;
-        for link in candidates {
-            match link.connection().await {
-                Ok(connection) => return Ok(connection),
-                Err(error) => failure = Some(worse(failure, error)),
-            }
-        }
-        Err(failure.expect("a profile names a broker"))
+        let attempts = candidates.iter().map(|link| link.connection()).collect();
+        staggered::first(attempts, |_| false).await.expect("a profile names a broker")
     }
 
     /// Asks what any broker can answer, and what does no harm when it is asked twice. Where one takes long or can not be
@@ -296,39 +282,17 @@ impl Brokers {
         what: &'static str,
         body: request::Body,
     ) -> Result<(response::Body, Arc<Connection>), Error> {
-        let mut candidates = self.candidates_of(whom).into_iter();
-        let mut asked = FuturesUnordered::new();
-        let mut failure = None;
-        loop {
-            let next = candidates.next();
-            let is_last = next.is_none();
-            if let Some(link) = next {
-                let body = body.clone();
-                asked.push(async move {
-                    let connection = link.connection().await?;
-                    let answer = connection.rpc(what, body).await?;
-                    Ok::<_, Error>((answer, connection, link))
-                });
-            }
-            let answer = match is_last {
-                true => asked.next().await,
-                false => match timeout(NEXT_BROKER_AFTER, asked.next()).await {
-                    Ok(answer) => answer,
-                    Err(_) => continue,
-                },
-            };
-            match answer {
-                Some(Ok((answer, connection, link))) => {
-                    *lock(&self.answered) = Some(link);
-                    return Ok((answer, connection));
-                }
-                // It was asked and said no.
-                Some(Err(error)) if error.code().is_some() && !error.is_retriable() => return Err(error),
-                Some(Err(error)) => failure = Some(worse(failure, error)),
-                None if is_last => return Err(failure.unwrap_or_else(nobody_else)),
-                None => {}
-            }
-        }
+        let body = &body;
+        let attempts = self.candidates_of(whom).into_iter().map(|link| async move {
+            let connection = link.connection().await?;
+            let answer = connection.rpc(what, body.clone()).await?;
+            Ok((answer, connection, link))
+        });
+        let is_refusal = |error: &Error| error.code().is_some() && !error.is_retriable();
+        let first = staggered::first(attempts.collect(), is_refusal).await;
+        let (answer, connection, link) = first.ok_or_else(nobody_else)??;
+        *lock(&self.answered) = Some(link);
+        Ok((answer, connection))
     }
 
     fn candidates_of(&self, whom: Whom<'_>) -> Vec<Arc<Link>> {
@@ -401,14 +365,6 @@ impl Brokers {
 
 fn nobody_else() -> Error {
     Error::Unreachable { address: "any other address".into(), why: "none is known".into() }
-}
-
-/// Of two failures the one that says more: a refusal is not hidden by another broker that is away.
-fn worse(earlier: Option<Error>, later: Error) -> Error {
-    match earlier {
-        Some(earlier) if !earlier.is_unreachable() || later.is_unreachable() => earlier,
-        _ => later,
-    }
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

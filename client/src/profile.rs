@@ -9,11 +9,16 @@
 //! Profiles live in the user's configuration folder as `quire/profiles/NAME.toml`; `quire/default-profile` holds the
 //! name of the one that is used unless another is asked for.
 
+mod fields;
+mod pem;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Address;
@@ -21,6 +26,8 @@ use crate::error::{Error, ProfileError};
 
 /// The environment variable that names the profile to use.
 pub const PROFILE_VARIABLE: &str = "QUIRE_PROFILE";
+/// The folder of profiles within Quire's configuration folder.
+const PROFILES: &str = "profiles";
 /// Largest profile file that is read (bytes).
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -38,6 +45,29 @@ pub struct Profile {
     certificate: String,
     #[serde(default)]
     key: String,
+    #[serde(skip)]
+    origin: Origin,
+}
+
+/// Where a profile and its fields were read. It makes no two profiles unequal.
+#[derive(Clone, Default)]
+struct Origin {
+    file: Option<PathBuf>,
+    lines: BTreeMap<&'static str, usize>,
+}
+
+impl PartialEq for Origin {
+    fn eq(&self, _: &Origin) -> bool {
+        true
+    }
+}
+
+impl Eq for Origin {}
+
+/// What a client presents.
+pub(crate) struct Identity {
+    pub chain: Vec<CertificateDer<'static>>,
+    pub key: PrivateKeyDer<'static>,
 }
 
 impl Profile {
@@ -50,6 +80,7 @@ impl Profile {
             authority: String::new(),
             certificate: String::new(),
             key: String::new(),
+            origin: Origin::default(),
         }
     }
 
@@ -57,6 +88,7 @@ impl Profile {
     #[must_use]
     pub fn authority_pem(mut self, authority: impl Into<String>) -> Profile {
         self.authority = authority.into();
+        self.origin.lines.remove("authority");
         self
     }
 
@@ -65,6 +97,7 @@ impl Profile {
     pub fn identity_pem(mut self, certificate: impl Into<String>, key: impl Into<String>) -> Profile {
         self.certificate = certificate.into();
         self.key = key.into();
+        self.origin.lines.retain(|field, _| !["certificate", "key"].contains(field));
         self
     }
 
@@ -87,33 +120,90 @@ impl Profile {
         &self.address
     }
 
-    /// Loads a profile of the user's configuration folder: the one named, else that of `QUIRE_PROFILE`, else the default.
+    /// The file that the profile was loaded from.
+    pub fn file(&self) -> Option<&Path> {
+        self.origin.file.as_deref()
+    }
+
+    /// Whether the client presents a certificate. Without one it is anonymous.
+    pub fn has_identity(&self) -> bool {
+        !self.certificate.trim().is_empty()
+    }
+
+    /// Checks that authority, certificate and key are PEM of the right kind. Connecting does this too.
+    ///
+    /// # Errors
+    /// The first field that is not.
+    pub fn check(&self) -> Result<(), ProfileError> {
+        self.authority().and(self.identity()).map(drop)
+    }
+
+    /// Loads the named profile of the user's configuration folder. Without a name: the profile or file that `QUIRE_PROFILE`
+    /// names, else the default.
     ///
     /// # Errors
     /// If there is none, or its file can not be used; [`ProfileError::advice`] says what to do.
     pub fn load(name: Option<&str>) -> Result<Profile, ProfileError> {
-        let folder = config_folder()?;
-        let from_environment = std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty());
-        Profile::load_in(&folder, name.or(from_environment.as_deref()))
+        match std::env::var(PROFILE_VARIABLE) {
+            Ok(chosen) if name.is_none() && !chosen.is_empty() => Profile::load_name_or_file(&chosen),
+            _ => Profile::load_in(&config_folder()?, name),
+        }
+    }
+
+    /// Loads what a user chose: a profile's name, or a file. A file has a `/` in its path, or ends in `.toml` while no
+    /// profile has that name. A leading `~` is the home folder.
+    ///
+    /// # Errors
+    /// As [`Profile::load`].
+    pub fn load_name_or_file(chosen: &str) -> Result<Profile, ProfileError> {
+        refuse_contents(chosen)?;
+        if let Some(in_home) = chosen.strip_prefix("~/") {
+            let folders = directories::BaseDirs::new().ok_or(ProfileError::NoConfigFolder)?;
+            return Profile::load_file(&folders.home_dir().join(in_home));
+        }
+        let is_name = Profile::path(chosen).is_ok_and(|path| path.exists());
+        match !is_name && (chosen.contains(std::path::is_separator) || chosen.ends_with(".toml")) {
+            true => Profile::load_file(Path::new(chosen)),
+            false => Profile::load_in(&config_folder()?, Some(chosen)),
+        }
     }
 
     /// Loads the profile in this file.
     ///
     /// # Errors
-    /// If it can not be read, or does not hold a profile.
+    /// If it can not be read, or does not hold a profile. No error quotes the file.
     pub fn load_file(path: &Path) -> Result<Profile, ProfileError> {
         let failed = |why: String| ProfileError::File { path: path.into(), why };
-        let length = fs::metadata(path).map_err(|e| failed(e.to_string()))?.len();
-        if length > FILE_BYTES_MAX {
-            return Err(failed(format!("it has {length} bytes, which no profile has")));
+        let mut bytes = Vec::new();
+        let read =
+            fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        if read.map_err(|e| failed(e.to_string()))? as u64 > FILE_BYTES_MAX {
+            return Err(failed(format!("it is larger than {FILE_BYTES_MAX} bytes")));
         }
-        let text = fs::read_to_string(path).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => failed("it is not in UTF-8: save it again as UTF-8".into()),
-            _ => failed(error.to_string()),
-        })?;
+        let text = str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
+        Profile::parse(text.ok_or_else(|| failed("it is not in UTF-8: save it again as UTF-8".into()))?, path)
+    }
+
+    fn parse(text: &str, path: &Path) -> Result<Profile, ProfileError> {
         let invalid = |why: String| ProfileError::Invalid { path: Some(path.into()), why };
-        let profile: Profile = toml::from_str(&text).map_err(|e| invalid(e.to_string()))?;
-        Address::parse_list(&profile.address).map_err(|e| invalid(e.to_string()))?;
+        let mut fields = fields::read(text).map_err(invalid)?;
+        let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect();
+        let mut take = |name| fields.remove(name).map(|field| field.value);
+        let profile = Profile {
+            address: take("address")
+                .ok_or_else(|| invalid("address = \"quire://HOST:PORT\" is missing".into()))?,
+            server_name: take("server_name"),
+            authority: take("authority").unwrap_or_default(),
+            certificate: take("certificate").unwrap_or_default(),
+            key: take("key").unwrap_or_default(),
+            origin: Origin { file: Some(path.into()), lines },
+        };
+        if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
+            return Err(profile.invalid("address", &format!("is not valid: {why}")));
+        }
+        if profile.expected_server_name().is_some_and(|name| ServerName::try_from(name).is_err()) {
+            return Err(profile.invalid("server_name", "is not a host name"));
+        }
         Ok(profile)
     }
 
@@ -165,6 +255,43 @@ impl Profile {
             .map_err(|e| ProfileError::File { path, why: e.to_string() })
     }
 
+    /// The names of the profiles in the user's configuration folder, sorted.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub fn names() -> Result<Vec<String>, ProfileError> {
+        let folder = config_folder()?;
+        let path = folder.join(PROFILES);
+        let entries = match fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(|e| ProfileError::File { path, why: e.to_string() })?,
+        };
+        let name = |entry: &fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".toml")?.to_owned());
+        let mut names: Vec<_> = entries.iter().filter_map(name).collect();
+        names.retain(|name| profile_path(&folder, name).is_ok());
+        names.sort();
+        Ok(names)
+    }
+
+    /// Deletes the profile of this name. If it was the default, no profile is the default afterwards.
+    ///
+    /// # Errors
+    /// If there is no such profile, or its file cannot be deleted.
+    pub fn remove(name: &str) -> Result<(), ProfileError> {
+        let folder = config_folder()?;
+        let remove = |path: PathBuf| {
+            fs::remove_file(&path).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => ProfileError::Missing { name: name.to_owned(), path },
+                _ => ProfileError::File { path, why: error.to_string() },
+            })
+        };
+        remove(profile_path(&folder, name)?)?;
+        if default_name(&folder).is_ok_and(|default| default == name) {
+            remove(default_path(&folder))?;
+        }
+        Ok(())
+    }
+
     fn load_in(folder: &Path, name: Option<&str>) -> Result<Profile, ProfileError> {
         let name = match name {
             Some(name) => name.to_owned(),
@@ -185,24 +312,34 @@ impl Profile {
         self.server_name.as_deref()
     }
 
-    pub(crate) fn authority(&self) -> String {
-        tidy_pem(&self.authority)
+    pub(crate) fn authority(&self) -> Result<Vec<CertificateDer<'static>>, ProfileError> {
+        if self.authority.trim().is_empty() {
+            let why = "it names no authority whose certificates to trust".into();
+            return Err(ProfileError::Invalid { path: self.origin.file.clone(), why });
+        }
+        pem::certificates(&self.authority).map_err(|cause| self.invalid("authority", cause))
     }
 
-    pub(crate) fn identity(&self) -> (String, String) {
-        (tidy_pem(&self.certificate), tidy_pem(&self.key))
+    /// `None` for an anonymous client.
+    pub(crate) fn identity(&self) -> Result<Option<Identity>, ProfileError> {
+        const ALONE: &str = "is missing: certificate and key come together or not at all";
+        match (self.has_identity(), !self.key.trim().is_empty()) {
+            (false, false) => Ok(None),
+            (false, true) => Err(self.invalid("certificate", ALONE)),
+            (true, false) => Err(self.invalid("key", ALONE)),
+            (true, true) => Ok(Some(Identity {
+                chain: pem::certificates(&self.certificate)
+                    .map_err(|cause| self.invalid("certificate", cause))?,
+                key: pem::key(&self.key).map_err(|cause| self.invalid("key", cause))?,
+            })),
+        }
     }
-}
 
-/// PEM with its marks on lines of their own. Pasted into a file it may be indented, or one line, maybe with `\n` for its ends.
-fn tidy_pem(text: &str) -> String {
-    let text = text.replace("\\r", "").replace("\\n", "\n");
-    // Marks stand between every second pair of dashes.
-    let parts = text.split("-----").enumerate().map(|(at, part)| match at % 2 {
-        0 => part.split_whitespace().collect::<Vec<_>>().join("\n") + "\n",
-        _ => format!("-----{part}-----\n"),
-    });
-    parts.collect::<String>().trim_start().to_owned()
+    /// An error about one field, with its file and line.
+    pub(crate) fn invalid(&self, field: &str, cause: &str) -> ProfileError {
+        let line = self.origin.lines.get(field).map(|line| format!("line {line}: ")).unwrap_or_default();
+        ProfileError::Invalid { path: self.origin.file.clone(), why: format!("{line}the {field} {cause}") }
+    }
 }
 
 /// Shows everything but the key.
@@ -238,12 +375,22 @@ fn default_name(folder: &Path) -> Result<String, ProfileError> {
     }
 }
 
+/// Errors repeat names and paths, so a profile's text must not be used as one.
+fn refuse_contents(chosen: &str) -> Result<(), ProfileError> {
+    if chosen.contains('\n') || chosen.contains("-----BEGIN") {
+        let why = "expected a name or a path, and got the contents of a file".into();
+        return Err(ProfileError::Invalid { path: None, why });
+    }
+    Ok(())
+}
+
 fn profile_path(folder: &Path, name: &str) -> Result<PathBuf, ProfileError> {
+    refuse_contents(name)?;
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if name.is_empty() || name.len() > 100 || name.starts_with('.') || !name.bytes().all(is_fine) {
         return Err(ProfileError::Name(name.chars().take(100).collect()));
     }
-    Ok(folder.join("profiles").join(format!("{name}.toml")))
+    Ok(folder.join(PROFILES).join(format!("{name}.toml")))
 }
 
 /// Write beside it, sync, rename: a reader sees the old file or the new one, and never a key that others can read.
@@ -331,18 +478,70 @@ mod tests {
         }
     }
 
-    #[test]
-    fn pem_may_be_indented_or_one_line() {
-        let plain = "-----BEGIN CERTIFICATE-----\nAAAA\nBBBB\n-----END CERTIFICATE-----\n";
-        for pasted in [
-            plain.to_owned(),
-            plain.replace('\n', "\r\n  "),
-            plain.replace('\n', "\\n"),
-            plain.replace('\n', " "),
-        ] {
-            assert_eq!(tidy_pem(&pasted).trim_end(), plain.trim_end(), "{pasted:?}");
+    const SECRET: &str = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgZzZ=";
+
+    /// The certificate begins in line 3, the key in line 8.
+    fn text_with_key(key: &str) -> String {
+        let certificate = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
+        format!(
+            "address = \"a:1\"\nauthority = {certificate:?}\ncertificate = \"\"\"\n{certificate}\"\"\"\nkey = {key}\n"
+        )
+    }
+
+    fn key() -> String {
+        format!("\"\"\"\n-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----\n\"\"\"")
+    }
+
+    /// The error for this text. It must hold no part of the key, as text or as numbers.
+    fn error_for(text: &str) -> Option<String> {
+        let error = Profile::parse(text, Path::new("p.toml")).and_then(|profile| profile.check()).err()?;
+        let shown = format!("{error} {error:?}");
+        for part in SECRET.as_bytes().windows(4) {
+            assert!(!shown.contains(&*String::from_utf8_lossy(part)), "{shown}");
+            assert!(!shown.contains(format!("{part:?}").trim_matches(['[', ']'])), "{shown}");
         }
-        assert_eq!(tidy_pem(""), "");
+        Some(error.to_string())
+    }
+
+    #[test]
+    fn a_broken_profile_gets_its_line_and_cause() {
+        let whole = text_with_key(&key());
+        assert_eq!(error_for(&whole), None);
+        assert_eq!(error_for(&format!("\u{feff}{}", whole.replace('\n', "\r\n    "))), None);
+        assert_eq!(error_for(&text_with_key(&key().replace('\n', " "))), None);
+        for (text, expected) in [
+            (text_with_key(key().trim_end_matches('"')), "line 8: a quote is not closed"),
+            (text_with_key(&format!("\"{SECRET}")), "line 8: a quote is not closed"),
+            (whole.replace("\"\"\"\nkey", "key"), "line 3: a quote is not closed"),
+            (text_with_key(&format!("[{}]", key())), "line 8: key must be text"),
+            (text_with_key("\"/etc/quire/client.key\""), "line 8: the key is a path"),
+            (whole.replace("PRIVATE", "ENCRYPTED PRIVATE"), "line 8: the key is protected by a passphrase"),
+            (whole.replace("PRIVATE KEY", "CERTIFICATE"), "line 8: the key is a certificate"),
+            (whole.replace("-----END PRIVATE KEY-----", ""), "line 8: the key is damaged: its -----END"),
+            (format!("{{\"key\": \"{SECRET}\"}}"), "line 1: the file is JSON"),
+            (key().replace('"', ""), "line 1: the file is PEM"),
+            (format!("address = {}", key()), "line 1: the address is not valid"),
+            (format!("server_name = {}\n{whole}", key()), "line 1: the server_name is not"),
+            (format!("{SECRET}1"), "line 1: unknown field;"),
+        ] {
+            let error = error_for(&text).expect(expected);
+            assert!(error.starts_with(&format!("profile p.toml: {expected}")), "{error}");
+        }
+        let as_name = Profile::load_name_or_file(&format!("{SECRET}/\n")).expect_err("not a name");
+        assert!(!as_name.to_string().contains(&SECRET[..4]), "{as_name}");
+    }
+
+    #[test]
+    fn no_typing_error_prints_the_key() {
+        for whole in [text_with_key(&key()), text_with_key(&key().replace('\n', " "))] {
+            for at in 0..whole.len() {
+                error_for(&whole[..at]);
+                error_for(&whole[at..]);
+                for typed in ["", "\"", "\"\"\"", "\\", "\n", "=", "-", "é"] {
+                    error_for(&format!("{}{typed}{}", &whole[..at], &whole[at + 1..]));
+                }
+            }
+        }
     }
 
     #[test]

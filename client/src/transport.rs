@@ -14,13 +14,11 @@ use quinn::{
 use quire_protocol::{limits, stream};
 use rustls::RootCertStore;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::timeout;
 
 use crate::config::{Address, Cipher, ClientConfig};
-use crate::error::{Error, ProfileError};
+use crate::error::Error;
 use crate::profile::Profile;
 use crate::sockets::Sockets;
 
@@ -213,34 +211,20 @@ fn quic_config(tls: rustls::ClientConfig) -> Result<QuicClientConfig, Error> {
 }
 
 fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::ClientConfig, Error> {
-    let invalid = |why: String| Error::Profile(ProfileError::Invalid { path: None, why });
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(profile.authority().as_bytes()) {
-        let certificate = certificate.map_err(|e| invalid(format!("the authority is damaged: {e}")))?;
-        roots.add(certificate).map_err(|e| invalid(format!("the authority is not usable: {e}")))?;
-    }
-    if roots.is_empty() {
-        return Err(invalid("it names no authority whose certificates to trust".into()));
+    for certificate in profile.authority()? {
+        roots.add(certificate).map_err(|e| profile.invalid("authority", &format!("is not usable: {e}")))?;
     }
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(provider(cipher)))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| Error::System { what: "setting up TLS", why: e.to_string() })?
         .with_root_certificates(roots);
-    let (certificate, key) = profile.identity();
-    let mut config = match (certificate.is_empty(), key.is_empty()) {
-        // A broker that lets anonymous clients in takes a client without an identity.
-        (true, true) => builder.with_no_client_auth(),
-        (false, false) => {
-            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes())
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|e| invalid(format!("the certificate is damaged: {e}")))?;
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-                .map_err(|e| invalid(format!("the key is damaged: {e}")))?;
-            builder
-                .with_client_auth_cert(chain, key)
-                .map_err(|e| invalid(format!("certificate and key are not usable: {e}")))?
-        }
-        _ => return Err(invalid("certificate and key come together or not at all".into())),
+    let mut config = match profile.identity()? {
+        // A broker that allows anonymous clients accepts this.
+        None => builder.with_no_client_auth(),
+        Some(identity) => builder
+            .with_client_auth_cert(identity.chain, identity.key)
+            .map_err(|e| profile.invalid("key", &format!("is not usable with the certificate: {e}")))?,
     };
     config.alpn_protocols = vec![stream::ALPN_CLIENT.to_vec()];
     config.enable_early_data = false;

@@ -55,8 +55,11 @@ impl ProfileError {
                 "Check the name, or run 'quire dev', which writes the profile \"dev\".".into()
             }
             ProfileError::Name(_) => "Choose another name.".into(),
-            ProfileError::File { .. } => "Check the file's permissions.".into(),
-            ProfileError::Invalid { .. } => "Correct it, or have it written again by 'quire dev'.".into(),
+            ProfileError::File { .. } => "Check the path and the file.".into(),
+            ProfileError::Invalid { .. } => {
+                "Correct it, or write a new one on a broker's machine: 'quire cluster profile --data DIR'."
+                    .into()
+            }
             ProfileError::NoConfigFolder => "Set HOME or XDG_CONFIG_HOME.".into(),
         }
     }

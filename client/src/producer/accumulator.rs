@@ -70,7 +70,8 @@ pub(super) struct Accumulator {
     /// What the last batch grew to; the next one probably will too (bytes).
     usual_bytes: usize,
     /// Whether the producer has gone away, so that nobody would ever take what is appended.
-    is_closed: bool,
+    /// Why it accepts no more records.
+    refusal: Option<SendError>,
 }
 
 impl Accumulator {
@@ -83,7 +84,7 @@ impl Accumulator {
             sealed: VecDeque::new(),
             newest: None,
             usual_bytes: 0,
-            is_closed: false,
+            refusal: None,
         }
     }
 
@@ -119,8 +120,8 @@ impl Accumulator {
         timestamp: Timestamp,
         now: impl FnOnce() -> Instant,
     ) -> Result<Appended, SendError> {
-        if self.is_closed {
-            return Err(SendError::Closed);
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
         }
         let mut wake = false;
         if self.open.as_ref().is_some_and(|batch| self.is_full_for(batch, memory)) {
@@ -201,9 +202,19 @@ impl Accumulator {
         self.sealed.drain(..).collect()
     }
 
+    /// Whether every record has its outcome.
+    pub(super) fn is_settled(&self) -> bool {
+        self.newest.as_ref().is_none_or(|newest| newest.is_done())
+    }
+
+    /// Refuses further records. The first reason stays.
+    pub(super) fn refuse_with(&mut self, why: &SendError) {
+        self.refusal.get_or_insert_with(|| why.clone());
+    }
+
     /// Takes out every batch, and refuses further records.
     pub(super) fn close(&mut self) -> Vec<SealedBatch> {
-        self.is_closed = true;
+        self.refuse_with(&SendError::Closed);
         self.drain()
     }
 

@@ -97,6 +97,10 @@ impl Completion {
         Completion { topic, partition, timestamp_type, state: Mutex::new(State::Pending(Vec::new())) }
     }
 
+    pub(super) fn is_done(&self) -> bool {
+        matches!(*lock(&self.state), State::Done(_))
+    }
+
     /// Ends the batch. Only the first outcome counts.
     fn complete(&self, outcome: Outcome) {
         let mut state = lock(&self.state);

@@ -7,6 +7,7 @@
 //! ```
 
 mod accumulator;
+mod deleted;
 mod delivery;
 mod error;
 mod ids;
@@ -25,7 +26,7 @@ pub use obstacle::Obstacle;
 pub use partitioner::{PartitionFunction, Partitioner};
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -33,6 +34,7 @@ use quire_protocol::batch::{Compression, HEADER_LEN, Record};
 use quire_protocol::stream::Acks;
 use quire_protocol::{PartitionIndex, limits};
 use tokio::sync::{Notify, Semaphore};
+use tokio::task::AbortHandle;
 
 use crate::client::Client;
 use crate::connection::lock;
@@ -170,7 +172,8 @@ impl ProducerBuilder {
             options: self.options,
             topics: ArcSwap::default(),
             looking_up: tokio::sync::Mutex::default(),
-            ids: Arc::default(),
+            ids: ArcSwap::default(),
+            sweeper: OnceLock::new(),
             delivered: Arc::new(delivered),
             is_closed: AtomicBool::new(false),
         };
@@ -200,7 +203,10 @@ struct Shared {
     topics: ArcSwap<Vec<Arc<TopicQueues>>>,
     /// One look-up at a time, so that a topic has one set of queues.
     looking_up: tokio::sync::Mutex<()>,
-    ids: Arc<ProducerIds>,
+    /// The id for partitions that are started from now on.
+    ids: ArcSwap<ProducerIds>,
+    /// The task that looks for deleted topics; it starts with the first topic.
+    sweeper: OnceLock<AbortHandle>,
     delivered: Arc<Delivered>,
     is_closed: AtomicBool,
 }
@@ -323,7 +329,9 @@ impl Shared {
             return Ok(known);
         }
         let metadata = look_up(&self.client, name, self.options.delivery_timeout).await?;
-        Ok(self.remember(metadata, self.known_topic(name).as_deref()))
+        let sweep = || deleted::sweep(Arc::downgrade(self), self.client.clone());
+        self.sweeper.get_or_init(|| tokio::spawn(sweep()).abort_handle());
+        Ok(self.remember(metadata))
     }
 
     fn usable_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
@@ -350,7 +358,7 @@ impl Shared {
             let Some(producer) = producer.upgrade() else { return };
             let _looking_up = producer.looking_up.lock().await;
             match looked_up {
-                Ok(metadata) => drop(producer.remember(metadata, Some(&known))),
+                Ok(metadata) => drop(producer.remember(metadata)),
                 Err(error) => {
                     let is_refused = !matches!(error, SendError::DeliveryTimeout { .. });
                     known.is_refused.store(is_refused, Ordering::Release);
@@ -367,7 +375,8 @@ impl Shared {
     }
 
     /// Makes the queues of a topic, with those there are already.
-    fn remember(&self, metadata: Arc<TopicMetadata>, known: Option<&TopicQueues>) -> Arc<TopicQueues> {
+    fn remember(&self, metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
+        let known = self.known_topic(&metadata.name);
         let policy = self.batch_policy(&metadata);
         let mut queues: Vec<_> = known.map(|known| known.queues.clone()).unwrap_or_default();
         // A topic created again under the same name may have fewer partitions.
@@ -432,7 +441,7 @@ impl Shared {
             delivery_timeout,
             queue: Arc::clone(&queue),
             delivered: Arc::clone(&self.delivered),
-            ids: Arc::clone(&self.ids),
+            ids: self.ids.load_full(),
             pipeline: Pipeline::new(policy, retry),
             is_obstructed: false,
             judgement: Judgement::default(),
@@ -506,6 +515,9 @@ impl Shared {
     }
 
     fn abort_workers(&self) {
+        if let Some(sweeper) = self.sweeper.get() {
+            sweeper.abort();
+        }
         let topics = self.topics.load();
         topics.iter().flat_map(|topic| &topic.queues).for_each(|queue| queue.aborted.notify_one());
     }

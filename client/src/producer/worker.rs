@@ -41,7 +41,7 @@ pub(super) struct PartitionQueue {
     pub accumulator: Mutex<Accumulator>,
     /// Told when the accumulator has something new.
     pub changed: Notify,
-    /// Told once, when the producer goes away.
+    /// Told once, when the producer or the topic goes away.
     pub aborted: Notify,
     /// What keeps its records waiting.
     pub obstacle: Mutex<Option<Obstacle>>,
@@ -140,7 +140,7 @@ struct Io {
 }
 
 impl Worker {
-    /// Runs until the producer goes away.
+    /// Runs until the producer or the topic goes away.
     pub(super) async fn run(mut self) {
         let mut io = Io::default();
         loop {

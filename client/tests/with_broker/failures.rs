@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quire_client::{Client, ClientConfig, Error, ErrorCode, Position, Profile, SendError};
+use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
 use tokio::time::timeout;
 
 use crate::support::{Relay, Rig, all, connect, profile, quick, record, start_broker, values};
@@ -216,4 +216,57 @@ async fn a_broker_called_by_another_name_is_told_from_one_of_another_cluster() {
         "{text}"
     );
     assert!(error.advice().contains("tls.names"), "{}", error.advice());
+}
+
+/// A dead machine in a profile cost every new client its whole connect timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_address_does_not_hold_up_the_next() {
+    let rig = Rig::start().await;
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let addresses = format!("{},{}", silent.local_addr().expect("bound"), rig.broker.address());
+    let long = Duration::from_secs(600);
+    let config = ClientConfig { connect_timeout: long, idle_timeout: long, ..quick() };
+    let connecting = Client::connect_configured(profile(&rig.broker).at(addresses), config);
+    let connected = tokio::time::timeout(Duration::from_secs(9), connecting).await;
+    assert_eq!(
+        connected.expect("before any timeout").expect("connected").cluster_id(),
+        rig.broker.cluster_id()
+    );
+}
+
+/// A producer kept a task for every partition that it had ever written to.
+#[test]
+fn a_producers_tasks_end_with_their_topic() {
+    const PARTITIONS: usize = 20;
+    let [brokers, clients] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
+    let rig = brokers.block_on(Rig::with_topic(PARTITIONS as u32));
+    clients.block_on(async {
+        let config = ClientConfig { metadata_age_max: Duration::from_millis(100), ..quick() };
+        let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
+        let (admin, producer) = (rig.client.admin(), client.producer().build());
+        admin.create_topic(NewTopic::new("stays")).await.expect("created");
+        for topic in ["t", "stays"] {
+            producer.send(topic, record("before")).await.expect("acknowledged");
+        }
+        let tasks = || clients.metrics().num_alive_tasks();
+        assert!(tasks() > PARTITIONS);
+        admin.delete_topic("t").await.expect("deleted");
+        let ended = async {
+            while tasks() > PARTITIONS / 2 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), ended)
+            .await
+            .expect("they end without a further record");
+        let refused = producer.send("t", record("refused")).await.expect_err("no such topic");
+        assert_eq!(refused.code(), Some(ErrorCode::UnknownTopic));
+
+        admin.create_topic(NewTopic::new("t")).await.expect("created again");
+        for (topic, expected) in [("t", &["after"][..]), ("stays", &["before", "after"])] {
+            producer.send(topic, record("after")).await.expect("acknowledged");
+            let consumer = client.consumer().topic(topic).build().await.expect("a consumer");
+            assert_eq!(values(&all(consumer).await), expected);
+        }
+    });
 }

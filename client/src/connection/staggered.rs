@@ -1,0 +1,74 @@
+//! Attempts at several addresses, side by side: each starts when an earlier one has failed, or has been silent for a moment.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use crate::error::Error;
+
+/// A dead machine sends no refusal, so the next attempt does not wait for a timeout.
+const NEXT_AFTER: Duration = Duration::from_millis(250);
+
+/// The first success or final error; if there is neither, the most informative error. `None` without attempts.
+pub(super) async fn first<T>(
+    attempts: Vec<impl Future<Output = Result<T, Error>>>,
+    is_final: fn(&Error) -> bool,
+) -> Option<Result<T, Error>> {
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut failure = None;
+    loop {
+        running.extend(waiting.next());
+        let ended = match waiting.len() {
+            0 => running.next().await,
+            _ => match timeout(NEXT_AFTER, running.next()).await {
+                Ok(ended) => ended,
+                Err(_) => continue,
+            },
+        };
+        match ended {
+            Some(Err(error)) if !is_final(&error) => failure = Some(worse(failure, error)),
+            Some(outcome) => return Some(outcome),
+            None => return failure.map(Err),
+        }
+    }
+}
+
+/// Of two failures the one that says more: a refusal is not hidden by another broker that is away.
+fn worse(earlier: Option<Error>, later: Error) -> Error {
+    match earlier {
+        Some(earlier) if !earlier.is_unreachable() || later.is_unreachable() => earlier,
+        _ => later,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// The outcome of attempts that each end after so many milliseconds, and when it came.
+    async fn race(attempts: &[(u64, Result<u8, Error>)]) -> (u128, Option<Result<u8, Error>>) {
+        let started = Instant::now();
+        let attempts = attempts.iter().cloned().map(|(ms, outcome)| async move {
+            sleep(Duration::from_millis(ms)).await;
+            outcome
+        });
+        let outcome = first(attempts.collect(), |_| false).await;
+        (started.elapsed().as_millis(), outcome)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_attempt_starts_after_a_failure_or_250_ms() {
+        let dead = || Err(Error::Unreachable { address: "a".into(), why: "no answer".into() });
+        let refused = || Err(Error::CertificateRefused { address: "b".into(), why: "expired".into() });
+        assert_eq!(race(&[(5000, dead()), (5000, dead()), (10, Ok(3))]).await, (510, Some(Ok(3))));
+        assert_eq!(race(&[(1, dead()), (10, Ok(2))]).await, (11, Some(Ok(2))));
+        assert_eq!(race(&[(300, Ok(1)), (300, Ok(2))]).await, (300, Some(Ok(1))), "a slow one goes on");
+        assert_eq!(race(&[(5000, dead()), (10, refused())]).await, (5000, Some(refused())));
+        assert_eq!(race(&[]).await, (0, None));
+    }
+}

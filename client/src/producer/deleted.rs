@@ -1,0 +1,48 @@
+//! Topics that were deleted: the producer ends their workers and frees their queues.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quire_protocol::ErrorCode;
+
+use crate::client::Client;
+use crate::connection::lock;
+
+use super::{SendError, Shared};
+
+/// Bounds the requests of a client that caches no metadata.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// Looks up the producer's topics whenever their metadata is old. A topic without new records is looked up nowhere else.
+pub(super) async fn sweep(producer: Weak<Shared>, client: Client) {
+    loop {
+        tokio::time::sleep(client.brokers().config().metadata_age_max.max(INTERVAL_MIN)).await;
+        let Some(topics) = producer.upgrade().map(|producer| producer.topics.load_full()) else { return };
+        for name in topics.iter().map(|topic| &topic.metadata.name) {
+            if let Err(error) = client.metadata().topic(name).await
+                && error.code() == Some(ErrorCode::UnknownTopic)
+                && let Some(producer) = producer.upgrade()
+            {
+                let _looking_up = producer.looking_up.lock().await;
+                forget(&producer, name, &error.into());
+            }
+        }
+    }
+}
+
+/// Removes a topic, unless a record still waits for its outcome: a flush must see that one.
+fn forget(producer: &Shared, name: &str, why: &SendError) {
+    let Some(topic) = producer.known_topic(name) else { return };
+    let mut accumulators: Vec<_> = topic.queues.iter().map(|queue| lock(&queue.accumulator)).collect();
+    if !accumulators.iter().all(|accumulator| accumulator.is_settled()) {
+        return;
+    }
+    // New workers number their batches from 0. If the topic exists after all, its leaders would drop those batches as
+    // duplicates under the old id.
+    producer.ids.store(Arc::default());
+    let mut topics = producer.topics.load().to_vec();
+    topics.retain(|other| !Arc::ptr_eq(other, &topic));
+    producer.topics.store(Arc::new(topics));
+    accumulators.iter_mut().for_each(|accumulator| accumulator.refuse_with(why));
+    topic.queues.iter().for_each(|queue| queue.aborted.notify_one());
+}
