@@ -1,9 +1,12 @@
 //! `quire acl`: who may do what.
 
+pub mod spelling;
+
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client};
 use serde::Serialize;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
@@ -33,6 +36,12 @@ pub struct RightArgs {
     /// With groups whose names begin with this, where the right is to join them [default: all groups]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     group: Option<String>,
+    /// With all topics
+    #[arg(long, conflicts_with_all = ["prefix", "group", "all_groups"])]
+    all_topics: bool,
+    /// With all groups, where the operation is 'join'
+    #[arg(long, conflicts_with_all = ["prefix", "group"])]
+    all_groups: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -53,7 +62,29 @@ pub enum RightOperation {
 }
 
 impl RightArgs {
+    /// The permission that is meant.
     fn acl(&self) -> Result<Acl, Failure> {
+        let typed = self.as_typed()?;
+        spelling::principal(&typed.principal)?;
+        let prefix = match (&self.prefix, &self.group) {
+            (Some(given), _) => spelling::prefix(given, "--prefix", "--all-topics")?,
+            (_, Some(given)) => spelling::prefix(given, "--group", "--all-groups")?,
+            (None, None) => "",
+        };
+        Ok(Acl { prefix: prefix.to_owned(), ..typed })
+    }
+
+    /// The permission to remove. A misspelled one that a program or an older version added is named as it is.
+    async fn existing(&self, client: &Client, typed: Acl) -> Result<Acl, Failure> {
+        let is_empty = self.prefix.as_ref().or(self.group.as_ref()).is_some_and(String::is_empty);
+        let meant = self.acl();
+        if !is_empty && meant.as_ref() != Ok(&typed) && client.admin().list_acls().await?.contains(&typed) {
+            return Ok(typed);
+        }
+        meant
+    }
+
+    fn as_typed(&self) -> Result<Acl, Failure> {
         let operation = match self.operation {
             RightOperation::Produce => AclOperation::Produce,
             RightOperation::Consume => AclOperation::Consume,
@@ -61,6 +92,12 @@ impl RightArgs {
             RightOperation::Manage => AclOperation::Manage,
             RightOperation::Administer => AclOperation::Administer,
         };
+        let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
+        if is_all_of_other {
+            let (operation, names) = (name(operation), named(operation));
+            return Err(Failure::usage(format!("'{operation}' is a permission on {names}"))
+                .hint(format!("use --all-{names}")));
+        }
         let (prefix, other) = match operation {
             AclOperation::Join => (&self.group, &self.prefix),
             _ => (&self.prefix, &self.group),
@@ -97,20 +134,22 @@ impl RightArgs {
 ///
 /// # Errors
 /// If the prefix is not of what the right is on, the broker can not be reached or refuses, or the answer can not be written.
-pub async fn run(profile: Option<&str>, command: &AclCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
             let acl = args.acl()?;
             let work = async |client: &Client| add(client, &acl, args.output.json).await;
-            connect::with_client(profile, work).await
+            connect::with_client(choice, work).await
         }
         AclCommand::List(args) => {
-            connect::with_client(profile, async |client: &Client| list(client, args.json).await).await
+            connect::with_client(choice, async |client: &Client| list(client, args.json).await).await
         }
         AclCommand::Remove(args) => {
-            let acl = args.acl()?;
-            let work = async |client: &Client| remove(client, &acl, args.output.json).await;
-            connect::with_client(profile, work).await
+            let typed = args.as_typed()?;
+            let work = async |client: &Client| {
+                remove(client, &args.existing(client, typed).await?, args.output.json).await
+            };
+            connect::with_client(choice, work).await
         }
     };
     done.map(|()| Exit::Done)

@@ -4,11 +4,10 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use quire_client::PROFILE_VARIABLE;
-
+use crate::choice::{Choice, GLOBAL};
 use crate::{
     acl, bench, broker, cluster, completions, consume, demo, dev, drill, group, help, log, ping, produce,
-    replay, topic,
+    profile, replay, topic,
 };
 
 /// Quire: an event log whose acknowledgements are on disk.
@@ -24,27 +23,15 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The heading of what every command takes.
-const GLOBAL: &str = "Global options";
-
 /// What every command takes.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
-    /// Which cluster to use, by the name of a profile: its addresses and certificates, as 'quire dev' and 'quire cluster profile'
-    /// write them [default: the environment variable QUIRE_PROFILE, else the profile written last]
-    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
-    pub profile: Option<String>,
+    /// The cluster to use.
+    #[command(flatten)]
+    pub choice: Choice,
     /// Say more on standard error; twice for everything (RUST_LOG chooses in detail)
     #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
     pub verbose: u8,
-}
-
-impl Common {
-    /// The profile that was named, here or in the environment.
-    pub fn named_profile(&self) -> Option<String> {
-        let from_environment = || std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty());
-        self.profile.clone().or_else(from_environment)
-    }
 }
 
 /// Every command.
@@ -73,6 +60,9 @@ pub enum Command {
     /// status, token, profile, drain, remove, rebalance, elect, recover
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// list, use, show, remove
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
     /// ask every broker for an answer
     Ping(ping::PingArgs),
     /// who may do what
@@ -103,6 +93,10 @@ pub fn parse() -> Cli {
         let what = format!("'quire {name}' uses no profile: leave out --profile");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
+    if let Some(name) = ignoring_broker(&matches) {
+        let what = format!("'quire {name}' connects to no broker: leave out --broker");
+        command().error(ErrorKind::ArgumentConflict, what).exit();
+    }
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
@@ -110,6 +104,12 @@ pub fn parse() -> Cli {
 fn ignoring_profile(matches: &ArgMatches) -> Option<&str> {
     let is_given = matches.value_source("profile") == Some(ValueSource::CommandLine);
     matches.subcommand_name().filter(|name| is_given && WITHOUT_PROFILE.contains(name))
+}
+
+/// The command that was given `--broker` and has no use for it.
+fn ignoring_broker(matches: &ArgMatches) -> Option<&str> {
+    let is_local = |name: &&str| WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
+    matches.subcommand_name().filter(is_local).filter(|_| matches.contains_id("broker_address"))
 }
 
 #[cfg(test)]

@@ -39,8 +39,10 @@ use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
 use clap::Subcommand;
-use quire_client::{PROFILE_VARIABLE, Profile};
+use quire_client::Profile;
 
+use crate::choice::Choice;
+use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Palette};
 use crate::signals::StopSignals;
@@ -98,7 +100,7 @@ pub enum BenchCommand {
 ///
 /// # Errors
 /// If what was given does not go together, or the broker can not be started, reached or read.
-pub async fn run(profile: Option<&str>, command: &BenchCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),
         BenchCommand::Consume(args) => (Scenario::Consume, args),
@@ -108,7 +110,7 @@ pub async fn run(profile: Option<&str>, command: &BenchCommand) -> Result<Exit, 
         BenchCommand::Serve(args) => return broker::serve(args).await,
         BenchCommand::Hold(args) => return warm_up::hold(args).await,
     };
-    let profile = running_profile(profile, args)?;
+    let profile = running_profile(choice, args)?;
     let address = profile.as_ref().map(|profile| profile.address().to_owned());
     let plans = args.plans(scenario, address)?;
     let mut stop = StopSignals::listen()?;
@@ -121,25 +123,21 @@ pub async fn run(profile: Option<&str>, command: &BenchCommand) -> Result<Exit, 
     session.end(&plans).await;
     // What was measured is shown, whatever ended it.
     let shown = session.show(plans.len());
-    match outcome? {
+    let explain = |failure| if args.cluster { connect::naming_profile(choice, failure) } else { failure };
+    match outcome.map_err(explain)? {
         Exit::Done => shown.map(|()| session.verdict()),
         interrupted => Ok(interrupted),
     }
 }
 
 /// The profile of the broker to load, if it is one that runs already.
-fn running_profile(name: Option<&str>, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
+fn running_profile(choice: &Choice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
     if args.cluster {
-        return Ok(Some(Profile::load(name)?));
+        return Ok(Some(choice.load()?));
     }
-    let is_from_environment = std::env::var(PROFILE_VARIABLE).is_ok_and(|variable| Some(&*variable) == name);
-    match name {
-        Some(_) if !is_from_environment => {
-            Err(Failure::usage("--profile names a running broker, and the benchmark starts one of its own")
-                .hint("to load the running one, add --cluster"))
-        }
-        _ => Ok(None),
-    }
+    let Some(flag) = choice.flag() else { return Ok(None) };
+    Err(Failure::usage(format!("{flag} names a running broker, and the benchmark starts one of its own"))
+        .hint("to load the running one, add --cluster"))
 }
 
 /// A combination of a matrix that could not be measured.

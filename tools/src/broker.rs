@@ -1,11 +1,12 @@
 //! `quire broker`: a broker from a configuration file, for real.
 
+use std::io::{IsTerminal, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
-use quire_broker::{Broker, ClientAddresses, Config, JoinToken};
+use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken};
 use quire_client::Profile;
 use quire_protocol::limits;
 use sd_notify::NotifyState;
@@ -20,12 +21,14 @@ use crate::signals::{self, StopSignals};
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN: &str = "join-token";
+/// No token is longer (bytes).
+const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Run a broker: a cluster of one, or one of several.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A cluster in three commands: 'quire broker --init --data DIR' founds it and prints a join token, then 'quire broker
---join HOST:PORT --token TOKEN --data DIR' twice, each on its own machine. HOST:PORT is where clients connect to a broker of
+A cluster in three commands: 'quire broker --init --data DIR' founds it and writes a join token, then 'quire broker
+--join HOST:PORT --token-file FILE --data DIR' twice, each on its own machine. HOST:PORT is where clients connect to a broker of
 the cluster. A token lets one broker in; 'quire cluster token' makes more. Both flags act at the first start only: later
 starts know from the data directory.
 
@@ -54,15 +57,18 @@ pub struct BrokerArgs {
     /// Serve no metrics and health
     #[arg(long, conflicts_with = "admin")]
     no_admin: bool,
-    /// Found a cluster; prints a join token and writes it to the file join-token in the data directory
+    /// Found a cluster; writes a join token to the file join-token in the data directory
     #[arg(long, conflicts_with = "join")]
     init: bool,
     /// Join the cluster of the broker that clients reach here
-    #[arg(long, value_name = "HOST:PORT", requires = "token")]
+    #[arg(long, value_name = "HOST:PORT")]
     join: Option<HostPort>,
-    /// The token to join with
+    /// The token to join with; other users can see it in the process list, unlike the variable or --token-file
     #[arg(long, env = "QUIRE_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
-    token: Option<JoinToken>,
+    token: Option<String>,
+    /// Read the token from this file; overrides --token
+    #[arg(long, value_name = "FILE", requires = "join", value_parser = path())]
+    token_file: Option<PathBuf>,
     /// Only check the configuration
     #[arg(long)]
     check: bool,
@@ -95,13 +101,41 @@ impl BrokerArgs {
             config.cluster.is_expected = true;
         }
         config.admin_listen = self.admin.or(config.admin_listen).filter(|_| !self.no_admin);
-        config.first_start = match (self.init, &self.join, &self.token) {
-            (true, ..) => FirstStart::Found,
-            (false, Some(at), Some(token)) => FirstStart::Join { at: at.clone(), token: token.clone() },
-            _ => FirstStart::Alone,
+        config.first_start = match &self.join {
+            Some(at) => FirstStart::Join { at: at.clone(), token: self.token()? },
+            None if self.init => FirstStart::Found,
+            None => FirstStart::Alone,
         };
         Ok(config)
     }
+
+    /// Parsed here, because clap repeats a value that it refuses.
+    fn token(&self) -> Result<JoinToken, Failure> {
+        let (origin, text) = match (&self.token_file, &self.token) {
+            (Some(file), _) => (file.display().to_string(), read_token(file)?),
+            (None, Some(text)) if !text.trim().is_empty() => {
+                ("--token or QUIRE_JOIN_TOKEN".into(), text.clone())
+            }
+            _ => {
+                return Err(Failure::usage(
+                    "--join needs a token: --token-file FILE, QUIRE_JOIN_TOKEN or --token",
+                )
+                .hint("create one: quire cluster token"));
+            }
+        };
+        text.parse().map_err(|error| Failure::usage(format!("{origin}: {error}")))
+    }
+}
+
+fn read_token(file: &Path) -> Result<String, Failure> {
+    if !file.exists() && file.to_string_lossy().parse::<JoinToken>() != Err(InvalidToken::Other) {
+        return Err(Failure::usage("--token-file takes a file, and got a token").hint("use --token"));
+    }
+    let mut text = String::new();
+    let read =
+        std::fs::File::open(file).and_then(|open| open.take(TOKEN_BYTES_MAX).read_to_string(&mut text));
+    read.map_err(|error| Failure::file(file, &error))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Runs until SIGTERM or Ctrl-C, then drains.
@@ -207,8 +241,13 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
         Failure::failed(error.to_string()).hint("'quire cluster token' makes one once the cluster is well")
     })?;
     secret_file::write(&file, &format!("{token}\n"))?;
+    // Anything but a terminal is a log, and logs have more readers than secrets may have.
+    let with = match std::io::stderr().is_terminal() {
+        true => format!("--token {token}"),
+        false => format!("--token-file {}", output::quoted(&file.to_string_lossy())),
+    };
     output::note(&format!(
-        "the next broker joins within {} hours with: quire broker --join {address} --token {token} --data DIR",
+        "the next broker joins within {} hours with: quire broker --join {address} {with} --data DIR",
         limits::TOKEN_AGE_DEFAULT.as_secs() / 3600
     ));
     output::note(&format!("clients: quire cluster profile --data {}", data.display()));

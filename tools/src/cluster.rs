@@ -15,6 +15,7 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::embedded::{self, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
@@ -83,7 +84,7 @@ pub struct ProfileArgs {
 ///
 /// # Errors
 /// If the cluster can not be reached or refuses, or a file not be read or written.
-pub async fn run(profile: Option<&str>, command: &ClusterCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         ClusterCommand::Token(args) => token(client, args).await,
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
@@ -97,17 +98,17 @@ pub async fn run(profile: Option<&str>, command: &ClusterCommand) -> Result<Exit
         return recover::run(args).await.map(|()| Exit::Done);
     }
     if let ClusterCommand::Status(args) = command {
-        return connect::with_client(profile, async |client| operations::status(client, args.json).await)
+        return connect::with_client(choice, async |client| operations::status(client, args.json).await)
             .await;
     }
     if let ClusterCommand::Profile(args) = command {
         let written = match &args.data {
-            Some(data) => write_profile(profile, data, args).await,
-            None => renew_profile(profile).await,
+            Some(data) => write_profile(choice, data, args).await,
+            None => renew_profile(choice).await,
         };
         return written.map(|()| Exit::Done);
     }
-    connect::with_client(profile, work).await.map(|()| Exit::Done)
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
 }
 
 #[derive(Serialize)]
@@ -127,9 +128,9 @@ async fn token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn write_profile(name: Option<&str>, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
+async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
     let profile = read_profile(data)?;
-    let profile = match &args.address {
+    let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
     };
@@ -143,7 +144,7 @@ async fn write_profile(name: Option<&str>, data: &Path, args: &ProfileArgs) -> R
             profile
         }
     };
-    let name = name.unwrap_or(NAME);
+    let name = &choice.named().unwrap_or_else(|| NAME.to_owned());
     let path = profile.save_as(name)?;
     Profile::make_default(name)?;
     output::note(&format!("profile {} reaches {} and is used by default", path.display(), profile.address()));
@@ -151,13 +152,15 @@ async fn write_profile(name: Option<&str>, data: &Path, args: &ProfileArgs) -> R
 }
 
 /// Brings the profile in use up to date.
-async fn renew_profile(name: Option<&str>) -> Result<(), Failure> {
-    let name = name.map_or_else(Profile::default_name, |name| Ok(name.to_owned()))?;
-    let profile = Profile::load(Some(&name))?;
-    let brokers = brokers_of(&profile).await.map_err(|error| connect::about_profile(&profile, error))?;
+async fn renew_profile(choice: &Choice) -> Result<(), Failure> {
+    let profile = choice.load()?;
+    let brokers = brokers_of(&profile)
+        .await
+        .map_err(|error| connect::about_profile(&profile, error).hint(choice.in_use()))?;
     let address = renewed(profile.address(), &brokers);
     let profile = profile.at(address);
-    let path = profile.save_as(&name)?;
+    let path = profile.file().expect("it was loaded");
+    profile.save(path)?;
     output::note(&format!("profile {} reaches {}", path.display(), profile.address()));
     Ok(())
 }

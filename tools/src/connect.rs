@@ -3,6 +3,7 @@
 use quire_client::{Client, ConsumeError, Error, Profile, ProfileError, SendError};
 use quire_protocol::ErrorCode;
 
+use crate::choice::{Choice, IN_USE};
 use crate::failure::{Exit, Failure};
 
 /// Connects with the profile named, or the default one, does the work, and takes leave of the broker however the work
@@ -11,15 +12,38 @@ use crate::failure::{Exit, Failure};
 /// # Errors
 /// If there is no such profile, or its broker can not be reached or refuses; and those of the work.
 pub async fn with_client<T>(
-    profile: Option<&str>,
+    choice: &Choice,
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let profile = Profile::load(profile)?;
-    let connected = Client::connect_with(profile.clone()).await;
-    let client = connected.map_err(|error| about_profile(&profile, error))?;
+    let client = open(choice, &choice.load()?).await?;
     let outcome = work(&client).await;
     client.close().await;
-    outcome
+    outcome.map_err(|failure| naming_profile(choice, failure))
+}
+
+/// Connects with the profile that was loaded for this choice.
+///
+/// # Errors
+/// If its brokers cannot be reached or refuse the client.
+pub async fn open(choice: &Choice, profile: &Profile) -> Result<Client, Failure> {
+    Client::connect_with(profile.clone())
+        .await
+        .map_err(|error| about_profile(profile, error).hint(choice.in_use()))
+}
+
+/// Adds the profile in use to a failure that the wrong profile would explain.
+pub fn naming_profile(choice: &Choice, failure: Failure) -> Failure {
+    let Failure::Told { exit, what, hints } = &failure else { return failure };
+    let unknown = [ErrorCode::UnknownTopic, ErrorCode::UnknownGroup, ErrorCode::UnknownBroker];
+    let has_others =
+        || Profile::names().is_ok_and(|all| all.into_iter().any(|name| choice.name() != Ok(name)));
+    let may_be_wrong = matches!(exit, Exit::Unreachable | Exit::Refused)
+        || unknown.iter().any(|code| what.contains(code.name())) && has_others();
+    // With two clusters, the failure may name its own profile already.
+    match may_be_wrong && !hints.iter().any(|hint| hint.starts_with(IN_USE)) {
+        true => failure.hint(choice.in_use()),
+        false => failure,
+    }
 }
 
 /// An error at connecting with this profile: where nobody answers, how there could be one who does.
@@ -40,7 +64,18 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
 
 impl From<ProfileError> for Failure {
     fn from(error: ProfileError) -> Failure {
-        Failure::from(Error::from(error))
+        let names = Profile::names().unwrap_or_default();
+        let choose =
+            format!("choose one of {}: --profile NAME   or: quire profile use NAME", names.join(", "));
+        match error {
+            ProfileError::NoDefault { .. } if !names.is_empty() => {
+                Failure::usage("no profile is the default").hint(choose)
+            }
+            ProfileError::Missing { .. } if !names.is_empty() => {
+                Failure::usage(error.to_string()).hint(choose)
+            }
+            error => Failure::from(Error::from(error)),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Of
 use quire_protocol::limits;
 use tokio::time::timeout;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::PartitionRange;
@@ -147,9 +148,9 @@ enum Ending {
 ///
 /// # Errors
 /// If the topic or the position does not exist, the broker can not be asked, or what it sends is damaged.
-pub async fn run(profile: Option<&str>, args: &ConsumeArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
-    connect::with_client(profile, async |client| consume(client, args).await).await
+    connect::with_client(choice, async |client| consume(client, args).await).await
 }
 
 async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {

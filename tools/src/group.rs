@@ -14,6 +14,7 @@ use quire_client::{Client, Error, ErrorCode, GroupState, GroupSummary, Groups};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
@@ -95,7 +96,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// If no broker can be reached, not every one of them answers for its groups, there is no such group, or the answer can not be written.
-pub async fn run(profile: Option<&str>, command: &GroupCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, command: &GroupCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         GroupCommand::List(args) => list(client, args.json).await,
         GroupCommand::Describe(args) => describe(client, args).await,
@@ -103,7 +104,7 @@ pub async fn run(profile: Option<&str>, command: &GroupCommand) -> Result<Exit, 
         GroupCommand::Reset(args) => reset::run(client, args).await,
         GroupCommand::Delete(args) => delete(client, args).await,
     };
-    connect::with_client(profile, work).await.map(|()| Exit::Done)
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {

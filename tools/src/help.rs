@@ -15,7 +15,7 @@ const INDENT: usize = 15;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev"]),
     ("Events", &["produce", "consume", "replay", "topic", "group"]),
-    ("Operations", &["broker", "cluster", "ping", "acl", "completions"]),
+    ("Operations", &["broker", "cluster", "profile", "ping", "acl", "completions"]),
     ("Proof", &["drill", "bench", "log"]),
 ];
 
@@ -51,7 +51,7 @@ fn first_page(command: &Command, width: usize) -> String {
     }
     page.push('\n');
     for line in [
-        "Everywhere: --profile NAME, -v, --help; --json where the answer is data",
+        "Everywhere: --profile NAME, --broker HOST:PORT, -v, --help; --json where the answer is data",
         "Exit codes: 0 done, 1 failed, 2 usage, 3 unreachable, 4 refused, 130 interrupted",
     ] {
         page.push_str(&format!("{}\n", wrapped(line, width).join("\n")));

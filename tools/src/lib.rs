@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod args;
+pub mod choice;
 pub mod failure;
 pub mod flags;
 pub mod flights;
@@ -35,6 +36,7 @@ pub mod group;
 pub mod log;
 pub mod ping;
 pub mod produce;
+pub mod profile;
 pub mod replay;
 pub mod topic;
 
@@ -46,6 +48,7 @@ mod outlet;
 mod question;
 
 use args::{Cli, Command};
+use choice::Choice;
 use failure::{Exit, Failure};
 
 /// Does what the command line says, and says how it went.
@@ -56,7 +59,7 @@ pub fn run(cli: Cli) -> Exit {
         Command::Log(command) => log::run(&command),
         command => {
             output::set_verbose(cli.common.verbose > 0);
-            block_on(dispatch(cli.common.named_profile().as_deref(), command))
+            block_on(dispatch(&cli.common.choice, command))
         }
     };
     outcome.unwrap_or_else(|failure| {
@@ -65,21 +68,22 @@ pub fn run(cli: Cli) -> Exit {
     })
 }
 
-async fn dispatch(profile: Option<&str>, command: Command) -> Result<Exit, Failure> {
+async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
     match command {
         Command::Demo(args) => demo::run(&args).await,
-        Command::Dev(args) => dev::run(profile, &args).await,
+        Command::Dev(args) => dev::run(choice.named().as_deref(), &args).await,
         Command::Broker(args) => broker::run(&args).await,
-        Command::Cluster(command) => cluster::run(profile, &command).await,
-        Command::Ping(args) => ping::run(profile, &args).await,
-        Command::Acl(command) => acl::run(profile, &command).await,
-        Command::Topic(command) => topic::run(profile, &command).await,
-        Command::Group(command) => group::run(profile, &command).await,
-        Command::Produce(args) => produce::run(profile, &args).await,
-        Command::Consume(args) => consume::run(profile, &args).await,
-        Command::Replay(args) => replay::run(profile, &args).await,
-        Command::Drill(args) => drill::run(profile, &args).await,
-        Command::Bench(command) => bench::run(profile, &command).await,
+        Command::Cluster(command) => cluster::run(choice, &command).await,
+        Command::Profile(command) => profile::run(choice, &command),
+        Command::Ping(args) => ping::run(choice, &args).await,
+        Command::Acl(command) => acl::run(choice, &command).await,
+        Command::Topic(command) => topic::run(choice, &command).await,
+        Command::Group(command) => group::run(choice, &command).await,
+        Command::Produce(args) => produce::run(choice, &args).await,
+        Command::Consume(args) => consume::run(choice, &args).await,
+        Command::Replay(args) => replay::run(choice, &args).await,
+        Command::Drill(args) => drill::run(choice, &args).await,
+        Command::Bench(command) => bench::run(choice, &command).await,
         Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),
     }

@@ -7,6 +7,7 @@ use quire_client::{Broker, Client, Error, Profile};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
@@ -34,15 +35,14 @@ struct Times {
 ///
 /// # Errors
 /// If one of them does not answer.
-pub async fn run(name: Option<&str>, args: &PingArgs) -> Result<Exit, Failure> {
-    let profile = Profile::load(name)?;
-    let client = Client::connect_with(profile.clone()).await;
-    let client = client.map_err(|error| connect::about_profile(&profile, error))?;
+pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
+    let profile = choice.load()?;
+    let client = connect::open(choice, &profile).await?;
     let cluster = client.admin().describe_cluster().await;
     client.close().await;
     let brokers = cluster?.brokers;
     if !args.output.json {
-        let name = name.map_or_else(Profile::default_name, |name| Ok(name.to_owned()))?;
+        let name = choice.name()?;
         output::note(&format!("profile {name}   {}", profile.address()));
     }
     let mut answers = Vec::new();

@@ -21,6 +21,7 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::{JsonArg, path};
@@ -159,9 +160,9 @@ impl ProduceArgs {
 ///
 /// # Errors
 /// If a line is no record or a record is not acknowledged; both say from which line to resume.
-pub async fn run(profile: Option<&str>, args: &ProduceArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, args: &ProduceArgs) -> Result<Exit, Failure> {
     let format = args.format()?;
-    connect::with_client(profile, async |client| produce(client, args, format).await).await
+    connect::with_client(choice, async |client| produce(client, args, format).await).await
 }
 
 async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Result<Exit, Failure> {

@@ -16,12 +16,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::FutureExt;
-use quire_client::{
-    Client, ConsumedRecord, Extent, Profile, Replay, ReplayBuilder, ReplayControl, SendError, Speed,
-};
+use quire_client::{Client, ConsumedRecord, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed};
 use quire_protocol::quantity;
 use serde::Serialize;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::consume::{self, Form, RECORDS_BETWEEN_LOOKS, RecordWriter};
 use crate::failure::{Exit, Failure};
@@ -178,10 +177,11 @@ struct CopyAnswer<'a> {
 /// # Errors
 /// If topic or position do not exist, a broker can not be asked, what it sends is damaged, or a record that was to be
 /// produced was not acknowledged.
-pub async fn run(profile: Option<&str>, args: &ReplayArgs) -> Result<Exit, Failure> {
-    connect::with_client(profile, async |client| match &args.into_profile {
+pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
+    connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
-            let other = Client::connect_with(Profile::load(Some(other))?).await?;
+            let other = Choice { profile: Some(other.clone()), broker_address: None };
+            let other = connect::open(&other, &other.load()?).await?;
             let outcome = replay(client, &other, args).await;
             other.close().await;
             outcome

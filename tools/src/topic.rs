@@ -12,6 +12,7 @@ use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, Top
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
+use crate::choice::Choice;
 use crate::connect;
 use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
@@ -144,7 +145,7 @@ pub fn setting(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// If the broker can not be reached or refuses, or the answer can not be written.
-pub async fn run(profile: Option<&str>, command: &TopicCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &Choice, command: &TopicCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         TopicCommand::Create(args) => create(client, args).await,
         TopicCommand::List(args) => list::run(client, args).await,
@@ -155,7 +156,7 @@ pub async fn run(profile: Option<&str>, command: &TopicCommand) -> Result<Exit, 
         TopicCommand::Reassign(args) => reassign(client, args).await,
         TopicCommand::Elect(args) => elect(client, args).await,
     };
-    connect::with_client(profile, work).await.map(|()| Exit::Done)
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
 }
 
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {

@@ -8,7 +8,6 @@ use quire_client::Profile;
 use quire_storage::disk::{Disk, OsDisk};
 use tokio::time::{Instant, sleep};
 
-use super::NAME;
 use crate::failure::Failure;
 
 /// The file that a broker locks in its data folder.
@@ -16,8 +15,6 @@ const LOCK: &str = "lock";
 /// One that is just stopping is gone in this time.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Profiles that `quire dev` may have written for it, beside the first.
-const NUMBERS: std::ops::Range<u32> = 2..10;
 
 /// # Errors
 /// If a broker has the folder and a profile leads there.
@@ -47,7 +44,7 @@ fn is_held(data: &Path) -> bool {
 /// The profile that trusts the folder's authority.
 fn profile_of(data: &Path) -> Option<(String, String)> {
     let authority = std::fs::read_to_string(data.join("tls/authority.pem")).ok()?;
-    let names = std::iter::once(NAME.to_owned()).chain(NUMBERS.map(|number| format!("{NAME}-{number}")));
+    let names = Profile::names().ok()?.into_iter();
     let mut known = names.filter_map(|name| Some((Profile::load(Some(&name)).ok()?, name)));
     let trusts = |profile: &Profile| profile.clone().authority_pem(authority.as_str()) == *profile;
     known.find(|(profile, _)| trusts(profile)).map(|(profile, name)| (name, profile.address().to_owned()))

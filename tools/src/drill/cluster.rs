@@ -239,6 +239,9 @@ impl Node {
             .stdin(Stdio::piped())
             .stdout(stdout)
             .stderr(log);
+        if let FirstStart::Join { token, .. } = &self.setup.first_start {
+            command.env("QUIRE_JOIN_TOKEN", token);
+        }
         self.child = Some(command.spawn().map_err(failed("its process does not start"))?);
         self.is_paused = false;
         Ok(())
@@ -249,9 +252,7 @@ impl Node {
         let is_first = !self.data().exists();
         match &self.setup.first_start {
             FirstStart::Found if is_first => vec!["--init".to_owned()],
-            FirstStart::Join { at, token } if is_first => {
-                ["--join", &at.to_string(), "--token", token].map(str::to_owned).into()
-            }
+            FirstStart::Join { at, .. } if is_first => vec!["--join".to_owned(), at.to_string()],
             _ => Vec::new(),
         }
     }

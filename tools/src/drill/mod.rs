@@ -33,10 +33,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use quire_client::{BrokerId, Client, Profile};
+use quire_client::{BrokerId, Client};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
+use crate::choice::Choice;
+use crate::connect;
 use crate::failure::{Exit, Failure, describe_io};
 use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette, thousands};
@@ -151,15 +153,17 @@ impl DrillArgs {
 ///
 /// # Errors
 /// If there is no cluster to put under load.
-pub async fn run(profile: Option<&str>, args: &DrillArgs) -> Result<Exit, Failure> {
-    if profile.is_some() && !args.cluster && std::env::var_os(quire_client::PROFILE_VARIABLE).is_none() {
-        return Err(Failure::usage("a drill uses no profile unless it is of a running cluster")
-            .hint("add --cluster, or leave out --profile"));
+pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
+    if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
+        return Err(Failure::usage(format!(
+            "{flag} names a running cluster, and the drill starts one of its own"
+        ))
+        .hint(format!("add --cluster, or leave out {flag}")));
     }
     let mut stop = StopSignals::listen()?;
     let folder = Folder::of(args.keep.as_deref())?;
     let drilled = tokio::select! {
-        drilled = drill(profile, args, folder.path()) => Some(drilled),
+        drilled = drill(choice, args, folder.path()) => Some(drilled),
         () = stop.stop() => None,
     };
     // By now every process has ended, however it went.
@@ -181,7 +185,7 @@ pub async fn run(profile: Option<&str>, args: &DrillArgs) -> Result<Exit, Failur
     Ok(if report.is_clean() { Exit::Done } else { Exit::Failed })
 }
 
-async fn drill(profile: Option<&str>, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
+async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
     let seed = args.seed.unwrap_or_else(any_seed);
     let mut cluster = match args.cluster {
         true => None,
@@ -195,11 +199,10 @@ async fn drill(profile: Option<&str>, args: &DrillArgs, folder: &Path) -> Result
             Some(Cluster::start(setup).await.map_err(failed)?)
         }
     };
-    let profile = match &cluster {
-        Some(cluster) => cluster.profile().map_err(failed)?,
-        None => Profile::load(profile)?,
+    let client = match &cluster {
+        Some(cluster) => Client::connect_with(cluster.profile().map_err(failed)?).await?,
+        None => connect::open(choice, &choice.load()?).await?,
     };
-    let client = Client::connect_with(profile).await?;
     let brokers = match &cluster {
         Some(cluster) => cluster.brokers(),
         None => client.admin().describe_cluster().await?.brokers.len() as u32,

@@ -21,6 +21,7 @@ Events
 Operations
   broker       run a broker from a config file
   cluster      status, token, profile, drain, remove, rebalance, elect, recover
+  profile      list, use, show, remove
   ping         ask every broker for an answer
   acl          who may do what
   completions  print completions for a shell
@@ -30,7 +31,7 @@ Proof
   bench        measure throughput and latency
   log          inspect, verify or export a data directory, offline
 
-Everywhere: --profile NAME, -v, --help; --json where the answer is data
+Everywhere: --profile NAME, --broker HOST:PORT, -v, --help; --json where the answer is data
 Exit codes: 0 done, 1 failed, 2 usage, 3 unreachable, 4 refused, 130 interrupted
 
 New here?  quire demo
@@ -142,6 +143,7 @@ fn every_field_of_every_answer_is_documented() {
         &["replay", "t", "--flat-out", "--into", "t", "--json"],
         &["topic", "list", "--json"],
         &["topic", "trim", "t", "--before", "1", "--yes", "--json"],
+        &["profile", "list", "--json"],
         &["ping", "--json"],
         &["topic", "describe", "t", "--json"],
         &["cluster", "status", "--json"],

@@ -12,6 +12,7 @@ mod groups;
 mod help;
 mod logs;
 mod operations;
+mod profiles;
 mod records;
 mod recover;
 mod replay;

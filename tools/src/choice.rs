@@ -1,0 +1,78 @@
+//! Which cluster a command uses: `--profile`, else `QUIRE_PROFILE`, else the default profile; `--broker` replaces its addresses.
+
+use clap::Args;
+use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError};
+
+/// The heading of the options that every command takes.
+pub const GLOBAL: &str = "Global options";
+/// How the line of [`Choice::in_use`] begins.
+pub const IN_USE: &str = "profile in use:";
+
+/// The cluster that the user chose.
+#[derive(Debug, Clone, Default, Args)]
+pub struct Choice {
+    /// The cluster to use: a profile's name, or its file (./billing.toml) [default: the environment variable QUIRE_PROFILE, else
+    /// the default of 'quire profile list']
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    pub profile: Option<String>,
+    /// Connect here instead of to the profile's addresses, with the profile's certificates
+    #[arg(long = "broker", global = true, value_name = "HOST:PORT", value_parser = addresses, help_heading = GLOBAL)]
+    pub broker_address: Option<String>,
+}
+
+impl Choice {
+    /// The profile that was named, by flag or in the environment.
+    pub fn named(&self) -> Option<String> {
+        self.profile.clone().or_else(from_environment)
+    }
+
+    /// The name of the profile in use, or its file.
+    ///
+    /// # Errors
+    /// If none was named and none is the default.
+    pub fn name(&self) -> Result<String, ProfileError> {
+        self.named().map_or_else(Profile::default_name, Ok)
+    }
+
+    /// The flag that chose a cluster, if any. The environment does not count: it is set for other commands too.
+    pub fn flag(&self) -> Option<&'static str> {
+        self.profile.as_ref().map(|_| "--profile").or(self.broker_address.as_ref().map(|_| "--broker"))
+    }
+
+    /// Loads the profile, with the addresses of `--broker`.
+    ///
+    /// # Errors
+    /// If there is no such profile, or its file is not one.
+    pub fn load(&self) -> Result<Profile, ProfileError> {
+        let profile = Profile::load_name_or_file(&self.name()?)?;
+        Ok(match &self.broker_address {
+            Some(address) => profile.at(address),
+            None => profile,
+        })
+    }
+
+    /// A line for errors: the profile in use, and how to choose another.
+    pub fn in_use(&self) -> String {
+        let name = self.name().unwrap_or_default();
+        let (chosen_by, change) = match (&self.profile, from_environment()) {
+            (Some(_), _) => ("named on the command line", "see the others: quire profile list"),
+            (None, Some(_)) => ("named by QUIRE_PROFILE", "choose another: --profile NAME"),
+            (None, None) => ("the default", "choose another: quire profile use NAME"),
+        };
+        format!("{IN_USE} {name} ({chosen_by}); {change}")
+    }
+}
+
+/// The profile that the environment names. An empty variable is unset.
+pub fn from_environment() -> Option<String> {
+    std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty())
+}
+
+fn addresses(text: &str) -> Result<String, String> {
+    // The resolver would read a broker's id as an IPv4 address.
+    if text.split(',').any(|part| part.trim().parse::<u32>().is_ok()) {
+        return Err("write host and port, e.g. 127.0.0.1:9440".into());
+    }
+    let addresses = Address::parse_list(text).map_err(|error| error.to_string())?;
+    Ok(format!("quire://{}", addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")))
+}
