@@ -447,5 +447,5 @@ fn topic_id(connection: &Connection, bytes: &[u8]) -> Result<TopicId, Error> {
 }
 
 fn other_answer(connection: &Connection, what: &str) -> Error {
-    connection.protocol(format!("it answered another request than {what}"))
+    connection.protocol(format!("unexpected response to {what}"))
 }

@@ -148,7 +148,7 @@ impl Address {
             }
             if addresses.len() > BOOTSTRAP_MAX {
                 let given = text.chars().take(256).collect();
-                return Err(Error::Address { given, why: "it names more brokers than 64" });
+                return Err(Error::Address { given, why: "it names more than 64 brokers" });
             }
         }
         Ok(addresses)

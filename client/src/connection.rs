@@ -163,7 +163,7 @@ impl Link {
         let remotes: Vec<_> = match resolved.await {
             Ok(Ok(remotes)) => remotes.collect(),
             Ok(Err(error)) => return Err(unreachable(error.to_string())),
-            Err(_) => return Err(unreachable("looking up the name took too long".into())),
+            Err(_) => return Err(unreachable("the DNS lookup timed out".into())),
         };
         let after = self.config.connect_timeout;
         let attempts = remotes.into_iter().map(|remote| async move {
@@ -265,7 +265,7 @@ impl Brokers {
         staggered::first(attempts, |_| false).await.expect("a profile names a broker")
     }
 
-    /// Asks what any broker can answer, and what does no harm when it is asked twice. Where one takes long or can not be
+    /// Asks what any broker can answer, and what does no harm when it is asked twice. Where one takes long or cannot be
     /// reached the next is asked; the first answer counts.
     pub(crate) async fn ask(
         &self,
@@ -454,7 +454,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
             return Error::Protocol { address, why: "it speaks another version of QUIC".into() };
         }
         ConnectionError::TimedOut => {
-            return Error::ConnectionLost { address, why: "nothing was heard from it any more".into() };
+            return Error::ConnectionLost { address, why: "it timed out".into() };
         }
         other => return Error::ConnectionLost { address, why: other.to_string() },
     };
@@ -472,7 +472,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
             }
             Error::CertificateRefused { address, why: format!("{who}: {reason}") }
         }
-        CONNECTION_REFUSED => Error::Unreachable { address, why: "it takes no more connections".into() },
+        CONNECTION_REFUSED => Error::Unreachable { address, why: "it accepts no more connections".into() },
         _ => Error::ConnectionLost { address, why: error.to_string() },
     }
 }

@@ -226,7 +226,7 @@ impl Metadata {
     /// A connection to this broker.
     ///
     /// # Errors
-    /// If the cluster has no such broker, or it can not be reached.
+    /// If the cluster has no such broker, or it cannot be reached.
     pub(crate) async fn broker(&self, id: BrokerId) -> Result<Arc<Connection>, Error> {
         let unknown = || Error::Broker {
             code: ErrorCode::UnknownBroker,
@@ -266,7 +266,7 @@ impl Metadata {
                 drop(known);
                 Ok(cluster)
             }
-            _ => Err(connection.protocol("it answered another request than describe cluster")),
+            _ => Err(connection.protocol("unexpected response to describe cluster")),
         }
     }
 
@@ -410,10 +410,11 @@ impl Said {
 
     fn unconfirmed(&self, name: &str) -> Error {
         let said = match &self.topic {
-            Ok(_) => "to be another topic by now".to_owned(),
-            Err(error) => format!("not to be there ({error})"),
+            Ok(_) => "was deleted and created again".to_owned(),
+            Err(error) => format!("is missing ({error})"),
         };
-        let message = format!("broker {} says \"{name}\" {said}, which no other broker confirms", self.by);
+        let message =
+            format!("broker {} reports that \"{name}\" {said}, which no other broker confirms", self.by);
         Error::Broker { code: ErrorCode::Unavailable, message, suggestion: None }
     }
 }
@@ -425,7 +426,7 @@ fn describe_request(name: &str, with_log_state: bool) -> request::Body {
 
 fn described(connection: &Connection, answer: response::Body) -> Result<control::Topic, Error> {
     let response::Body::DescribeTopics(answer) = answer else {
-        return Err(connection.protocol("it answered another request than describe topics"));
+        return Err(connection.protocol("unexpected response to describe topics"));
     };
     let topic = answer.topics.into_iter().next();
     let topic = topic.ok_or_else(|| connection.protocol("it left out the topic asked for"))?;

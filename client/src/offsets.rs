@@ -45,7 +45,7 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    /// Whether asking again can not help.
+    /// Whether asking again cannot help.
     pub(crate) fn is_final(&self) -> bool {
         !matches!(self, Refused::Other(error) if error.is_retriable())
     }
@@ -57,7 +57,7 @@ impl Refused {
         match self {
             Refused::UnknownPartition(_) | Refused::Other(Error::NoLeader { .. }) => true,
             Refused::OutOfRange { .. } => false,
-            // A leader that can not be reached may lead no more.
+            // A leader that cannot be reached may lead no more.
             Refused::Other(error) => {
                 error.is_unreachable() || error.code().is_some_and(|code| codes.contains(&code))
             }
@@ -139,7 +139,7 @@ pub(crate) async fn list_within(
     positions: &[(PartitionIndex, Position)],
 ) -> Result<Listed, Error> {
     let hindrance = Hindrance::default();
-    let what = format!("\"{topic}\" can not be read yet, which is tried for {:?}", waiting.time_max);
+    let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:?}", waiting.time_max);
     let listed = list_patiently(waiting, client, topic, positions, &hindrance);
     patience::with_warnings(&what, &hindrance, listed).await
 }
@@ -287,7 +287,7 @@ async fn ask_leader(
         with_ages: false,
     });
     let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
-        return Err(connection.protocol("it answered another request than list offsets"));
+        return Err(connection.protocol("unexpected response to list offsets"));
     };
     let matches = answer.partitions.len() == asked.len()
         && answer
@@ -296,7 +296,7 @@ async fn ask_leader(
             .zip(asked)
             .all(|(answer, (partition, _))| answer.partition == partition.0);
     if !matches {
-        return Err(connection.protocol("it answered about other partitions than asked for"));
+        return Err(connection.protocol("its response names other partitions than the request"));
     }
     Ok(answer
         .partitions

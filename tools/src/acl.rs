@@ -12,28 +12,28 @@ use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, quoted};
 
-/// What to do with rights.
+/// What to do with permissions.
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
-    /// Give a right
-    Add(RightArgs),
-    /// List all rights
+    /// Grant a permission
+    Add(PermissionArgs),
+    /// List all permissions
     List(JsonArg),
-    /// Take a right away
-    Remove(RightArgs),
+    /// Revoke a permission
+    Remove(PermissionArgs),
 }
 
-/// A right.
+/// A permission.
 #[derive(Debug, Args)]
-pub struct RightArgs {
-    /// A certificate's name, or '*' for everybody who is authenticated
+pub struct PermissionArgs {
+    /// A certificate's name, or '*' for all authenticated users
     principal: String,
     /// What it may do
-    operation: RightOperation,
+    operation: PermissionOperation,
     /// With topics whose names begin with this [default: all topics]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<String>,
-    /// With groups whose names begin with this, where the right is to join them [default: all groups]
+    /// With groups whose names begin with this, where the operation is 'join' [default: all groups]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     group: Option<String>,
     /// With all topics
@@ -46,22 +46,22 @@ pub struct RightArgs {
     output: JsonArg,
 }
 
-/// What a right allows.
+/// What a permission allows.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum RightOperation {
+pub enum PermissionOperation {
     /// Append records
     Produce,
     /// Read records
     Consume,
-    /// Join groups, commit their offsets, look at them, reset and delete them; what they consume takes 'consume' as well
+    /// Join groups, commit their offsets, describe, reset and delete them; members also need 'consume' on the topics
     Join,
     /// Create, alter and delete topics
     Manage,
-    /// Everything, also with the cluster itself
+    /// Everything, including cluster operations
     Administer,
 }
 
-impl RightArgs {
+impl PermissionArgs {
     /// The permission that is meant.
     fn acl(&self) -> Result<Acl, Failure> {
         let typed = self.as_typed()?;
@@ -86,11 +86,11 @@ impl RightArgs {
 
     fn as_typed(&self) -> Result<Acl, Failure> {
         let operation = match self.operation {
-            RightOperation::Produce => AclOperation::Produce,
-            RightOperation::Consume => AclOperation::Consume,
-            RightOperation::Join => AclOperation::Join,
-            RightOperation::Manage => AclOperation::Manage,
-            RightOperation::Administer => AclOperation::Administer,
+            PermissionOperation::Produce => AclOperation::Produce,
+            PermissionOperation::Consume => AclOperation::Consume,
+            PermissionOperation::Join => AclOperation::Join,
+            PermissionOperation::Manage => AclOperation::Manage,
+            PermissionOperation::Administer => AclOperation::Administer,
         };
         let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
         if is_all_of_other {
@@ -112,20 +112,22 @@ impl RightArgs {
         }
     }
 
-    /// A prefix of groups with a right on topics, or the other way round.
+    /// A prefix of groups with a permission on topics, or the other way round.
     fn misnamed(&self, operation: AclOperation, prefix: &str) -> Failure {
-        let (given, right) = (quoted(prefix), name(operation));
+        let (given, permission) = (quoted(prefix), name(operation));
         match operation {
             AclOperation::Join => {
-                Failure::usage("'join' is a right to groups, and --prefix is of topics' names")
+                Failure::usage("'join' is a permission on groups, and --prefix selects topics")
                     .hint(format!("name the groups: --group {given}"))
             }
             AclOperation::Administer => {
-                Failure::usage("'administer' is a right to everything, and --group is of groups' names")
-                    .hint("leave --group away, or give the right to 'join'")
+                Failure::usage("'administer' is a permission on everything, and --group selects groups")
+                    .hint("leave out --group, or grant 'join'")
             }
-            _ => Failure::usage(format!("'{right}' is a right to topics, and --group is of groups' names"))
-                .hint(format!("name the topics: --prefix {given}   or give the right to 'join'")),
+            _ => Failure::usage(format!(
+                "'{permission}' is a permission on topics, and --group selects groups"
+            ))
+            .hint(format!("name the topics: --prefix {given}   or grant 'join'")),
         }
     }
 }
@@ -133,7 +135,7 @@ impl RightArgs {
 /// Does it.
 ///
 /// # Errors
-/// If the prefix is not of what the right is on, the broker can not be reached or refuses, or the answer can not be written.
+/// If the prefix is not of what the permission is on, the broker cannot be reached or refuses, or the answer cannot be written.
 pub async fn run(choice: &Choice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
@@ -168,10 +170,12 @@ async fn remove(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
     if json {
         return output::print_json(&AclJson::from(acl));
     }
-    output::print(&format!("taken away: {} may {}\n", acl.principal, sentence(acl)))?;
+    output::print(&format!("revoked: {} may {}\n", acl.principal, sentence(acl)))?;
     output::note(match acl.operation {
-        AclOperation::Join => "members are refused at their next heartbeat, unless another right allows it",
-        _ => "streams that are open go on; the next one is refused, unless another right allows it",
+        AclOperation::Join => {
+            "members are refused at their next heartbeat, unless another permission allows it"
+        }
+        _ => "streams that are open go on; the next one is refused, unless another permission allows it",
     });
     Ok(())
 }
@@ -183,7 +187,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     }
     if acls.is_empty() {
         output::note(
-            "no rights given: only the administrator's profile may do anything   next: quire acl add",
+            "no permissions granted: only the administrator's profile may do anything   next: quire acl add",
         );
         return Ok(());
     }
@@ -204,7 +208,7 @@ fn name(operation: AclOperation) -> &'static str {
     }
 }
 
-/// What the right is on, in a table.
+/// What the permission is on, in a table.
 fn with(acl: &Acl) -> String {
     match (acl.operation, acl.prefix.as_str()) {
         (AclOperation::Administer, _) => "everything".to_owned(),
@@ -213,7 +217,7 @@ fn with(acl: &Acl) -> String {
     }
 }
 
-/// What the names are of that a right's prefix is of.
+/// What the names are of that a permission's prefix is of.
 fn named(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }
@@ -236,7 +240,7 @@ fn sentence(acl: &Acl) -> String {
 struct AclJson<'a> {
     principal: &'a str,
     operation: &'static str,
-    /// Null of a right to join.
+    /// Null of a permission to join.
     topic_prefix: Option<&'a str>,
     /// Null of any other.
     group_prefix: Option<&'a str>,
@@ -260,14 +264,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_reads_as_a_sentence() {
-        let right = |operation, prefix: &str| {
+    fn a_permission_reads_as_a_sentence() {
+        let permission = |operation, prefix: &str| {
             sentence(&Acl { principal: "billing".into(), operation, prefix: prefix.into() })
         };
-        assert_eq!(right(AclOperation::Produce, "bill."), "produce to topics that begin with \"bill.\"");
-        assert_eq!(right(AclOperation::Consume, ""), "consume all topics");
-        assert_eq!(right(AclOperation::Join, "bill"), "join groups that begin with \"bill\"");
-        assert_eq!(right(AclOperation::Join, ""), "join all groups");
-        assert_eq!(right(AclOperation::Administer, ""), "do everything");
+        assert_eq!(permission(AclOperation::Produce, "bill."), "produce to topics that begin with \"bill.\"");
+        assert_eq!(permission(AclOperation::Consume, ""), "consume all topics");
+        assert_eq!(permission(AclOperation::Join, "bill"), "join groups that begin with \"bill\"");
+        assert_eq!(permission(AclOperation::Join, ""), "join all groups");
+        assert_eq!(permission(AclOperation::Administer, ""), "do everything");
     }
 }

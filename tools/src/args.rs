@@ -29,7 +29,7 @@ pub struct Common {
     /// The cluster to use.
     #[command(flatten)]
     pub choice: Choice,
-    /// Say more on standard error; twice for everything (RUST_LOG chooses in detail)
+    /// Log more on standard error; twice for everything (RUST_LOG chooses in detail)
     #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
     pub verbose: u8,
 }

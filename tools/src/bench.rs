@@ -63,7 +63,7 @@ Examples:
   quire bench produce                                      1 KiB records, flat out, all on disk
   quire bench produce --rate 10000 --in-flight 1000        on schedule: lateness counts as latency
   quire bench produce --producers 16 --in-flight 1         one record at a time, sharing syncs
-  quire bench end-to-end --rate 10000 --verify             to a consumer's hands, all checked
+  quire bench end-to-end --rate 10000 --verify             from producer to consumer, verified
   quire bench consume --partitions 8 --consumers 8
   quire bench produce --replicas 3                         on a cluster of three brokers
   quire bench produce --matrix --sync always,interval --record-size 100,1KiB,64KiB --json
@@ -74,10 +74,10 @@ at the end; --cluster loads brokers that run.";
 /// Measure throughput and latency.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// producers alone: throughput and acknowledgement latency
+    /// producers only: throughput and acknowledgement latency
     #[command(after_help = EXAMPLES)]
     Produce(Box<LoadArgs>),
-    /// consumers alone, over records written before
+    /// consumers only, over records written before
     #[command(after_help = EXAMPLES)]
     Consume(Box<LoadArgs>),
     /// producers, and consumers that wait for what is produced
@@ -86,7 +86,7 @@ pub enum BenchCommand {
     /// producers, and consumers that read from the beginning meanwhile
     #[command(after_help = EXAMPLES)]
     Mixed(Box<LoadArgs>),
-    /// reports beside each other; no difference is claimed that their spreads do not show
+    /// compare reports; a difference counts only where their spreads do not overlap
     Compare(compare::CompareArgs),
     /// the broker that a benchmark starts for itself
     #[command(hide = true)]
@@ -99,7 +99,7 @@ pub enum BenchCommand {
 /// Does what the command says.
 ///
 /// # Errors
-/// If what was given does not go together, or the broker can not be started, reached or read.
+/// If what was given does not go together, or the broker cannot be started, reached or read.
 pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),

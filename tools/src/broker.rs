@@ -30,28 +30,28 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 A cluster in three commands: 'quire broker --init --data DIR' founds it and writes a join token, then 'quire broker
 --join HOST:PORT --token-file FILE --data DIR' twice, each on its own machine. HOST:PORT is where clients connect to a broker of
 the cluster. A token lets one broker in; 'quire cluster token' makes more. Both flags act at the first start only: later
-starts know from the data directory.
+starts read the cluster from the data directory.
 
 Without either flag the broker is a cluster of one. Others can join it; it listens for them on loopback until --peer-listen
 names an address that other machines reach.
 
 The file overrides the defaults, environment variables QUIRE_<SECTION>_<KEY> override the file, flags override both.
-config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the broker cleanly; systemd is told when
+config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the broker cleanly; systemd is notified when
 it is ready and when it stops (Type=notify).")]
 pub struct BrokerArgs {
     /// The configuration file [default: the defaults, with --data]
     #[arg(short, long, value_name = "FILE", required_unless_present = "data", value_parser = path())]
     config: Option<PathBuf>,
-    /// Keep data here, whatever the file says
+    /// Keep data here; overrides the file
     #[arg(long, value_name = "DIR", value_parser = path())]
     data: Option<PathBuf>,
-    /// Listen for clients here, whatever the file says
+    /// Listen for clients here; overrides the file
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     listen: Option<SocketAddr>,
-    /// Serve metrics and health here, whatever the file says
+    /// Serve metrics and health here; overrides the file
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     admin: Option<SocketAddr>,
-    /// Listen for the other brokers of a cluster here, whatever the file says
+    /// Listen for the other brokers of a cluster here; overrides the file
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     peer_listen: Option<SocketAddr>,
     /// Serve no metrics and health
@@ -75,7 +75,7 @@ pub struct BrokerArgs {
     /// Log in JSON, one object a line
     #[arg(long)]
     pub(crate) log_json: bool,
-    /// Stop cleanly when standard input ends as well: whoever started the broker is gone then, however it went
+    /// Stop cleanly when standard input ends too, so that the broker does not outlive its parent process
     #[arg(long, hide = true)]
     stop_on_eof: bool,
 }
@@ -141,7 +141,7 @@ fn read_token(file: &Path) -> Result<String, Failure> {
 /// Runs until SIGTERM or Ctrl-C, then drains.
 ///
 /// # Errors
-/// If the configuration makes no sense, or the broker can not start.
+/// If the configuration makes no sense, or the broker cannot start.
 pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.config()?;
     if args.check {
@@ -211,7 +211,7 @@ impl KeptProfile {
         embedded::keep_profile(&profile, &self.file);
     }
 
-    /// Writes it again whenever brokers come or go, for ever.
+    /// Writes it again whenever brokers come or go, forever.
     async fn keep(mut kept: KeptProfile) {
         loop {
             kept.written = kept.addresses.others_than(&kept.written).await;
@@ -238,7 +238,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
         return Ok(());
     }
     let token = broker.join_token(limits::TOKEN_AGE_DEFAULT).await.map_err(|error| {
-        Failure::failed(error.to_string()).hint("'quire cluster token' makes one once the cluster is well")
+        Failure::failed(error.to_string()).hint("'quire cluster token' makes one once the cluster is healthy")
     })?;
     secret_file::write(&file, &format!("{token}\n"))?;
     // Anything but a terminal is a log, and logs have more readers than secrets may have.
@@ -257,7 +257,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
 /// Nobody may be listening, which is no failure.
 fn tell_service_manager(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "the service manager could not be told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 

@@ -62,8 +62,8 @@ pub struct ConsumeArgs {
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
-    /// Read as a member of this group: it shares the partitions out and remembers how far it is. --from is for partitions of
-    /// which it has committed nothing
+    /// Read as a member of this group: it assigns the partitions and stores committed offsets. --from applies to partitions
+    /// without a committed offset
     #[arg(
         short, long, value_name = "GROUP", value_parser = crate::group::name,
         conflicts_with_all = ["partition", "until", "merge_by_time"]
@@ -73,12 +73,12 @@ pub struct ConsumeArgs {
     /// session from before is over
     #[arg(long, value_name = "NAME", requires = "group")]
     instance_id: Option<String>,
-    /// With --group: silent for so long, the member is taken for dead and others take over, e.g. 10s
+    /// With --group: after this time without a heartbeat the member is removed and others take over, e.g. 10s
     #[arg(long, value_name = "TIME", requires = "group", default_value = "45s", value_parser = session)]
     session_timeout: Duration,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Stop after so many records
+    /// Stop after this many records
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Wait for records to come, for partitions that are added, and for brokers that are gone [default: on a terminal without
@@ -91,7 +91,7 @@ pub struct ConsumeArgs {
     /// Order records of all partitions by their timestamps
     #[arg(long)]
     merge_by_time: bool,
-    /// Read from in-sync replicas in this rack where there are any, from the leaders else
+    /// Read from in-sync replicas in this rack where there are any, otherwise from the leaders
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
     /// How a record is written
@@ -147,7 +147,7 @@ enum Ending {
 /// Writes records to standard output and, at the end, their number to standard error.
 ///
 /// # Errors
-/// If the topic or the position does not exist, the broker can not be asked, or what it sends is damaged.
+/// If the topic or the position does not exist, the broker cannot be asked, or what it sends is damaged.
 pub async fn run(choice: &Choice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
     connect::with_client(choice, async |client| consume(client, args).await).await

@@ -36,8 +36,8 @@ const NAME: &str = "dev";
 It listens on 127.0.0.1:9440/udp and serves metrics on 127.0.0.1:9644, or on the next free ports. Kafka's clients connect to
 127.0.0.1:9092, without encryption: everybody on this machine is an administrator there. It makes a certificate
 authority and certificates in its data folder; and writes the profile \"dev\", or the one named, which is then used by
-default. It leaves alone the profile of another broker that runs, and that one the default: without a name it writes
-\"dev-2\" then.
+default. The profile of another running broker is kept and stays the default; the new profile is then named
+\"dev-2\".
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
     /// Keep data here [default: quire/dev in your data folder]
@@ -65,7 +65,7 @@ pub struct DevArgs {
 /// Runs until Ctrl-C or SIGTERM, then stops cleanly.
 ///
 /// # Errors
-/// If the data folder or a port can not be used, or the profile not be written.
+/// If the data folder or a port cannot be used, or the profile not be written.
 pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;

@@ -69,7 +69,7 @@ pub fn from_here(address: SocketAddr) -> SocketAddr {
 /// A folder that is removed when dropped.
 ///
 /// # Errors
-/// If the system's temporary folder can not be written.
+/// If the system's temporary folder cannot be written.
 pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
     tempfile::Builder::new().prefix("quire-").tempdir().map_err(|error| {
         Failure::failed(format!("no temporary folder: {}", describe_io(&error)))
@@ -81,7 +81,7 @@ pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
 pub fn explain_start(error: &StartError) -> Failure {
     let what = match error {
         StartError::Listen { address, source } => {
-            format!("the broker can not listen on {address}: {}", describe_io(source))
+            format!("the broker cannot listen on {address}: {}", describe_io(source))
         }
         other => format!("the broker did not start: {other}"),
     };
@@ -91,7 +91,7 @@ pub fn explain_start(error: &StartError) -> Failure {
         }
         StartError::Listen { .. } => "choose an address of this machine with --listen or --admin",
         StartError::DataDirectory(DataDirectoryError::InUse { .. }) => "choose another with --data DIR",
-        _ => "correct what it names and start again; -v says more",
+        _ => "for details, start it again with -v",
     };
     Failure::failed(what).hint(next)
 }
@@ -132,7 +132,7 @@ mod tests {
         let failure = explain_start(&StartError::Listen { address, source });
         assert_eq!(
             failure.to_string(),
-            "error: the broker can not listen on 127.0.0.1:9440: address already in use\n  \
+            "error: the broker cannot listen on 127.0.0.1:9440: address already in use\n  \
              another process has that port: stop it, or choose another with --listen or --admin"
         );
     }

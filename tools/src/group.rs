@@ -34,15 +34,15 @@ const LIST_TIME: Duration = Duration::from_secs(5);
 /// What to do with groups.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List the groups there are
+    /// List groups
     List(JsonArg),
-    /// Show a group's members, what they read, and how far they are
+    /// Show a group's members, their partitions, and their lag
     Describe(DescribeArgs),
     /// Say why a group is stuck or slow, and what to do
     Explain(ExplainArgs),
     /// Move a group that has no members to another position
     Reset(reset::ResetArgs),
-    /// Delete groups that have no members, and what they have committed
+    /// Delete groups that have no members, and their committed offsets
     Delete(DeleteArgs),
 }
 
@@ -71,7 +71,7 @@ pub struct DeleteArgs {
     /// Their names
     #[arg(required = true)]
     groups: Vec<String>,
-    /// Do not ask (nobody is asked where standard input is no terminal)
+    /// Do not ask (there is no question without a terminal)
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -95,7 +95,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 /// Does it.
 ///
 /// # Errors
-/// If no broker can be reached, not every one of them answers for its groups, there is no such group, or the answer can not be written.
+/// If no broker can be reached, not every one of them answers for its groups, there is no such group, or the answer cannot be written.
 pub async fn run(choice: &Choice, command: &GroupCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         GroupCommand::List(args) => list(client, args.json).await,
@@ -117,7 +117,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     if groups.unknown.is_empty() {
         return Ok(());
     }
-    let missing = Failure::failed("groups may be missing: not every broker says which it has");
+    let missing = Failure::failed("groups may be missing: not every broker listed its groups");
     let missing = groups.unknown.iter().fold(missing, |missing, why| missing.hint(why));
     Err(missing.hint("see which brokers are there: quire cluster status"))
 }

@@ -27,7 +27,7 @@ const fn document(what: &'static str) -> Foreign {
     Foreign { what, of_file: None, of_pipe: None }
 }
 
-/// How inputs begin that are no text. Longer beginnings stand before shorter ones.
+/// How inputs begin that are not text. Longer beginnings stand before shorter ones.
 const BEGINNINGS: &[(&[u8], Foreign)] = &[
     (b"\xfd7zXZ\0", filter("compressed with xz", "xzcat")),
     (b"\x5d\0\0", filter("compressed with lzma", "xzcat")),

@@ -94,9 +94,9 @@ fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
         .worker_threads(network_threads())
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("no threads to work with: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot start worker threads: {error}")))?;
     let outcome = runtime.block_on(work);
-    // A read of standard input can not be called back; the process ends without waiting for it.
+    // A read of standard input cannot be called back; the process ends without waiting for it.
     runtime.shutdown_background();
     outcome
 }

@@ -53,7 +53,7 @@ Examples:
   quire consume flights --no-follow --json | quire produce copy --input ndjson
 
 ndjson is one object a line: {\"key\", \"value\", \"timestamp\", \"headers\"}. A value is a string, or any JSON, which is
-stored as its text; null is a tombstone. A timestamp is in milliseconds or RFC 3339. Bytes that are no text stand
+stored as its text; null is a tombstone. A timestamp is in milliseconds or RFC 3339. Bytes that are not text stand
 under \"key_base64\" and \"value_base64\".
 A line ends with a line feed, or with a carriage return and a line feed, as on Windows (see --keep-cr).")]
 pub struct ProduceArgs {
@@ -69,13 +69,13 @@ pub struct ProduceArgs {
     /// What a line is
     #[arg(short, long, value_enum, default_value_t = Input::Lines)]
     input: Input,
-    /// What stands between key and value in a line; '\t' is a tab. --key gives all records the same key
+    /// The separator between key and value in a line; '\t' is a tab. --key gives all records the same key
     #[arg(short, long, value_name = "TEXT", value_parser = separator)]
     key_separator: Option<String>,
     /// Keep the carriage return of lines that end with one, as part of the value
     #[arg(long)]
     keep_cr: bool,
-    /// Begin with this line of the input: what a run that failed half-way tells
+    /// Begin at this line of the input; a run that fails prints the line to resume at
     #[arg(long, value_name = "LINE", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     from_line: u64,
     /// Write to this partition [default: chosen by key, as Kafka's clients do]
@@ -144,7 +144,7 @@ impl ProduceArgs {
                     "-k is --key-separator; for a record with this key: --key {}",
                     output::quoted(key)
                 ),
-                None => "leave out the value, or --file and what else is about lines".to_owned(),
+                None => "leave out the value, or --file and the other input options".to_owned(),
             }));
         }
         match (self.input, &self.key_separator) {
@@ -257,7 +257,7 @@ impl NotDelivered {
             SendError::RecordTooLarge { bytes, .. } => {
                 let topic = output::quoted(&args.topic);
                 Failure::from(self.error).instead(format!(
-                    "to have the topic take it: quire topic alter {topic} --config max.message.bytes={}",
+                    "to raise the topic's limit: quire topic alter {topic} --config max.message.bytes={}",
                     bytes.next_multiple_of(1024)
                 ))
             }
@@ -415,7 +415,7 @@ fn waiting(records: u64) -> String {
     format!("waiting up to {DELIVERY_TIMEOUT:?} for {records} on the way; Ctrl-C again gives up")
 }
 
-/// Waits for the oldest delivery; for ever while there is none. Dropping the future loses nothing.
+/// Waits for the oldest delivery; forever while there is none. Dropping the future loses nothing.
 async fn first_arrival(
     outstanding: &mut VecDeque<(u64, Delivery)>,
 ) -> (u64, Result<RecordMetadata, SendError>) {

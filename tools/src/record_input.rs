@@ -39,7 +39,7 @@ pub struct InputRecord {
     pub note: Option<String>,
 }
 
-/// A line that is no record, or an input that can not be read further.
+/// A line that is no record, or an input that cannot be read further.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{source_name}:{line}: {what}")]
 pub struct InputError {
@@ -168,7 +168,7 @@ impl RecordInput {
         let most = limits::INPUT_LINE_BYTES_MAX as u64 + 1;
         let length =
             self.reader.by_ref().take(most).read_until(b'\n', &mut self.buffer).map_err(|error| {
-                Problem::new(format!("can not be read: {error}"), "check that the file is whole")
+                Problem::new(format!("cannot be read: {error}"), "check that the file is whole")
             })?;
         if self.buffer.pop_if(|last| *last == b'\n').is_some() {
             self.buffer.pop_if(|last| *last == b'\r' && !self.keep_cr);
@@ -271,7 +271,7 @@ fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
         let column = error.valid_up_to() + 1;
         Problem::new(
             format!("not UTF-8 at column {column}"),
-            "put bytes that are no text into \"value_base64\"; convert text from Windows: iconv -f WINDOWS-1252 -t UTF-8",
+            "put bytes that are not text into \"value_base64\"; convert text from Windows: iconv -f WINDOWS-1252 -t UTF-8",
         )
     })?;
     let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| no_record(text, &error))?;
@@ -307,7 +307,7 @@ fn no_record(text: &str, error: &serde_json::Error) -> Problem {
     match serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text) {
         Ok(object) if !object.is_empty() && !object.keys().any(|name| is_like_value(name)) => {
             let names: Vec<_> = object.keys().take(3).map(|name| format!("\"{}\"", one_line(name))).collect();
-            let what = format!("this object is no record: it has {} and no \"value\"", names.join(", "));
+            let what = format!("this object is not a record: it has {} and no \"value\"", names.join(", "));
             Problem { what, remedy: Remedy::AsLines }
         }
         _ => Problem::new(describe_json(error), NDJSON_ADVICE),

@@ -70,7 +70,7 @@ pub struct ReplayArgs {
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
-    /// Stop after so many records
+    /// Stop after this many records
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// So many times as fast as recorded: 10, or 0.5 [default: 1]
@@ -175,7 +175,7 @@ struct CopyAnswer<'a> {
 /// Replays, and says at the end how many records that were.
 ///
 /// # Errors
-/// If topic or position do not exist, a broker can not be asked, what it sends is damaged, or a record that was to be
+/// If topic or position do not exist, a broker cannot be asked, what it sends is damaged, or a record that was to be
 /// produced was not acknowledged.
 pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
     connect::with_client(choice, async |client| match &args.into_profile {

@@ -31,7 +31,7 @@ const CLEANUP: &str = "cleanup.policy";
 pub enum TopicCommand {
     /// Create topics
     Create(CreateArgs),
-    /// List topics, with what is in them
+    /// List topics with their record counts and sizes
     List(list::ListArgs),
     /// Show a topic's partitions: leader, log start, high watermark, size
     Describe(DescribeArgs),
@@ -43,7 +43,7 @@ pub enum TopicCommand {
     Delete(DeleteArgs),
     /// Give a partition other replicas
     Reassign(ReassignArgs),
-    /// Have preferred leaders lead; or, where nobody can without loss, whoever is there
+    /// Elect preferred leaders; with --unclean, elect a replica that may lack records
     Elect(ElectArgs),
 }
 
@@ -56,7 +56,7 @@ pub struct CreateArgs {
     /// Succeed if a topic is there already, and leave it as it is
     #[arg(long)]
     if_not_exists: bool,
-    /// How many partitions; they can be added later, not taken away [default: 1]
+    /// How many partitions; they can be added later, not removed [default: 1]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
     /// How many brokers hold each partition [default: the cluster's]
@@ -94,7 +94,7 @@ pub struct DeleteArgs {
     /// Succeed if a topic is not there
     #[arg(long)]
     if_exists: bool,
-    /// Do not ask (nobody is asked where standard input is no terminal)
+    /// Do not ask (there is no question without a terminal)
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -109,10 +109,10 @@ pub struct ReassignArgs {
     topic: String,
     /// The partition's number
     partition: u32,
-    /// The brokers that are to hold it, the preferred leader first, e.g. 1,2,3
+    /// The brokers for its replicas, the preferred leader first, e.g. 1,2,3
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     replicas: Vec<u32>,
-    /// Give up the reassignment under way
+    /// Cancel the running reassignment
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -127,7 +127,7 @@ pub struct ElectArgs {
     /// Acknowledged records are lost: have any broker lead this partition, which has no leader
     #[arg(long, value_name = "PARTITION")]
     unclean: Option<u32>,
-    /// Do not ask (nobody is asked where standard input is no terminal)
+    /// Do not ask (there is no question without a terminal)
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -144,7 +144,7 @@ pub fn setting(text: &str) -> Result<(String, String), String> {
 /// Does it.
 ///
 /// # Errors
-/// If the broker can not be reached or refuses, or the answer can not be written.
+/// If the broker cannot be reached or refuses, or the answer cannot be written.
 pub async fn run(choice: &Choice, command: &TopicCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         TopicCommand::Create(args) => create(client, args).await,
@@ -358,7 +358,7 @@ fn setting_of<'a>(topic: &'a TopicDescription, key: &str) -> &'a str {
 
 fn retention(topic: &TopicDescription) -> String {
     match setting_of(topic, "retention.ms") {
-        "-1" => "for ever".to_owned(),
+        "-1" => "forever".to_owned(),
         text => text
             .parse()
             .map_or_else(|_| text.to_owned(), |millis| time::show_span(Duration::from_millis(millis))),
@@ -426,7 +426,7 @@ fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
         None if partition.leader.is_none() => cells.push(palette.warning("! no leader").into_owned()),
         None if partition.is_recovering => {
             cells.push(
-                palette.warning("! records may be lost: nobody has followed its leader yet").into_owned(),
+                palette.warning("! records may be lost: no replica has followed its leader yet").into_owned(),
             );
         }
         None if !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty() => {

@@ -163,7 +163,7 @@ impl PartitionMove {
 /// A right: who may do what with which topics, or groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl {
-    /// A certificate's name, or `*` for everybody who is authenticated.
+    /// A certificate's name, or `*` for all authenticated users.
     pub principal: String,
     /// What it allows.
     pub operation: AclOperation,
@@ -184,7 +184,7 @@ pub enum AclOperation {
     Join,
     /// Create, alter and delete topics.
     Manage,
-    /// Everything, also with the cluster itself.
+    /// Everything, including cluster operations.
     Administer,
 }
 
@@ -334,7 +334,7 @@ impl Admin {
     /// the partition as it is then, without the state of its log.
     ///
     /// # Errors
-    /// If the principal is no administrator, the replicas can not be those, or as every request.
+    /// If the principal is no administrator, the replicas cannot be those, or as every request.
     pub async fn reassign(
         &self,
         topic: &str,
@@ -383,7 +383,7 @@ impl Admin {
     pub async fn add_acl(&self, acl: Acl) -> Result<(), Error> {
         ask!(
             self,
-            "add right",
+            "add permission",
             ChangeAcl,
             control::ChangeAclRequest { acl: Some(acl.into()), remove: false }
         );
@@ -397,7 +397,7 @@ impl Admin {
     pub async fn remove_acl(&self, acl: Acl) -> Result<(), Error> {
         ask!(
             self,
-            "remove right",
+            "remove permission",
             ChangeAcl,
             control::ChangeAclRequest { acl: Some(acl.into()), remove: true }
         );
@@ -409,7 +409,7 @@ impl Admin {
     /// # Errors
     /// If the principal is no administrator, or as every request.
     pub async fn list_acls(&self) -> Result<Vec<Acl>, Error> {
-        let (answer, _) = ask!(self, "list rights", ListAcls, control::ListAclsRequest {});
+        let (answer, _) = ask!(self, "list permissions", ListAcls, control::ListAclsRequest {});
         // A right that this version does not know is none that it can show.
         Ok(answer.acls.into_iter().filter_map(known_acl).collect())
     }

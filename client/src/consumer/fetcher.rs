@@ -138,7 +138,7 @@ impl Fetcher {
             }
             let stop = match stop {
                 Stop::Failed(error) | Stop::Beyond(error) if self.is_near => {
-                    tracing::info!(topic = %self.topic.name, partition = %self.partition, %error, "the near replica fails");
+                    tracing::info!(topic = %self.topic.name, partition = %self.partition, %error, "the replica in this rack failed");
                     Stop::Lost(Error::ConnectionLost {
                         address: "the near replica".into(),
                         why: error.to_string(),
@@ -440,7 +440,9 @@ impl Fetcher {
             stream.outgoing.extend_from_slice(&grant.to_le_bytes());
         }
         if stream.outgoing.len() > CREDIT_BYTES_WAITING_MAX {
-            return Some(Stop::Lost(stream.connection.stream_lost("the broker reads no credit")));
+            return Some(Stop::Lost(
+                stream.connection.stream_lost("the broker does not read flow-control credit"),
+            ));
         }
         None
     }
@@ -466,7 +468,7 @@ impl Fetcher {
                 }
                 Ok(Some(Answer::Failure(failure))) => return Some(self.failed(progress, failure)),
                 Ok(Some(_)) => {
-                    let error = stream.connection.protocol("it sent a message that belongs elsewhere");
+                    let error = stream.connection.protocol("it sent an unexpected message");
                     return Some(Stop::Failed(error.into()));
                 }
                 Err(error) => return Some(Stop::Failed(stream.connection.protocol(error).into())),

@@ -102,7 +102,7 @@ pub struct PartitionChain {
 
 /// Reads records; a [`Stream`] of them. Made by [`Client::consumer`].
 ///
-/// A lost connection is made again, and reading continues at the next offset. A partition that can not be read any
+/// A lost connection is made again, and reading continues at the next offset. A partition that cannot be read any
 /// further gives one error and then nothing; the others go on. A consumer that is not to follow ends (`None`) when
 /// every partition has been read to its end.
 ///
@@ -142,7 +142,7 @@ impl Consumer {
     /// The same as a `Result`, for `while let Some(record) = consumer.try_next().await?`.
     ///
     /// # Errors
-    /// If a partition can not be read.
+    /// If a partition cannot be read.
     pub async fn try_next(&mut self) -> Result<Option<ConsumedRecord>, ConsumeError> {
         self.next().await.transpose()
     }
@@ -165,7 +165,7 @@ impl Consumer {
         let waiting = Waiting { time_max: self.retry_timeout, spared_after: None };
         let (topic, answers) = offsets::list_within(waiting, &self.client, &self.topic, &asked).await?;
         let answer = answers.into_iter().next().ok_or_else(|| {
-            ConsumeError::InvalidSettings("the broker answered nothing about the position".into())
+            ConsumeError::InvalidSettings("the broker returned no offset for the position".into())
         })?;
         let offset = answer.map_err(|refused| ConsumeError::of_position(refused, &topic))?.offset;
         self.jump(place, offset);

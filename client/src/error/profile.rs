@@ -20,8 +20,8 @@ pub enum ProfileError {
         /// Where it would be.
         path: PathBuf,
     },
-    /// A name that can not be a file's.
-    #[error("\"{0}\" can not be a profile's name: use letters, digits, '-' and '_'")]
+    /// A name that cannot be a file's.
+    #[error("\"{0}\" cannot be a profile's name: use letters, digits, '-' and '_'")]
     Name(String),
     /// The file could not be read or written.
     #[error("profile {}: {why}", .path.display())]

@@ -214,7 +214,7 @@ impl Commits {
 fn not_a_member(group: &str) -> Error {
     Error::Broker {
         code: ErrorCode::UnknownMember,
-        message: format!("this consumer is no member of group \"{group}\" at the moment"),
+        message: format!("this consumer is not a member of group \"{group}\" at the moment"),
         suggestion: None,
     }
 }

@@ -32,7 +32,7 @@ impl Coordinator {
     /// One attempt: asks the coordinator, which is looked up first if it is not known.
     ///
     /// # Errors
-    /// If there is none at the moment, it can not be reached, or it refuses. What was known of it is forgotten where that
+    /// If there is none at the moment, it cannot be reached, or it refuses. What was known of it is forgotten where that
     /// may be why.
     pub(crate) async fn ask(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
@@ -78,13 +78,13 @@ impl Coordinator {
         }
     }
 
-    /// Any broker knows. One that can not say yet is asked again by the caller.
+    /// Any broker knows. One that cannot say yet is asked again by the caller.
     async fn find(&self) -> Result<BrokerId, Error> {
         let body =
             request::Body::FindCoordinator(control::FindCoordinatorRequest { group: self.group.clone() });
         let (answer, connection) = self.client.brokers().ask("find coordinator", body).await?;
         let response::Body::FindCoordinator(found) = answer else {
-            return Err(connection.protocol("it answered another request than find coordinator"));
+            return Err(connection.protocol("unexpected response to find coordinator"));
         };
         let broker = BrokerId(found.broker_id);
         *lock(&self.known) = Some(broker);
@@ -94,8 +94,5 @@ impl Coordinator {
 
 /// The error for an answer of another kind.
 pub(crate) fn unexpected(what: &str) -> Error {
-    Error::Protocol {
-        address: "the coordinator".into(),
-        why: format!("it answered another request than {what}"),
-    }
+    Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
 }

@@ -425,7 +425,7 @@ pub(crate) fn read(told: &[TopicPartitions]) -> Result<Partitions, Error> {
     let mut partitions = Partitions::new();
     for TopicPartitions { topic_id, partitions: indexes, topic } in told {
         let Some(id) = TopicId::from_slice(topic_id) else {
-            let why = "it assigned a topic whose id has not 16 bytes".to_owned();
+            let why = "it assigned a topic whose id is not 16 bytes long".to_owned();
             return Err(Error::Protocol { address: "the coordinator".into(), why });
         };
         let name: Arc<str> = topic.as_str().into();

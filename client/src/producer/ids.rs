@@ -30,11 +30,11 @@ impl ProducerIds {
         let body = request::Body::InitProducer(InitProducerRequest {});
         let (answer, connection) = brokers.ask("init producer", body).await?;
         let response::Body::InitProducer(answer) = answer else {
-            return Err(connection.protocol("it answered another request than init producer"));
+            return Err(connection.protocol("unexpected response to init producer"));
         };
         let id = ProducerId(answer.producer_id);
         if id.0 > i64::MAX as u64 {
-            return Err(connection.protocol("it gave a producer id that no batch can name"));
+            return Err(connection.protocol("it returned a producer id that is out of range"));
         }
         tracing::debug!(producer = %id, "got a producer id");
         *current = Some(id);

@@ -251,7 +251,7 @@ impl Producer {
     /// first time). A record without a timestamp gets the time of this call.
     ///
     /// # Errors
-    /// If the topic is not known, the record can not be sent as it is, or no room came within the delivery timeout.
+    /// If the topic is not known, the record cannot be sent as it is, or no room came within the delivery timeout.
     pub async fn enqueue(&self, topic: &str, record: Record) -> Result<Delivery, SendError> {
         let topic = self.shared.topic(topic).await?;
         let choice = self.shared.options.partitioner.choose(&record, topic.metadata.partitions());
@@ -532,7 +532,7 @@ impl Drop for Shared {
 /// The topic, with retries until `after` is over. What is waited for is logged.
 async fn look_up(client: &Client, name: &str, after: Duration) -> Result<Arc<TopicMetadata>, SendError> {
     let hindrance = Hindrance::default();
-    let what = format!("\"{name}\" can not be looked up yet, and records for it wait");
+    let what = format!("\"{name}\" cannot be looked up yet, and records for it wait");
     let looked_up = look_up_patiently(client, name, after, &hindrance);
     patience::with_warnings(&what, &hindrance, looked_up).await
 }

@@ -281,7 +281,7 @@ impl Worker {
                     self.fail(answers::failure_error(failure), io);
                 }
                 Ok(Some(_)) => {
-                    let error = stream.connection.protocol("it sent a message that belongs elsewhere");
+                    let error = stream.connection.protocol("it sent an unexpected message");
                     self.fail(error, io);
                 }
                 Err(error) => {

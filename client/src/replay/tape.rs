@@ -32,7 +32,7 @@ pub enum Speed {
 
 /// A speed that is no number above 0.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
-#[error("a replay can not run at {0} times the recorded speed: use a number above 0, or flat out")]
+#[error("a replay cannot run at {0} times the recorded speed: use a number above 0, or flat out")]
 pub struct InvalidSpeed(f64);
 
 impl Speed {

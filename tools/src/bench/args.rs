@@ -93,7 +93,7 @@ pub struct LoadArgs {
     /// How long to measure: 10s, 2m [default: 5s; consume: once through what was written]
     #[arg(long, value_name = "TIME", value_parser = seconds_or_span, conflicts_with = "count", help_heading = "Measurement")]
     duration: Option<Duration>,
-    /// Measure so many records in place of a time
+    /// Measure this many records instead of a duration
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Measurement")]
     count: Option<u64>,
     /// Repetitions, of which the median counts
@@ -261,7 +261,7 @@ impl LoadArgs {
     fn check(&self, scenario: Scenario, sizes: &[&RecordSize]) -> Result<(), Failure> {
         let reads = scenario != Scenario::Produce;
         if !reads && self.consumers.is_some() {
-            return Err(Failure::usage("--consumers is for what is read, and produce only writes")
+            return Err(Failure::usage("--consumers applies to reading, and produce only writes")
                 .hint("use 'quire bench end-to-end' or 'quire bench mixed' to read meanwhile"));
         }
         let consumers = self.consumers(scenario);
@@ -273,7 +273,7 @@ impl LoadArgs {
             .hint(hint));
         }
         if scenario == Scenario::Consume && self.rate.is_some() {
-            return Err(Failure::usage("--rate is for what is produced, and consume only reads")
+            return Err(Failure::usage("--rate applies to producing, and consume only reads")
                 .hint("use 'quire bench mixed' to produce at a rate meanwhile"));
         }
         if !matches!(scenario, Scenario::Consume | Scenario::Mixed) && self.prefill.is_some() {
@@ -292,17 +292,19 @@ impl LoadArgs {
             let is_deleting = key.starts_with("retention.") || key == "cleanup.policy";
             if is_deleting && self.verify {
                 return Err(Failure::usage(format!("--verify with --config {key}"))
-                    .hint("records that may be deleted can not be checked: leave out one of them"));
+                    .hint("records that may be deleted cannot be checked: leave out one of them"));
             }
         }
         if self.acks == AcksArg::None && (self.verify || scenario == Scenario::Consume) {
-            return Err(Failure::usage("--acks none: nobody is told which records are there to be read")
-                .hint("use --acks leader, or 'quire bench end-to-end' without --verify"));
+            return Err(Failure::usage(
+                "--acks none: without acknowledgements it is unknown which records were written",
+            )
+            .hint("use --acks leader, or 'quire bench end-to-end' without --verify"));
         }
         let is_too_small = sizes.iter().any(|size| size.min() < STAMP_LEN);
         if is_too_small && (self.verify || scenario == Scenario::EndToEnd) {
             return Err(Failure::usage(format!(
-                "records of less than {STAMP_LEN} bytes have no room for what tells them apart"
+                "records of less than {STAMP_LEN} bytes have no room for their sequence number and time"
             ))
             .hint(format!(
                 "use --record-size {STAMP_LEN} or more, or 'quire bench produce' without --verify"

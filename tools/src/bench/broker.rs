@@ -49,7 +49,7 @@ struct Ready {
 /// The child's side: serves until standard input ends, then removes its data.
 ///
 /// # Errors
-/// If the broker can not start.
+/// If the broker cannot start.
 pub async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
     let folder = temporary_folder(args.data.as_deref())?;
     let mut config = Config::new(folder.path());
@@ -179,7 +179,7 @@ impl Target {
                 // Nobody needs what they would put in order: they are killed.
                 drop(cluster);
                 if let Err(error) = folder.close() {
-                    tracing::warn!(error = describe_io(&error), "the benchmark's data stay");
+                    tracing::warn!(error = describe_io(&error), "cannot delete the benchmark's data");
                 }
                 return;
             }
@@ -197,7 +197,7 @@ impl Target {
 }
 
 fn no_process(error: &io::Error) -> Failure {
-    Failure::failed(format!("no process for the broker: {}", describe_io(error)))
+    Failure::failed(format!("cannot start the broker process: {}", describe_io(error)))
 }
 
 fn spawn(data: Option<&Path>) -> io::Result<Child> {

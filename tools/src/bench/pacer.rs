@@ -54,7 +54,7 @@ impl Pacer {
         let thread = Builder::new()
             .name("pacer".into())
             .spawn(move || keep(schedule, start, &gates, &over))
-            .map_err(|error| Failure::failed(format!("no thread to keep the rate: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot start the pacing thread: {error}")))?;
         Ok(Pacer { is_over, thread: Some(thread) })
     }
 }
@@ -72,7 +72,7 @@ impl Drop for Pacer {
 fn keep(schedule: Schedule, start: Instant, gates: &[Arc<Gate>], is_over: &AtomicBool) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK_NS)) {
-        tracing::debug!(%error, "the timer's slack stays as it is");
+        tracing::debug!(%error, "cannot reduce the timer slack");
     }
     let mut told = 0;
     while !is_over.load(Ordering::Acquire) {

@@ -106,7 +106,7 @@ impl BrokerProbe {
         let page = self.admin.as_ref().and_then(|admin| match fetch_metrics(admin) {
             Ok(page) => Some(page),
             Err(error) => {
-                tracing::warn!(%error, "the broker's metrics can not be read");
+                tracing::warn!(%error, "the broker's metrics cannot be read");
                 None
             }
         });

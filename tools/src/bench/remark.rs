@@ -50,7 +50,7 @@ fn behind(reports: &[Report]) -> Option<String> {
         (late, all) => format!("{} of {all} benchmarks fell behind", late.len()),
     };
     Some(format!(
-        "the schedule was not kept: {which}; the latencies tell how far it fell behind, and grow with time"
+        "the schedule was not kept: {which}; the latencies show how far it fell behind, and grow with time"
     ))
 }
 
@@ -72,7 +72,7 @@ fn unsteady(reports: &[Report]) -> Option<String> {
             format!("in {} of {all} benchmarks one half has far more than the other", changed.len())
         }
     };
-    Some(format!("the throughput was not steady: {which}; a longer --duration tells what lasts"))
+    Some(format!("the throughput was not steady: {which}; a longer --duration shows the sustained rate"))
 }
 
 /// Records a second in the first and in the second half of the median repetition, by whole seconds.
@@ -102,7 +102,7 @@ fn queued(reports: &[Report]) -> Option<String> {
     let memory = quantity::memory(limits::PRODUCER_MEMORY_BYTES_DEFAULT as f64);
     Some(format!(
         "flat out: {amount} of records were in flight on average (a producer's memory holds {memory}): the more, \
-         the more of a latency is the wait for those before; what a record takes by itself is told by --rate, or \
+         the more of a latency is the wait for those before; for the latency of one record use --rate, or \
          --in-flight 1"
     ))
 }

@@ -55,7 +55,7 @@ impl Bench<'_> {
     /// Makes a topic, connects producers, and writes what is to be there before.
     ///
     /// # Errors
-    /// If the broker refuses the topic, can not be reached, or does not take every record.
+    /// If the broker refuses the topic, cannot be reached, or does not take every record.
     pub async fn prepare(&self, topic: &str, progress: &ProgressLine) -> Result<Stage, Failure> {
         let client = self.connect().await?;
         let created = client.admin().create_topic(self.new_topic(topic)).await;
@@ -67,7 +67,7 @@ impl Bench<'_> {
             producers.push(self.connect_producer(number, &topic).await?);
         }
         if self.plan.prefill > 0 {
-            progress.say("writing what is to be read");
+            progress.say("prefilling the topic");
             producers = self.prefill(producers).await?;
         }
         Ok(Stage { topic, producers })
@@ -76,7 +76,7 @@ impl Bench<'_> {
     /// Runs one repetition on a stage, which can be used again.
     ///
     /// # Errors
-    /// If the broker can not be reached or read.
+    /// If the broker cannot be reached or read.
     pub async fn repeat(&self, stage: &mut Stage, progress: &ProgressLine) -> Result<Run, Failure> {
         let producers = std::mem::take(&mut stage.producers);
         let measured = match self.plan.settings.scenario {
@@ -104,7 +104,7 @@ impl Bench<'_> {
         self.delete_topic(&stage.topic).await;
     }
 
-    /// Removes a topic; a broker that can not is told of in the log and left with it.
+    /// Removes a topic; a broker that cannot is told of in the log and left with it.
     pub async fn delete_topic(&self, topic: &str) {
         let deleted = async {
             let client = self.connect().await?;
@@ -190,7 +190,7 @@ impl Bench<'_> {
         };
         let producers = run_part(producers, part).await?;
         match producers.iter().find_map(|producer| producer.account().first_failure.clone()) {
-            Some(failure) => Err(Failure::from(failure).context("writing what is to be read")),
+            Some(failure) => Err(Failure::from(failure).context("prefilling the topic")),
             None => Ok(producers),
         }
     }

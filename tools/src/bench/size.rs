@@ -126,7 +126,7 @@ fn weighted(text: &str) -> Result<Distribution, String> {
         let (bytes, weight) = choice.split_once(':').ok_or_else(|| format!("\"{choice}\" has no :WEIGHT"))?;
         match weight.trim().parse::<u32>() {
             Ok(weight) if weight > 0 => Ok((size(bytes)?, u64::from(weight))),
-            _ => Err(format!("\"{weight}\" is no weight: take a whole number from 1")),
+            _ => Err(format!("\"{weight}\" is not a weight: use a whole number from 1")),
         }
     });
     let choices = choices.collect::<Result<Vec<_>, String>>()?;
@@ -151,7 +151,7 @@ fn size(text: &str) -> Result<usize, String> {
 /// # Errors
 /// If it is nothing of the kind.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is no size: write 100, 64KiB or 2GB"))
+    quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
 }
 
 /// Several sizes of a matrix: `100,1KiB,64KiB`. A weighted distribution, which has commas of its own, stands alone.

@@ -102,7 +102,8 @@ impl Sampler {
             sampling.run(&ended, watch)
         };
         let thread = Builder::new().name("sampler".into()).spawn(body);
-        let thread = thread.map_err(|error| Failure::failed(format!("no thread to sample with: {error}")))?;
+        let thread =
+            thread.map_err(|error| Failure::failed(format!("cannot start the sampling thread: {error}")))?;
         // A sampler that could not begin says so when it is ended.
         let _ = started.recv();
         Ok(Sampler { end, thread })

@@ -87,7 +87,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         committed.map_err(Failure::from)?;
     }
     if let Err(error) = left {
-        output::note(&format!("the group was not told: {error}"));
+        output::note(&format!("could not leave the group: {error}"));
     }
     Ok(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done })
 }

@@ -134,7 +134,7 @@ impl Node {
     /// Takes free ports, and writes the configuration; starts nothing yet.
     ///
     /// # Errors
-    /// If the folder can not be written, or there is no free port.
+    /// If the folder cannot be written, or there is no free port.
     pub async fn new(setup: NodeSetup) -> Result<Node, ClusterError> {
         let id = setup.id;
         let failed = |what| system(id, what);
@@ -160,9 +160,8 @@ impl Node {
         let (peer_relay, relay) = (relays.pop().flatten(), relays.pop().flatten());
         let node =
             Node { setup, listen, peer_listen, admin, relay, peer_relay, child: None, is_paused: false };
-        fs::create_dir_all(&node.setup.folder).map_err(failed("its folder can not be made"))?;
-        fs::write(node.file("toml"), node.config())
-            .map_err(failed("its configuration can not be written"))?;
+        fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
+        fs::write(node.file("toml"), node.config()).map_err(failed("its configuration cannot be written"))?;
         Ok(node)
     }
 
@@ -225,8 +224,8 @@ impl Node {
         let id = self.setup.id;
         let failed = |what| system(id, what);
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log());
-        let log = log.map_err(failed("its log can not be opened"))?;
-        let stdout = log.try_clone().map_err(failed("its log can not be opened"))?;
+        let log = log.map_err(failed("its log cannot be opened"))?;
+        let stdout = log.try_clone().map_err(failed("its log cannot be opened"))?;
         let binary = self.setup.binary.to_string_lossy().into_owned();
         let mut words = self.setup.wrapper.iter().chain([&binary]);
         let mut command = Command::new(words.next().unwrap_or(&binary));
@@ -310,13 +309,13 @@ impl Node {
     pub fn kill(&mut self) -> Result<(), ClusterError> {
         let mut child = self.child.take().ok_or(ClusterError::NotRunning(self.setup.id))?;
         self.is_paused = false;
-        // One that has just ended by itself can not be killed, which makes no difference.
+        // One that has just ended by itself cannot be killed, which makes no difference.
         let _ = child.kill();
         let reaped = child.wait();
         let broker = self.setup.id;
         reaped.map(drop).map_err(|source| ClusterError::System {
             broker,
-            what: "it can not be reaped",
+            what: "it cannot be reaped",
             source,
         })
     }
@@ -397,7 +396,7 @@ impl Node {
         let tls = self.data().join("tls");
         let broker = self.setup.id;
         let read = |name: &str| {
-            fs::read_to_string(tls.join(name)).map_err(system(broker, "its certificates can not be read"))
+            fs::read_to_string(tls.join(name)).map_err(system(broker, "its certificates cannot be read"))
         };
         Ok(Profile::new(format!("quire://{address}"))
             .authority_pem(read("authority.pem")?)
@@ -429,7 +428,7 @@ impl Node {
     fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let child = self.child.as_ref().ok_or(ClusterError::NotRunning(self.setup.id))?;
         let signalled = kill_process(Pid::from_child(child), signal).map_err(io::Error::from);
-        signalled.map_err(system(self.setup.id, "it can not be signalled"))
+        signalled.map_err(system(self.setup.id, "it cannot be signalled"))
     }
 
     fn ended(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
@@ -437,7 +436,7 @@ impl Node {
         let child = self.child.as_mut().ok_or(ClusterError::NotRunning(broker))?;
         child.try_wait().map_err(|source| ClusterError::System {
             broker,
-            what: "it can not be looked at",
+            what: "its status cannot be read",
             source,
         })
     }

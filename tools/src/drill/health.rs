@@ -23,12 +23,14 @@ pub async fn healthy(client: &Client) -> Result<Duration, String> {
         let missing = match timeout(ANSWER_TIME_MAX, admin.cluster_status()).await {
             Ok(Ok(status)) => missing(&status),
             Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some(format!("nobody said how it is within {ANSWER_TIME_MAX:?}")),
+            Err(_) => Some(format!("no broker reported the cluster's status within {ANSWER_TIME_MAX:?}")),
         };
         match missing {
             None => return Ok(started.elapsed()),
             Some(missing) if started.elapsed() > HEAL_TIME_MAX => {
-                return Err(format!("the cluster is not whole {HEAL_TIME_MAX:?} after the load: {missing}"));
+                return Err(format!(
+                    "the cluster is not healthy {HEAL_TIME_MAX:?} after the load: {missing}"
+                ));
             }
             Some(_) => sleep(LOOK_EVERY).await,
         }

@@ -72,7 +72,7 @@ pub struct DrillArgs {
     /// kill -9 the leader of a partition, again and again (default)
     #[arg(long, group = "scenario")]
     kill_leader: bool,
-    /// Stop the leader of a partition for a while (SIGSTOP), so that it comes back believing that it leads
+    /// Stop the leader of a partition for a while (SIGSTOP), so that it resumes as a deposed leader
     #[arg(long, group = "scenario")]
     pause_leader: bool,
     /// kill -9 every broker at once
@@ -84,16 +84,16 @@ pub struct DrillArgs {
     /// Stop every broker in order and start it again, one after the other
     #[arg(long, group = "scenario")]
     rolling_restart: bool,
-    /// How many brokers; three go on without any one of them, one is away while it starts again
+    /// How many brokers; three stay available without any one of them, a single one is unavailable while it restarts
     #[arg(long, default_value_t = BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
-    /// How long there is load, and trouble
+    /// How long load and faults last
     #[arg(long, default_value = "45s", value_name = "TIME", value_parser = duration)]
     duration: Duration,
     /// Records a second, over all producers
     #[arg(long, default_value_t = 2000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// What decides when, to whom and for how long [default: another each time]
+    /// The seed for the times, targets and lengths of faults [default: random]
     #[arg(long, value_name = "SEED", value_parser = seed)]
     seed: Option<u32>,
     /// Load and check a running cluster, the profile's, and do nothing to it
@@ -191,7 +191,7 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
         true => None,
         false => {
             let binary = std::env::current_exe().map_err(|error| {
-                Failure::failed(format!("this program does not find itself: {}", describe_io(&error)))
+                Failure::failed(format!("cannot find the path of this program: {}", describe_io(&error)))
             })?;
             let mut setup = ClusterSetup::new(&binary, folder, args.brokers);
             // A relay costs processor time on every datagram: only where there is something to cut.

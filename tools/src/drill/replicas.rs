@@ -27,7 +27,7 @@ pub struct Holders {
     pub partitions: Vec<(PartitionIndex, Vec<BrokerId>)>,
 }
 
-/// A replica can not be read.
+/// A replica cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// It is not there, or the disk refuses.
@@ -41,7 +41,7 @@ pub enum ReplicaError {
         source: InspectError,
     },
     /// Its broker ended in some other way than in order.
-    #[error("partition {partition} on broker {broker} was not closed in order")]
+    #[error("partition {partition} on broker {broker} was not closed cleanly")]
     NotClosed {
         /// The partition.
         partition: PartitionIndex,
@@ -74,7 +74,7 @@ struct Replica {
 /// the load was over holds as much. `data` says where a broker's data is. Returns how many replicas were read.
 ///
 /// # Errors
-/// If one can not be read. That it does not hold what it should is for the record to find.
+/// If one cannot be read. That it does not hold what it should is for the record to find.
 pub fn read<'a>(
     holders: &Holders,
     data: impl Fn(BrokerId) -> Option<&'a Path>,
@@ -145,7 +145,7 @@ impl Replica {
     }
 }
 
-/// The records of a batch; one that can not be read stands for something that nobody sent.
+/// The records of a batch; one that cannot be read stands for something that nobody sent.
 fn reads(batch: &Bytes, frame: &FrameHeader, seed: u64) -> Vec<Read> {
     let unreadable =
         || vec![Read { offset: frame.base_offset, value: Value::unreadable(u64::from(frame.crc)) }];

@@ -286,7 +286,7 @@ fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
         let left = time::show_took(member.session_timeout.saturating_sub(silent));
         let unread = match member.assigned.as_slice() {
             [] => String::new(),
-            assigned => format!(", and nobody reads its {}", of_member(assigned)),
+            assigned => format!(", and no member reads its {}", of_member(assigned)),
         };
         let has_others = now.group.members.iter().any(|other| other.id != member.id && !is_silent(other));
         let next = match has_others {

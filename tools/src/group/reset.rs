@@ -38,16 +38,16 @@ pub struct ResetArgs {
     /// Only these partitions; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<u32>,
-    /// The position to go on at; partitions that have no such offset go to their beginning or end
+    /// The position to resume at; partitions that have no such offset go to their beginning or end
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: Option<PositionArg>,
-    /// So many records forward (+100) or back (-100) of what is committed, as far as there are any
+    /// Move the committed offsets forward (+100) or back (-100), within the log
     #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = shift)]
     shift: Option<i64>,
     /// Only show what it would do
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask (nobody is asked where standard input is no terminal)
+    /// Do not ask (there is no question without a terminal)
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

@@ -119,11 +119,12 @@ pub(super) fn hold(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + 
     }
     match disk.lock(&dir.join(LOCK)) {
         Ok(lock) => Ok(Some(lock)),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(Failure::failed(format!("a broker runs in {}, and writes what would be read", dir.display()))
-                .hint("ask the broker for its records: quire consume")
-                .hint("or stop it first"))
-        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Failure::failed(format!(
+            "a broker runs in {}, and may change its files during the read",
+            dir.display()
+        ))
+        .hint("ask the broker for its records: quire consume")
+        .hint("or stop it first")),
         Err(_) => Ok(None),
     }
 }

@@ -58,7 +58,7 @@ fn segment_range(report: &LogReport, file_name: &str) -> Result<Range<Position>,
 pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, Failure> {
     let found = report.segments.iter().position(|segment| segment.file_name == file_name);
     found.ok_or_else(|| {
-        Failure::failed(format!("{file_name} is no segment of this log"))
+        Failure::failed(format!("{file_name} is not a segment of this log"))
             .hint(format!("see what there is: quire log inspect {}", report.directory.display()))
     })
 }

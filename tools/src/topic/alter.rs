@@ -26,10 +26,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct AlterArgs {
     /// Its name
     topic: String,
-    /// Grow to so many partitions; keys map to other partitions from then on
+    /// Grow to this many partitions; keys map to other partitions from then on
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
-    /// Have so many brokers hold each partition; waits until new replicas have all records
+    /// Replicas of each partition; waits until new replicas have all records
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     replicas: Option<u32>,
     /// A setting to change; may be repeated

@@ -23,7 +23,7 @@ const LOOK_TIME: Duration = Duration::from_secs(5);
 /// Which topics to list.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Also those that the brokers keep for themselves (--json always has them)
+    /// Include internal topics (--json always has them)
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]

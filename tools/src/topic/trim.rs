@@ -37,7 +37,7 @@ pub struct TrimArgs {
     /// Only show what would be deleted
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask; needed where standard input is no terminal
+    /// Do not ask; required without a terminal
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

@@ -62,7 +62,7 @@ fn records_are_shown_of_all_logs_of_one_or_of_a_segment() {
     assert!(of_partition.starts_with(r#"{"topic":"flights","partition":1,"offset":0,"#), "{of_partition}");
     assert_eq!(records(&segment(&partition)), of_partition, "it has one segment");
     let missing = home.failure(&["log", "inspect", path(&data.file("no.log", ""))], 1);
-    assert!(missing.contains("no.log is no segment of this log"), "{missing}");
+    assert!(missing.contains("no.log is not a segment of this log"), "{missing}");
 
     let log = &home.json(&["log", "inspect", path(&segment(&partition)), "--json"])[0];
     let (last, end) = (&log["segments"][0], &log["closed_at"]["next_offset"]);

@@ -84,7 +84,7 @@ fn a_right_to_join_is_of_groups() {
     for (line, todo) in [
         ("billing-service join --prefix billing", "--group billing"),
         ("billing-service consume --group billing", "--prefix billing"),
-        ("billing-service administer --group billing", "leave --group away"),
+        ("billing-service administer --group billing", "leave out --group"),
     ] {
         for verb in ["add", "remove"] {
             let args: Vec<&str> = ["acl", verb].into_iter().chain(line.split(' ')).collect();
@@ -97,7 +97,7 @@ fn a_right_to_join_is_of_groups() {
     let remove = ["acl", "remove", "billing-service", "join", "--group", "billing"];
     let removed = home.quire(&remove).assert().success().get_output().clone();
     let told = crate::support::text(&removed.stdout);
-    assert_eq!(told, "taken away: billing-service may join groups that begin with \"billing\"\n");
+    assert_eq!(told, "revoked: billing-service may join groups that begin with \"billing\"\n");
     assert!(crate::support::text(&removed.stderr).contains("at their next heartbeat"));
     assert_eq!(home.json(&["acl", "list", "--json"]).len(), 3);
 }

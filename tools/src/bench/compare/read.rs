@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// The reports in a file, one or more.
 ///
 /// # Errors
-/// If it can not be read, or holds anything but reports of a format that this version knows.
+/// If it cannot be read, or holds anything but reports of a format that this version knows.
 pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
     let bytes = std::fs::read(path).map_err(|error| Failure::file(path, &error))?;
     parse(&bytes).map_err(|what| {
@@ -65,7 +65,7 @@ fn report(value: Value, before: usize) -> Result<Report, String> {
         ));
     }
     let report: Report = serde_json::from_value(value)
-        .map_err(|error| format!("{place}a report of 'quire bench' that is not whole: {error}"))?;
+        .map_err(|error| format!("{place}a report of 'quire bench' that is incomplete: {error}"))?;
     if report.runs.is_empty() {
         return Err(format!("{place}a report without a repetition"));
     }

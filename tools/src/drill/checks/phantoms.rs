@@ -17,7 +17,7 @@ impl Check for Phantoms {
         if !is_known && account.sent(value).is_none_or(|sent| sent.partition != partition) {
             let index = moment.index;
             found.add(|| {
-                format!("{partition} offset {offset}: nobody had sent {value} there (operation {index})")
+                format!("{partition} offset {offset}: no producer had sent {value} there (operation {index})")
             });
         }
     }

@@ -128,7 +128,7 @@ fn a_silent_member_is_named_with_the_time_that_it_has_left() {
     assert_eq!(findings[0].weight, Weight::Stuck);
     assert_eq!(
         findings[0].what,
-        "member worker-b (billing/1.0 at 10.0.0.11) has sent no heartbeat for 40.0 s, and nobody reads its partition 1"
+        "member worker-b (billing/1.0 at 10.0.0.11) has sent no heartbeat for 40.0 s, and no member reads its partition 1"
     );
     let next = "in 5.00 s the group removes it, and the other members get its partitions";
     assert!(findings[0].todo.contains(next), "{}", findings[0].todo);
