@@ -3,7 +3,7 @@
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::child;
-use quire_benches::series::Spread;
+use quire_benches::series;
 use quire_benches::unit::Unit;
 
 /// As the `quire` binary has it; for the bare operations too.
@@ -59,9 +59,9 @@ fn main() -> Result<()> {
             anyhow::Ok([up, down])
         })?;
         let show = |rates: &Vec<f64>| {
-            let s = Spread::of(rates.iter().copied()).expect("there were runs");
+            let s = series::spread(rates.iter().copied()).expect("there were runs");
             let show = |v| Unit::BytesPerSecond.show(v);
-            format!("{} ({} to {})", show(s.median), show(s.low), show(s.high))
+            format!("{} ({} to {})", show(s.median), show(s.min), show(s.max))
         };
         println!("{name:<36} up {:<40} down {}", show(&rates[0]), show(&rates[1]));
     }

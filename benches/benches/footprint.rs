@@ -184,10 +184,8 @@ impl Process {
 
     /// Resident memory, that of the program's file included.
     fn memory_mib(&self) -> Result<f64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
-        Ok(kib / 1024.0)
+        let usage = quire::bench::process::usage_of_process(self.child.id()).context("it has ended")?;
+        Ok(usage.memory_bytes as f64 / 1024.0 / 1024.0)
     }
 
     /// CPU used while `time` passes, in percent of one core.
@@ -303,7 +301,5 @@ fn disk_mib(dir: &Path) -> Result<f64> {
 }
 
 fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
-    let mut sorted: Vec<f64> = figures.into_iter().collect();
-    sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
+    quire_benches::series::spread(figures).expect("there were starts").median
 }

@@ -90,7 +90,7 @@ pub struct BareQuic {
     connection: quinn::Connection,
     payload: Bytes,
     _endpoint: quinn::Endpoint,
-    child: Child,
+    _child: Child,
 }
 
 impl BareQuic {
@@ -112,7 +112,7 @@ impl BareQuic {
         let endpoint = tuning.endpoint(None)?;
         let connection = endpoint.connect_with(client, reached.address, "localhost")?.await?;
         let payload = incompressible(tuning.write_bytes, 3);
-        Ok(BareQuic { connection, payload, _endpoint: endpoint, child })
+        Ok(BareQuic { connection, payload, _endpoint: endpoint, _child: child })
     }
 
     /// Moves `bytes`, spread over `streams` at once, and waits until the receiving side has read all of it.
@@ -130,14 +130,6 @@ impl BareQuic {
             transfer??;
         }
         Ok(start.elapsed())
-    }
-
-    /// Processor time of the other process so far.
-    ///
-    /// # Errors
-    /// If it has ended.
-    pub fn cpu(&self) -> Result<Duration> {
-        self.child.cpu()
     }
 }
 

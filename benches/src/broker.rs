@@ -1,110 +1,65 @@
-//! A broker in a process of its own, as `quire broker` runs one, and a client of it in this process.
+//! A `quire broker` in a process of its own.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::Result;
-use quire_broker::Broker;
-use quire_client::{Client, NewTopic, Profile};
-use serde::{Deserialize, Serialize};
+use anyhow::{Context, Result};
+use quire::bench::broker::Target;
+use quire::bench::probe::{BrokerProbe, Probe};
+use quire::drill::cluster::{Cluster, ClusterSetup};
+use quire_client::{Client, NewTopic};
 use tempfile::TempDir;
 
-use crate::child::{self, Child, Role};
+/// The topic that bars use.
+pub const TOPIC: &str = "bars";
 
-/// How a client reaches the broker.
-#[derive(Debug, Serialize, Deserialize)]
-struct Reached {
-    address: SocketAddr,
-    authority_pem: String,
-    certificate_pem: String,
-    key_pem: String,
-}
-
-/// What a child does whose role is a broker.
-pub(crate) async fn serve(data: &Path) -> Result<()> {
-    let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    let broker = Broker::builder().data_dir(data).listen(listen).start().await?;
-    let credentials = broker.credentials();
-    child::ready(&Reached {
-        address: broker.address(),
-        authority_pem: credentials.authority_pem,
-        certificate_pem: credentials.certificate_pem,
-        key_pem: credentials.key_pem,
-    })
-    .await?;
-    broker.shutdown().await;
-    Ok(())
-}
-
-/// A broker process with everything default, and a connected client.
+/// A standalone broker. Dropping it kills the process and removes its data.
 #[derive(Debug)]
 pub struct BrokerProcess {
-    /// Connected to the broker, and to nothing else.
-    pub client: Client,
-    child: Child,
-    data: TempDir,
+    cluster: Cluster,
+    _folder: TempDir,
 }
 
 impl BrokerProcess {
-    /// Starts a broker on an empty directory in `dir` and connects to it. The directory goes when this is dropped.
+    /// Starts a broker on an empty directory in `dir`.
     ///
     /// # Errors
     /// If the broker does not start.
     pub async fn start(dir: &Path) -> Result<BrokerProcess> {
-        BrokerProcess::start_on(tempfile::tempdir_in(dir)?).await
+        let folder = tempfile::tempdir_in(dir)?;
+        let cluster = Cluster::start(ClusterSetup::new(&std::env::current_exe()?, folder.path(), 1)).await?;
+        Ok(BrokerProcess { cluster, _folder: folder })
     }
 
-    async fn start_on(data: TempDir) -> Result<BrokerProcess> {
-        let (child, reached) = Child::start::<Reached>(&Role::Broker(data.path().to_owned()))?;
-        let profile = Profile::new(reached.address.to_string())
-            .authority_pem(reached.authority_pem)
-            .identity_pem(reached.certificate_pem, reached.key_pem);
-        let client = Client::connect_with(profile).await?;
-        Ok(BrokerProcess { client, child, data })
-    }
-
-    /// Stops the broker in order and starts another one on the same data.
+    /// Stops the broker cleanly and starts it again on the same data.
     ///
     /// # Errors
     /// If the broker does not stop cleanly, or does not start again.
-    pub async fn restart(self) -> Result<BrokerProcess> {
-        let BrokerProcess { client, child, data } = self;
-        client.close().await;
-        child.stop()?;
-        BrokerProcess::start_on(data).await
+    pub async fn restart(&mut self) -> Result<()> {
+        self.cluster.terminate().await?;
+        Ok(self.cluster.heal().await?)
     }
 
-    /// Stops the broker in order and removes its data.
-    ///
-    /// # Errors
-    /// If the broker does not stop cleanly.
-    pub async fn stop(self) -> Result<()> {
-        self.client.close().await;
-        self.child.stop()
-    }
-
-    /// A topic with one replica and everything else default but its `sync`.
+    /// Creates [`TOPIC`] with default settings, and returns the client that did it.
     ///
     /// # Errors
     /// As the broker answers.
-    pub async fn topic(&self, name: &str, partitions: u32, sync: &str) -> Result<()> {
-        let topic = NewTopic::new(name).partitions(partitions).config("sync", sync);
-        self.client.admin().create_topic(topic).await?;
-        Ok(())
+    pub async fn client_with_topic(&self, partitions: u32) -> Result<Client> {
+        let client = Client::connect_with(self.cluster.profile()?).await?;
+        client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
+        Ok(client)
     }
 
     /// The broker's process id.
-    pub fn pid(&self) -> u32 {
-        self.child.pid()
-    }
-
-    /// Processor time of the broker so far.
     ///
     /// # Errors
-    /// If it has ended.
-    pub fn cpu(&self) -> Result<Duration> {
-        self.child.cpu()
+    /// If it does not run.
+    pub fn pid(&self) -> Result<u32> {
+        self.cluster.nodes()[0].process().context("the broker does not run")
+    }
+
+    pub(crate) fn target(&self) -> Result<Target> {
+        let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
+        Ok(Target::running(self.cluster.profile()?, probe))
     }
 
     /// Every segment file, in the order of their names.
@@ -113,7 +68,7 @@ impl BrokerProcess {
     /// As the file system answers.
     pub fn segments(&self) -> Result<Vec<PathBuf>> {
         let mut segments = Vec::new();
-        collect_segments(&self.data.path().join("topics"), &mut segments)?;
+        collect_segments(&self.cluster.nodes()[0].data().join("topics"), &mut segments)?;
         segments.sort();
         Ok(segments)
     }

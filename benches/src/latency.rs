@@ -3,32 +3,18 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use hdrhistogram::Histogram;
+use anyhow::{Context, Result};
+use quire::bench::measure::{self, nanos};
+use quire::bench::report::{Latency, LatencyKind};
 
-/// More counts as this (nanoseconds).
-const LATENCY_NANOS_MAX: u64 = 60_000_000_000;
-
-/// Latencies of one run, to three digits.
-#[derive(Debug, Clone)]
-pub struct Latencies(Histogram<u64>);
-
-impl Default for Latencies {
-    fn default() -> Latencies {
-        Latencies(Histogram::new_with_max(LATENCY_NANOS_MAX, 3).expect("legal bounds"))
-    }
-}
-
-impl Latencies {
-    /// Adds one; more than a minute counts as a minute.
-    pub fn record(&mut self, latency: Duration) {
-        self.0.saturating_record(latency.as_nanos() as u64);
-    }
-
-    /// The latency that this part of all stays within (seconds).
-    pub fn quantile(&self, part: f64) -> f64 {
-        self.0.value_at_quantile(part) as f64 / 1e9
-    }
+/// The distribution of these times, as `quire bench` reports it.
+///
+/// # Errors
+/// If there are none.
+pub fn distribution(times: Vec<Duration>) -> Result<Latency> {
+    let mut histogram = measure::new_histogram();
+    times.into_iter().try_for_each(|time| histogram.record(nanos(time)))?;
+    measure::latency(LatencyKind::Acknowledgement, true, &histogram).context("nothing was measured")
 }
 
 /// Does `operation` once every `period` for `time`, one at a time. One that is late because the one before it took long
@@ -36,21 +22,17 @@ impl Latencies {
 ///
 /// # Errors
 /// The first of `operation`.
-pub fn paced(
-    period: Duration,
-    time: Duration,
-    mut operation: impl FnMut() -> Result<()>,
-) -> Result<Latencies> {
-    let mut latencies = Latencies::default();
+pub fn paced(period: Duration, time: Duration, mut operation: impl FnMut() -> Result<()>) -> Result<Latency> {
+    let mut latencies = Vec::new();
     let start = Instant::now();
     let mut due = start;
     while due < start + time {
         thread::sleep(due.saturating_duration_since(Instant::now()));
         operation()?;
-        latencies.record(due.elapsed());
+        latencies.push(due.elapsed());
         due += period;
     }
-    Ok(latencies)
+    distribution(latencies)
 }
 
 #[cfg(test)]
@@ -68,6 +50,6 @@ mod tests {
             Ok(())
         });
         // The last of the ten was due after 9 ms and done after 20 at the earliest.
-        assert!(latencies.expect("no error").quantile(0.0) >= 0.010);
+        assert!(latencies.expect("no error").min_us >= 10_000.0);
     }
 }

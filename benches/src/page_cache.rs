@@ -1,66 +1,22 @@
 //! The page cache brought into a known state before a run.
-//!
-//! A virtual machine gives free memory back to its host after a second or two, and pays for every page that it takes
-//! again: the first gigabytes of page cache after idling are ten times slower than those after them. So a process of
-//! the benches' own has as much memory in use as a run will need, and lets go of it as the run takes it.
 
 use std::path::Path;
-use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use memmap2::MmapMut;
+use quire::bench::warm_up;
 
-use crate::child::{self, Child, Role};
+pub use quire::bench::warm_up::WarmMemory;
 
-const CHUNK_BYTES: u64 = 64 << 20;
-const PAGE_BYTES: usize = 4096;
-/// Kept free beyond what was free at first: what a run may take before the next look.
-const AHEAD_BYTES: u64 = 1 << 30;
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+/// Memory beyond a run's own bytes, for framing and buffers.
+const SPARE_BYTES: u64 = 1 << 30;
 
-/// Memory that is handed to a run as it needs it. To be held until the run is over.
-#[derive(Debug)]
-#[must_use = "the memory is given back to the host soon after this is dropped"]
-pub struct WarmMemory {
-    _holder: Child,
-}
-
-/// Waits until nothing is left to be written, and has `bytes` of memory, or three quarters of what is free, at hand for
-/// the run that follows.
+/// Waits until nothing is left to be written, and has memory at hand for a run of `bytes`, as `quire bench` does.
 ///
 /// # Errors
 /// If the process that holds it does not start.
-pub fn settle(bytes: u64) -> Result<WarmMemory> {
+pub async fn settle(bytes: u64) -> Result<WarmMemory> {
     rustix::fs::sync();
-    let (holder, ()) = Child::start(&Role::Memory(bytes + AHEAD_BYTES))?;
-    Ok(WarmMemory { _holder: holder })
-}
-
-/// What a child does that holds memory.
-pub(crate) async fn hold(bytes: u64) -> Result<()> {
-    let bytes = bytes.min(free_memory()? / 4 * 3);
-    let mut held =
-        (0..bytes.div_ceil(CHUNK_BYTES)).map(|_| used_memory()).collect::<Result<Vec<MmapMut>>>()?;
-    let floor = free_memory()? + AHEAD_BYTES;
-    // Ends with the process.
-    thread::spawn(move || {
-        while !held.is_empty() {
-            match free_memory() {
-                Ok(free) if free >= floor => thread::sleep(LOOK_INTERVAL),
-                _ => drop(held.pop()),
-            }
-        }
-    });
-    child::ready(&()).await
-}
-
-/// Memory of its own, which the kernel has back the moment it is dropped: an allocator would keep it.
-fn used_memory() -> Result<MmapMut> {
-    let mut chunk = MmapMut::map_anon(CHUNK_BYTES as usize)?;
-    // One byte a page is enough for the kernel to fill it.
-    chunk.iter_mut().step_by(PAGE_BYTES).for_each(|byte| *byte = 1);
-    Ok(chunk)
+    Ok(warm_up::memory(bytes + SPARE_BYTES.min(bytes)).await?)
 }
 
 /// Writes everything back and lets the kernel forget every page that no process has mapped.
@@ -79,10 +35,6 @@ pub fn drop_all() -> Result<()> {
 pub fn read_from_disk(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/io");
     number(Path::new(&path), "read_bytes:")
-}
-
-fn free_memory() -> Result<u64> {
-    Ok(number(Path::new("/proc/meminfo"), "MemFree:")? * 1024)
 }
 
 fn number(path: &Path, key: &str) -> Result<u64> {

@@ -1,17 +1,31 @@
 //! Bytes that do not compress, the same in every run.
 
 use bytes::Bytes;
+use quire_client::Record;
 
-/// `len` bytes from a xorshift generator (Marsaglia 2003, 64 bits), which no compressor shortens.
+/// `len` bytes that no compressor shortens.
 pub fn incompressible(len: usize, seed: u64) -> Bytes {
-    let mut state = seed | 1;
-    let mut out = Vec::with_capacity(len + 8);
-    while out.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        out.extend_from_slice(&state.to_le_bytes());
+    quire::random::incompressible(len, seed).into()
+}
+
+/// Values to produce, each a different part of bytes that do not compress.
+#[derive(Debug)]
+pub struct Records {
+    pool: Bytes,
+    value_bytes: usize,
+}
+
+impl Records {
+    const POOL_BYTES: usize = 1 << 20;
+
+    /// Values of this length.
+    pub fn new(value_bytes: usize) -> Records {
+        Records { pool: incompressible(Records::POOL_BYTES + value_bytes, 5), value_bytes }
     }
-    out.truncate(len);
-    Bytes::from(out)
+
+    /// The record of this number.
+    pub fn record(&self, number: u64) -> Record {
+        let at = number.wrapping_mul(4099) as usize % Records::POOL_BYTES;
+        Record { value: Some(self.pool.slice(at..at + self.value_bytes)), ..Record::default() }
+    }
 }

@@ -105,7 +105,7 @@ impl Row {
     /// One object, for programs. Figures are in the unit itself, not in multiples.
     pub fn json(&self) -> Value {
         let spread = |spread: Option<Spread>| {
-            spread.map(|s| json!({ "median": s.median, "low": s.low, "high": s.high }))
+            spread.map(|s| json!({ "median": s.median, "low": s.min, "high": s.max }))
         };
         json!({
             "name": self.name,
@@ -126,23 +126,23 @@ impl Row {
     fn comparison(&self) -> String {
         match self.bar {
             Bar::AtMostAboveBare(_) => {
-                let Some(Spread { median, low, high }) = self.pairs.difference() else {
+                let Some(Spread { median, min, max }) = self.pairs.difference() else {
                     return String::new();
                 };
                 let show = |value| self.unit.show(value);
-                format!("difference {} ({} to {})", show(median), show(low), show(high))
+                format!("difference {} ({} to {})", show(median), show(min), show(max))
             }
             _ => {
-                let Some(Spread { median, low, high }) = self.pairs.ratio() else { return String::new() };
-                format!("ratio {median:.2} ({low:.2} to {high:.2})")
+                let Some(Spread { median, min, max }) = self.pairs.ratio() else { return String::new() };
+                format!("ratio {median:.2} ({min:.2} to {max:.2})")
             }
         }
     }
 
     fn spread(&self, spread: Option<Spread>) -> String {
-        let Some(Spread { median, low, high }) = spread else { return "none".to_owned() };
+        let Some(Spread { median, min, max }) = spread else { return "none".to_owned() };
         let show = |value| self.unit.show(value);
-        format!("{} ({} to {})", show(median), show(low), show(high))
+        format!("{} ({} to {})", show(median), show(min), show(max))
     }
 }
 

@@ -57,6 +57,13 @@ pub struct Settings {
     pub pairs: usize,
 }
 
+impl Settings {
+    /// The flags of `quire bench` for a run that takes [`Settings::time`].
+    pub fn time_flags(&self) -> String {
+        format!("--duration {}ms --warm-up {}ms", self.time.as_millis(), self.time.as_millis() / 10)
+    }
+}
+
 /// Bars that are measured together.
 pub struct Measurement {
     /// The names of the rows that it gives.

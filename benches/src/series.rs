@@ -1,29 +1,10 @@
 //! Paired measurements and what is said about them: medians, and how far they spread.
 
-/// The middle of a series and its ends.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
-    /// Half of the values lie below; the mean of the middle two if their number is even.
-    pub median: f64,
-    /// The smallest value.
-    pub low: f64,
-    /// The largest value.
-    pub high: f64,
-}
+pub use quire::bench::report::Spread;
 
-impl Spread {
-    /// Of these values; `None` if there are none.
-    pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
-        let mut sorted: Vec<f64> = values.into_iter().collect();
-        sorted.sort_by(f64::total_cmp);
-        let (low, high) = (*sorted.first()?, *sorted.last()?);
-        let middle = sorted.len() / 2;
-        let median = match sorted.len() % 2 {
-            0 => f64::midpoint(sorted[middle - 1], sorted[middle]),
-            _ => sorted[middle],
-        };
-        Some(Spread { median, low, high })
-    }
+/// The median and the ends of these values; `None` if there are none.
+pub fn spread(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+    quire::bench::summary::spread(&Vec::from_iter(values))
 }
 
 /// One run of Quire and one of the bare operation, right after each other, in the same unit.
@@ -33,6 +14,13 @@ pub struct Pair {
     pub quire: f64,
     /// What the bare operation did; `None` for a bare operation itself.
     pub bare: Option<f64>,
+}
+
+impl Pair {
+    /// Two latencies (microseconds), in seconds.
+    pub fn of_micros(quire: f64, bare: f64) -> Pair {
+        Pair { quire: quire / 1e6, bare: Some(bare / 1e6) }
+    }
 }
 
 /// A series of pairs.
@@ -57,22 +45,22 @@ impl Pairs {
 
     /// Quire's figures.
     pub fn quire(&self) -> Option<Spread> {
-        Spread::of(self.0.iter().map(|pair| pair.quire))
+        spread(self.0.iter().map(|pair| pair.quire))
     }
 
     /// The bare operation's figures.
     pub fn bare(&self) -> Option<Spread> {
-        Spread::of(self.0.iter().filter_map(|pair| pair.bare))
+        spread(self.0.iter().filter_map(|pair| pair.bare))
     }
 
     /// Quire's figure as a part of the bare one, pair by pair: what the machine did to both meanwhile cancels out.
     pub fn ratio(&self) -> Option<Spread> {
-        Spread::of(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
+        spread(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
     }
 
     /// Quire's figure less the bare one, pair by pair.
     pub fn difference(&self) -> Option<Spread> {
-        Spread::of(self.0.iter().filter_map(|pair| Some(pair.quire - pair.bare?)))
+        spread(self.0.iter().filter_map(|pair| Some(pair.quire - pair.bare?)))
     }
 }
 
@@ -92,20 +80,20 @@ mod tests {
 
     #[test]
     fn the_median_is_the_middle_one_or_between_the_middle_two() {
-        assert_eq!(Spread::of([]), None);
-        assert_eq!(Spread::of([3.0]), Some(Spread { median: 3.0, low: 3.0, high: 3.0 }));
-        assert_eq!(Spread::of([9.0, 1.0, 2.0]), Some(Spread { median: 2.0, low: 1.0, high: 9.0 }));
-        assert_eq!(Spread::of([9.0, 1.0, 2.0, 4.0]), Some(Spread { median: 3.0, low: 1.0, high: 9.0 }));
+        assert_eq!(spread([]), None);
+        assert_eq!(spread([3.0]), Some(Spread { median: 3.0, min: 3.0, max: 3.0 }));
+        assert_eq!(spread([9.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 9.0 }));
+        assert_eq!(spread([9.0, 1.0, 2.0, 4.0]), Some(Spread { median: 3.0, min: 1.0, max: 9.0 }));
     }
 
     #[test]
     fn the_ratio_is_of_each_pair_and_not_of_the_medians() {
         // Slow moments hit both of a pair; the ratio of the medians would be 100 / 100.
         let pairs = pairs(&[(50.0, 100.0), (5.0, 10.0), (100.0, 200.0), (250.0, 500.0), (150.0, 50.0)]);
-        assert_eq!(pairs.ratio(), Some(Spread { median: 0.5, low: 0.5, high: 3.0 }));
+        assert_eq!(pairs.ratio(), Some(Spread { median: 0.5, min: 0.5, max: 3.0 }));
         assert_eq!(pairs.difference().map(|spread| spread.median), Some(-50.0));
         assert_eq!(pairs.quire().map(|spread| spread.median), Some(100.0));
-        assert_eq!(pairs.bare().map(|spread| spread.high), Some(500.0));
+        assert_eq!(pairs.bare().map(|spread| spread.max), Some(500.0));
     }
 
     #[test]

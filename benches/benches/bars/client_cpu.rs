@@ -4,18 +4,16 @@
 //! Both encrypt the same values and hand them to the kernel in the same datagrams. What is left is what the client does:
 //! batches, checksums, acknowledgements, and what this bench does to make a record.
 
-use std::time::Duration;
-
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
-use quire_benches::broker::BrokerProcess;
+use quire_benches::broker::{BrokerProcess, TOPIC};
+use quire_benches::payload::Records;
 use quire_benches::row::{Bar, Row};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
-use quire_benches::{child, cpu, page_cache};
-
-use crate::produce::{Records, TOPIC, produce};
+use quire_benches::{child, page_cache};
+use quire_client::PartitionIndex;
 
 pub fn measurements() -> Vec<Measurement> {
     let of = |name: &'static str, record_bytes: u64, part: u64, above| {
@@ -32,10 +30,10 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
         let quic = BareQuic::start(&Tuning::default()).await?;
         for _ in 0..settings.pairs {
             let quire = run(settings, record_bytes, count).await?;
-            let before = cpu::of_this_process();
+            let before = cpu_seconds()?;
             quic.transfer(Direction::Up, bytes, 1).await?;
-            let bare = cpu::of_this_process() - before;
-            let a_record = |used: Duration| used.as_secs_f64() / count as f64;
+            let bare = cpu_seconds()? - before;
+            let a_record = |used: f64| used / count as f64;
             pairs.push(Pair { quire: a_record(quire), bare: Some(a_record(bare)) });
         }
         anyhow::Ok(())
@@ -54,16 +52,21 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
     }])
 }
 
-async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<Duration> {
+/// Not a load of `quire bench`: that one times each record, which would count as the client's cost.
+async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> {
     let broker = BrokerProcess::start(settings.dir.path()).await?;
-    broker.topic(TOPIC, 1, "always").await?;
-    let producer = broker.client.producer().build();
+    let producer = broker.client_with_topic(1).await?.producer().build();
     let records = Records::new(record_bytes as usize);
-    produce(&producer, &records, 1, 1).await?;
-    let _warm = page_cache::settle(count * record_bytes)?;
-    let before = cpu::of_this_process();
-    produce(&producer, &records, 1, count).await?;
-    let used = cpu::of_this_process() - before;
-    broker.stop().await?;
-    Ok(used)
+    producer.send(TOPIC, records.record(0)).await?;
+    let _warm = page_cache::settle(count * record_bytes).await?;
+    let before = cpu_seconds()?;
+    for number in 0..count {
+        let _delivery = producer.enqueue_to(TOPIC, PartitionIndex(0), records.record(number)).await?;
+    }
+    producer.flush().await?;
+    Ok(cpu_seconds()? - before)
+}
+
+fn cpu_seconds() -> Result<f64> {
+    Ok(quire::bench::process::usage_of_self().context("there is no /proc")?.cpu_seconds)
 }

@@ -2,21 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quire_benches::bare_disk::WrittenFile;
-use quire_benches::broker::BrokerProcess;
 use quire_benches::child;
-use quire_benches::latency::{Latencies, paced};
+use quire_benches::latency::paced;
+use quire_benches::load::{self, Latency, LatencyKind, Scenario};
 use quire_benches::payload::incompressible;
 use quire_benches::row::{Bar, Row};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
-use quire_client::PartitionIndex;
-use tokio::runtime::Runtime;
-use tokio::task::JoinSet;
-
-use crate::produce::{Records, TOPIC};
 
 const RECORD_BYTES: usize = 1024;
 const PERIOD: Duration = Duration::from_millis(1);
@@ -37,16 +32,14 @@ pub fn measurements() -> Vec<Measurement> {
 
 fn measure_one(settings: &Settings) -> Result<Vec<Row>> {
     let runtime = child::runtime(false)?;
-    let broker = runtime.block_on(start(settings))?;
+    let flags = format!("--rate 1000 --in-flight 1 --record-size {RECORD_BYTES} {}", settings.time_flags());
     let (mut p50, mut p99) = (Pairs::default(), Pairs::default());
     for _ in 0..settings.pairs {
-        let quire = one(settings, &runtime, &broker)?;
-        let bare = one_bare(settings)?;
-        let pair = |part| Pair { quire: quire.quantile(part), bare: Some(bare.quantile(part)) };
-        p50.push(pair(0.5));
-        p99.push(pair(0.99));
+        let run = runtime.block_on(load::once(settings.dir.path(), Scenario::Produce, &flags))?;
+        let (quire, bare) = (load::latency(&run, LatencyKind::Acknowledgement)?, one_bare(settings)?);
+        p50.push(Pair::of_micros(quire.p50_us, bare.p50_us));
+        p99.push(Pair::of_micros(quire.p99_us, bare.p99_us));
     }
-    runtime.block_on(broker.stop())?;
     let row = |name: &str, what, pairs, above| Row {
         name: name.to_owned(),
         title: format!(
@@ -64,27 +57,7 @@ fn measure_one(settings: &Settings) -> Result<Vec<Row>> {
     Ok(vec![row("lone-p50", "median", p50, 0.15e-3), row("lone-p99", "99 of 100", p99, 1e-3)])
 }
 
-async fn start(settings: &Settings) -> Result<BrokerProcess> {
-    let broker = BrokerProcess::start(settings.dir.path()).await?;
-    broker.topic(TOPIC, 1, "always").await?;
-    Ok(broker)
-}
-
-fn one(settings: &Settings, runtime: &Runtime, broker: &BrokerProcess) -> Result<Latencies> {
-    let producer = broker.client.producer().build();
-    let records = Records::new(RECORD_BYTES);
-    let mut number = 0;
-    let mut send = || {
-        number += 1;
-        runtime.block_on(producer.send_to(TOPIC, PartitionIndex(0), records.record(number)))?;
-        Ok(())
-    };
-    // The stream and the segment are there when the time starts.
-    paced(PERIOD, settings.time / 20, &mut send)?;
-    paced(PERIOD, settings.time, send)
-}
-
-fn one_bare(settings: &Settings) -> Result<Latencies> {
+fn one_bare(settings: &Settings) -> Result<Latency> {
     let mut file = WrittenFile::create(settings.dir.path(), FILE_BYTES / 16)?;
     let payload = incompressible(RECORD_BYTES, 7);
     let mut append = || Ok(file.append_synced(&payload)?);
@@ -94,18 +67,21 @@ fn one_bare(settings: &Settings) -> Result<Latencies> {
 
 fn measure_together(settings: &Settings, name: &str, producers: usize, bar: f64) -> Result<Vec<Row>> {
     let runtime = child::runtime(false)?;
-    let broker = runtime.block_on(start(settings))?;
+    let flags = format!(
+        "--producers {producers} --in-flight 1 --record-size {RECORD_BYTES} {}",
+        settings.time_flags()
+    );
     let mut pairs = Pairs::default();
     for _ in 0..settings.pairs {
-        let quire = runtime.block_on(together(settings, &broker, producers))?;
+        let run = runtime.block_on(load::once(settings.dir.path(), Scenario::Produce, &flags))?;
+        let quire = run.produced.context("it produces")?.records_per_second;
         pairs.push(Pair { quire, bare: Some(together_bare(settings, producers)?) });
     }
-    runtime.block_on(broker.stop())?;
     Ok(vec![Row {
         name: name.to_owned(),
         title: format!(
             "{producers} producers with one record in flight each, records of {}, sync = always, 1 partition, 1 replica, \
-             1 connection, TLS 1.3 AES-128-GCM, {:?} a run",
+             a connection each, TLS 1.3 AES-128-GCM, {:?} a run",
             bytesize::ByteSize(RECORD_BYTES as u64),
             settings.time,
         ),
@@ -115,35 +91,6 @@ fn measure_together(settings: &Settings, name: &str, producers: usize, bar: f64)
         bar: Bar::AtLeast(bar),
         notes: Vec::new(),
     }])
-}
-
-async fn together(settings: &Settings, broker: &BrokerProcess, producers: usize) -> Result<f64> {
-    let mut sending = JoinSet::new();
-    for number in 0..producers as u64 {
-        let producer = broker.client.producer().build();
-        let records = Records::new(RECORD_BYTES);
-        producer.send_to(TOPIC, PartitionIndex(0), records.record(number)).await?;
-        sending.spawn(async move { (producer, records) });
-    }
-    let ready = sending.join_all().await;
-    let start = Instant::now();
-    let end = start + settings.time;
-    let mut sending = JoinSet::new();
-    for (producer, records) in ready {
-        sending.spawn(async move {
-            let mut sent = 0;
-            while Instant::now() < end {
-                producer.send_to(TOPIC, PartitionIndex(0), records.record(sent)).await?;
-                sent += 1;
-            }
-            anyhow::Ok(sent)
-        });
-    }
-    let mut sent = 0;
-    while let Some(one) = sending.join_next().await {
-        sent += one??;
-    }
-    Ok(sent as f64 / start.elapsed().as_secs_f64())
 }
 
 fn together_bare(settings: &Settings, producers: usize) -> Result<f64> {

@@ -4,17 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quire_benches::bare_disk;
-use quire_benches::broker::BrokerProcess;
+use quire_benches::broker::{BrokerProcess, TOPIC};
 use quire_benches::child;
-use quire_benches::latency::Latencies;
-use quire_benches::payload::incompressible;
+use quire_benches::latency::distribution;
+use quire_benches::payload::{Records, incompressible};
 use quire_benches::row::{Bar, Row};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
 use quire_client::{PartitionIndex, Producer};
-
-use crate::produce::{Records, TOPIC};
 
 const NAME: &str = "partitions-1000-p99";
 const PARTITIONS: usize = 1000;
@@ -34,18 +32,17 @@ fn measure(settings: &Settings) -> Result<Vec<Row>> {
     let mut pairs = Pairs::default();
     child::runtime(false)?.block_on(async {
         let broker = BrokerProcess::start(settings.dir.path()).await?;
-        broker.topic(TOPIC, PARTITIONS as u32, "always").await?;
-        let producer = broker.client.producer().build();
+        let producer = broker.client_with_topic(PARTITIONS as u32).await?.producer().build();
         // Every stream is open, and every segment there, when the time starts.
         run(&producer, rounds.div_ceil(10)).await?;
         for _ in 0..settings.pairs {
-            let quire = p99(run(&producer, rounds).await?);
+            let quire = distribution(run(&producer, rounds).await?)?;
             let payload = incompressible(FRAME_BYTES, 7);
             let dir = settings.dir.path();
-            let bare = p99(bare_disk::flush_rounds(dir, &payload, PARTITIONS, FLUSHERS, rounds)?);
-            pairs.push(Pair { quire, bare: Some(bare) });
+            let bare = distribution(bare_disk::flush_rounds(dir, &payload, PARTITIONS, FLUSHERS, rounds)?)?;
+            pairs.push(Pair::of_micros(quire.p99_us, bare.p99_us));
         }
-        broker.stop().await
+        anyhow::Ok(())
     })?;
     Ok(vec![Row {
         name: NAME.to_owned(),
@@ -79,10 +76,4 @@ async fn run(producer: &Producer, rounds: usize) -> Result<Vec<Duration>> {
         took.push(start.elapsed());
     }
     Ok(took)
-}
-
-fn p99(rounds: Vec<Duration>) -> f64 {
-    let mut latencies = Latencies::default();
-    rounds.into_iter().for_each(|round| latencies.record(round));
-    latencies.quantile(0.99)
 }

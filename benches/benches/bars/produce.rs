@@ -1,22 +1,19 @@
 //! Produce: one producer with default batching, flat out, until every record is acknowledged.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
-use bytes::Bytes;
 use quire_benches::bare_disk::{Appends, Synced};
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
+use quire_benches::load::{self, Load, Run, Scenario};
 use quire_benches::payload::incompressible;
 use quire_benches::row::{Bar, Row};
 use quire_benches::runner::{Measurement, Settings};
-use quire_benches::series::{Pair, Pairs, Spread};
+use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::{Unit, counted};
-use quire_benches::{child, cpu, page_cache};
-use quire_client::{PartitionIndex, Producer, Record};
+use quire_benches::{child, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
-
-pub const TOPIC: &str = "bars";
 
 /// One bar of producing.
 #[derive(Debug, Clone)]
@@ -92,12 +89,14 @@ impl Produce {
         let count = (settings.bytes as f64 * self.part) as u64 / self.record_bytes as u64;
         let bytes = count * self.record_bytes as u64;
         let mut pairs = Pairs::default();
-        let mut costs = Costs::default();
+        let mut runs = Vec::new();
         let mut lower = Vec::new();
         child::runtime(false)?.block_on(async {
             let quic = BareQuic::start(&Tuning::default()).await?;
             for _ in 0..settings.pairs {
-                let took = self.run(settings, count, &mut costs).await?;
+                let run = self.run(settings, count).await?;
+                let took = Duration::from_secs_f64(run.seconds);
+                runs.push(run);
                 let (bare, what) = self.run_bare(settings, &quic, bytes).await?;
                 lower.push(what);
                 let rate = |took: Duration| match self.unit {
@@ -108,7 +107,7 @@ impl Produce {
             }
             anyhow::Ok(())
         })?;
-        let mut notes = vec![costs.note()];
+        let mut notes = vec![load::costs(&runs)];
         if self.beside == Beside::QuicOrDisk {
             notes.push(format!("the lower one was: {}", lower.join(", ")));
         }
@@ -143,23 +142,15 @@ impl Produce {
         }
     }
 
-    async fn run(&self, settings: &Settings, count: u64, costs: &mut Costs) -> Result<Duration> {
-        let broker = BrokerProcess::start(settings.dir.path()).await?;
-        broker.topic(TOPIC, self.partitions, self.sync).await?;
-        let producer = broker.client.producer().build();
-        let records = Records::new(self.record_bytes);
-        // Connections, streams and segments are there when the time starts.
-        produce(&producer, &records, self.partitions, u64::from(self.partitions)).await?;
-        let _warm = page_cache::settle(count * self.record_bytes as u64)?;
-        let (client_before, broker_before) = (cpu::of_this_process(), broker.cpu()?);
-        let took = produce(&producer, &records, self.partitions, count).await?;
-        costs.add(
-            count * self.record_bytes as u64,
-            cpu::of_this_process() - client_before,
-            broker.cpu()? - broker_before,
+    async fn run(&self, settings: &Settings, count: u64) -> Result<Run> {
+        let Produce { sync, record_bytes, partitions, .. } = self;
+        let flags = format!(
+            "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
         );
-        broker.stop().await?;
-        Ok(took)
+        let broker = BrokerProcess::start(settings.dir.path()).await?;
+        let mut load = Load::prepare(&broker, Scenario::Produce, &flags).await?;
+        let _warm = page_cache::settle(count * self.record_bytes as u64).await?;
+        load.run(&broker).await
     }
 
     /// The time of the slower one that counts, and its name.
@@ -169,7 +160,7 @@ impl Produce {
         quic: &BareQuic,
         bytes: u64,
     ) -> Result<(Duration, &'static str)> {
-        let _warm = page_cache::settle(bytes)?;
+        let _warm = page_cache::settle(bytes).await?;
         let over_quic = match self.beside {
             Beside::Disk => Duration::ZERO,
             _ => quic.transfer(Direction::Up, bytes, u64::from(self.partitions)).await?,
@@ -187,64 +178,5 @@ impl Produce {
         };
         let to_disk = appends.run(settings.dir.path())?;
         Ok(if to_disk > over_quic { (to_disk, "disk") } else { (over_quic, "quinn") })
-    }
-}
-
-/// Values to produce, each a different part of bytes that do not compress.
-#[derive(Debug)]
-pub struct Records {
-    pool: Bytes,
-    value_bytes: usize,
-}
-
-impl Records {
-    const POOL_BYTES: usize = 1 << 20;
-
-    pub fn new(value_bytes: usize) -> Records {
-        Records { pool: incompressible(Records::POOL_BYTES + value_bytes, 5), value_bytes }
-    }
-
-    pub fn record(&self, number: u64) -> Record {
-        let at = number.wrapping_mul(4099) as usize % Records::POOL_BYTES;
-        Record { value: Some(self.pool.slice(at..at + self.value_bytes)), ..Record::default() }
-    }
-}
-
-/// Sends `count` records, to each partition in turn, as fast as the producer takes them, and waits until all are
-/// acknowledged.
-pub async fn produce(
-    producer: &Producer,
-    records: &Records,
-    partitions: u32,
-    count: u64,
-) -> Result<Duration> {
-    let start = Instant::now();
-    for number in 0..count {
-        let partition = PartitionIndex((number % u64::from(partitions)) as u32);
-        let _delivery = producer.enqueue_to(TOPIC, partition, records.record(number)).await?;
-    }
-    // Fails if any record did.
-    producer.flush().await?;
-    Ok(start.elapsed())
-}
-
-/// Processor time a GB, run by run.
-#[derive(Debug, Default)]
-pub struct Costs {
-    client: Vec<f64>,
-    broker: Vec<f64>,
-}
-
-impl Costs {
-    pub fn add(&mut self, bytes: u64, client: Duration, broker: Duration) {
-        let gigabytes = bytes as f64 / 1e9;
-        self.client.push(client.as_secs_f64() / gigabytes);
-        self.broker.push(broker.as_secs_f64() / gigabytes);
-    }
-
-    pub fn note(&self) -> String {
-        let median = |of: &Vec<f64>| Spread::of(of.iter().copied()).map_or(f64::NAN, |spread| spread.median);
-        let (client, broker) = (median(&self.client), median(&self.broker));
-        format!("processor time a GB: client {client:.2} s, broker {broker:.2} s")
     }
 }

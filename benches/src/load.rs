@@ -1,0 +1,89 @@
+//! Quire's side of a pair: one repetition of `quire bench`, described by its flags.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use quire::bench::args::{LoadArgs, Plan};
+use quire::bench::measure::Clock;
+use quire::bench::payload::Contents;
+use quire::bench::progress::{Goal, ProgressLine};
+use quire::bench::run::{Bench, Stage};
+use quire::bench::summary;
+
+pub use quire::bench::report::{Latency, LatencyKind, Run, Scenario};
+
+use crate::broker::{BrokerProcess, TOPIC};
+
+/// A topic and connected producers, ready to be measured.
+#[derive(Debug)]
+pub struct Load {
+    plan: Plan,
+    contents: Arc<Contents>,
+    clock: Clock,
+    stage: Stage,
+}
+
+#[derive(Parser)]
+#[command(no_binary_name = true)]
+struct Flags {
+    #[command(flatten)]
+    load: LoadArgs,
+}
+
+impl Load {
+    /// Creates the topic, and fills it if the scenario consumes.
+    ///
+    /// # Errors
+    /// If `quire bench` refuses the flags, or the broker the topic.
+    pub async fn prepare(broker: &BrokerProcess, scenario: Scenario, flags: &str) -> Result<Load> {
+        let args = Flags::try_parse_from(flags.split_whitespace())?.load;
+        let plan = args.plans(scenario, None)?.pop().context("flags make a plan")?;
+        let (contents, clock) = (Arc::new(Contents::new(&plan.contents)), Clock::start());
+        let bench = Bench { plan: &plan, target: &broker.target()?, contents: Arc::clone(&contents), clock };
+        let stage = bench.prepare(TOPIC, &progress(&plan)).await?;
+        Ok(Load { plan, contents, clock, stage })
+    }
+
+    /// Measures once.
+    ///
+    /// # Errors
+    /// If a record fails or does not arrive.
+    pub async fn run(&mut self, broker: &BrokerProcess) -> Result<Run> {
+        let Load { plan, contents, clock, stage } = self;
+        let bench = Bench { plan, target: &broker.target()?, contents: Arc::clone(contents), clock: *clock };
+        let run = bench.repeat(stage, &progress(plan)).await?;
+        ensure!(run.failed == 0, "{} records failed", run.failed);
+        Ok(run)
+    }
+}
+
+/// Measures once, on a new broker with its data in `dir`.
+///
+/// # Errors
+/// As [`Load::prepare`] and [`Load::run`].
+pub async fn once(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
+    let broker = BrokerProcess::start(dir).await?;
+    Load::prepare(&broker, scenario, flags).await?.run(&broker).await
+}
+
+/// The latencies of this kind.
+///
+/// # Errors
+/// If the run's scenario has none.
+pub fn latency(run: &Run, kind: LatencyKind) -> Result<&Latency> {
+    run.latencies.iter().find(|latency| latency.kind == kind).context("no latency was measured")
+}
+
+/// A note with the median processor time of these runs.
+pub fn costs(runs: &[Run]) -> String {
+    let summary = summary::of(runs);
+    let [client, broker] = [summary.client_cpu_seconds_per_gb, summary.broker_cpu_seconds_per_gb]
+        .map(|spread| spread.map_or(f64::NAN, |spread| spread.median));
+    format!("processor time a GB: client {client:.2} s, broker {broker:.2} s")
+}
+
+fn progress(plan: &Plan) -> ProgressLine {
+    ProgressLine::new("", plan.duration.map_or(Goal::Records(plan.settings.count.unwrap_or(0)), Goal::Time))
+}
