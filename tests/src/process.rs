@@ -1,26 +1,14 @@
 //! Brokers as processes of their own, started from the built binary, for tests that kill and trace them.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quire_client::{Client, Profile};
+use quire::drill::cluster::{FirstStart, Node, NodeSetup};
+use quire_client::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
-
-/// How long a broker may take until it serves.
-const START_TIME_MAX: Duration = Duration::from_secs(30);
-
-/// A running `quire broker`. Killed when dropped.
-#[derive(Debug)]
-pub struct BrokerProcess {
-    child: Child,
-    address: SocketAddr,
-    data: PathBuf,
-}
 
 /// The `quire` binary that this test run built.
 ///
@@ -141,96 +129,22 @@ impl FakeClock {
     }
 }
 
-impl BrokerProcess {
-    /// Starts a broker on `data` that listens on `address`, behind the command words of `wrapper` if there are any
-    /// (`strace …`). Its log goes to `broker.log` beside the data.
-    ///
-    /// # Errors
-    /// If the binary is missing or can not be started.
-    pub fn start<W: AsRef<OsStr>>(data: &Path, address: SocketAddr, wrapper: &[W]) -> Result<BrokerProcess> {
-        let config = data.with_extension("toml");
-        let text = format!(
-            "[broker]\ndata_dir = {data:?}\n[network]\nlisten = \"{address}\"\n[admin]\nenabled = false\n"
-        );
-        fs::write(&config, text)?;
-        let log = fs::OpenOptions::new().create(true).append(true).open(data.with_extension("log"))?;
-        let mut words = wrapper.iter().map(|word| word.as_ref().to_owned()).collect::<Vec<_>>();
-        words.push(quire_binary()?.into_os_string());
-        let child = Command::new(&words[0])
-            .args(&words[1..])
-            .args(["broker".as_ref(), "--config".as_ref(), config.as_os_str()])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        Ok(BrokerProcess { child, address, data: data.to_owned() })
-    }
-
-    /// A client of this broker, as soon as it answers.
-    ///
-    /// # Errors
-    /// If it ended, or does not answer within half a minute.
-    pub async fn client(&mut self) -> Result<Client> {
-        let deadline = Instant::now() + START_TIME_MAX;
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("the broker ended with {status}:\n{}", self.log());
-            }
-            let connected = match self.profile() {
-                Ok(profile) => Client::connect_with(profile).await.map_err(anyhow::Error::from),
-                Err(error) => Err(error),
-            };
-            match connected {
-                Ok(client) => return Ok(client),
-                Err(error) if Instant::now() > deadline => return Err(error.context(self.log())),
-                // The broker offers no event to a stranger; this waits for another process, not for our own code.
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    }
-
-    /// Ends it as a crash would: SIGKILL, and reaped.
-    ///
-    /// # Errors
-    /// If the process can not be signalled.
-    pub fn kill(&mut self) -> Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
-    }
-
-    /// Ends it as an operator would, SIGTERM, and waits for it to drain.
-    ///
-    /// # Errors
-    /// If it does not end well.
-    pub fn stop(&mut self) -> Result<()> {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-        let status = self.child.wait()?;
-        if !status.success() {
-            bail!("the broker ended with {status}:\n{}", self.log());
-        }
-        Ok(())
-    }
-
-    /// What it logged so far.
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.data.with_extension("log")).unwrap_or_else(|error| format!("no log: {error}"))
-    }
-
-    fn profile(&self) -> Result<Profile> {
-        let tls = self.data.join("tls");
-        let read = |name: &str| fs::read_to_string(tls.join(name)).with_context(|| format!("no {name} yet"));
-        Ok(Profile::new(self.address.to_string())
-            .authority_pem(read("authority.pem")?)
-            .identity_pem(read("client.pem")?, read("client.key")?))
-    }
-}
-
-impl Drop for BrokerProcess {
-    fn drop(&mut self) {
-        // It may have ended already; there is nobody left to tell.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts a standalone broker on `data`, behind the command words of `wrapper` (`strace …`). Its log is beside the data.
+///
+/// # Errors
+/// If the binary is missing or cannot be started.
+pub async fn standalone(data: &Path, wrapper: Vec<String>) -> Result<Node> {
+    let mut node = Node::new(NodeSetup {
+        binary: quire_binary()?,
+        folder: data.parent().context("data lies in a folder")?.to_owned(),
+        id: BrokerId(1),
+        relay: None,
+        peer_relay: None,
+        data: Some(data.to_owned()),
+        first_start: FirstStart::Alone,
+        wrapper,
+    })
+    .await?;
+    node.start()?;
+    Ok(node)
 }

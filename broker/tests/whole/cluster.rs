@@ -13,6 +13,7 @@ use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
 
+use crate::embedded::Embedded;
 use crate::support::{PATIENCE, RawClient};
 
 const TOKEN_AGE: Duration = Duration::from_secs(3600);
@@ -46,30 +47,13 @@ async fn sees(broker: &Broker, expected: &[u32]) -> Result<()> {
     tokio::time::timeout(PATIENCE, seen).await.context("not seen in time")?
 }
 
-struct Three {
-    dirs: Vec<tempfile::TempDir>,
-    brokers: Vec<Broker>,
-}
-
-impl Three {
-    async fn start() -> Result<Three> {
-        let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
-        let founder = start(dirs[0].path(), FirstStart::Found).await?;
-        let mut brokers = vec![founder];
-        for dir in &dirs[1..] {
-            let token = brokers[0].join_token(TOKEN_AGE).await?;
-            // Whoever is in the cluster can let others in.
-            let at = brokers.last().context("there is one")?;
-            let joined = start(dir.path(), join(at, &token)).await?;
-            brokers.push(joined);
-        }
-        Ok(Three { dirs, brokers })
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
-    let Three { dirs, brokers } = Three::start().await?;
+    let Embedded { mut dirs, mut brokers } = Embedded::start(2, |_, builder| builder).await?;
+    // Any broker of the cluster lets others in.
+    dirs.push(tempfile::tempdir()?);
+    let token = brokers[0].join_token(TOKEN_AGE).await?;
+    brokers.push(start(dirs[2].path(), join(&brokers[1], &token)).await?);
     ensure!(brokers.iter().map(Broker::id).map(|id| id.0).eq([1, 2, 3]));
     ensure!(brokers.iter().all(|broker| broker.cluster_id() == brokers[0].cluster_id()));
     for broker in &brokers {
@@ -87,7 +71,7 @@ async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_comes_back_by_itself_after_all_of_it_stopped() -> Result<()> {
-    let Three { dirs, brokers } = Three::start().await?;
+    let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
     let cluster = brokers[0].cluster_id().to_owned();
     let mut places = Vec::new();
     for broker in brokers {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_broker::Broker;
-use quire_broker::config::{FirstStart, HostPort};
 use quire_protocol::rpc::control::{
     self, AclOperation, CreateTopicRequest, ElectLeadersRequest, FindCoordinatorRequest,
     GroupHeartbeatRequest, GroupHeartbeatResponse, ReassignRequest, request, response,
 };
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
+use crate::embedded::Embedded;
 use crate::support::{PATIENCE, RawClient, TestBroker, code, start};
 
 const GROUP: &str = "billing";
@@ -38,19 +38,7 @@ struct Three {
 impl Three {
     /// Three brokers that all hold the topic.
     async fn start() -> Result<Three> {
-        let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
-        let mut brokers: Vec<Broker> = Vec::new();
-        for dir in &dirs {
-            let first_start = match brokers.first() {
-                None => FirstStart::Found,
-                Some(founder) => FirstStart::Join {
-                    at: HostPort { host: founder.address().ip().to_string(), port: founder.address().port() },
-                    token: founder.join_token(Duration::from_secs(3600)).await?,
-                },
-            };
-            let builder = Broker::builder().data_dir(dir.path()).shards(1).first_start(first_start);
-            brokers.push(builder.start().await?);
-        }
+        let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
         let mut clients = Vec::new();
         for broker in &brokers {
             clients.push(RawClient::connect(broker).await?);

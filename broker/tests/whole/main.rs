@@ -2,6 +2,7 @@
 
 mod access;
 mod cluster;
+mod embedded;
 mod groups;
 mod kafka;
 mod lifecycle;

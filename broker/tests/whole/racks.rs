@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_broker::Broker;
-use quire_broker::config::{FirstStart, HostPort};
 use quire_protocol::rpc::control::{
     BrokerState, CreateTopicRequest, DescribeClusterRequest, DescribeTopicsRequest, Partition, request,
     response,
@@ -17,6 +16,7 @@ use quire_protocol::stream::{Answer, Opened, Start};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 
+use crate::embedded::Embedded;
 use crate::support::{PATIENCE, RawClient, Stream, batch, failure};
 
 /// The operating system's disk, on which syncs of logs can be made to wait.
@@ -138,21 +138,11 @@ struct Racks {
 
 impl Racks {
     async fn start() -> Result<Racks> {
-        let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
         let disks: Vec<_> = (0..3).map(|_| Gated::default()).collect();
-        let mut brokers: Vec<Broker> = Vec::new();
-        for (at, rack) in ["a", "b", "c"].into_iter().enumerate() {
-            let first_start = match brokers.first() {
-                None => FirstStart::Found,
-                Some(founder) => FirstStart::Join {
-                    at: HostPort { host: founder.address().ip().to_string(), port: founder.address().port() },
-                    token: founder.join_token(Duration::from_secs(3600)).await?,
-                },
-            };
-            let builder = Broker::builder().data_dir(dirs[at].path()).shards(1).rack(rack);
-            let builder = builder.disk(Arc::new(disks[at].clone())).first_start(first_start);
-            brokers.push(builder.start().await?);
-        }
+        let starting = Embedded::start(3, |at, builder| {
+            builder.rack(["a", "b", "c"][at]).disk(Arc::new(disks[at].clone()))
+        });
+        let Embedded { dirs, brokers } = starting.await?;
         let (partition, leader) = create(&brokers[0]).await?;
         let leader =
             brokers.iter().position(|broker| broker.id().0 == leader).context("it is one of them")?;

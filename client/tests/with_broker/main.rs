@@ -2,6 +2,8 @@
 
 mod cluster;
 mod consuming;
+#[path = "../../../broker/tests/whole/embedded.rs"]
+mod embedded;
 mod failures;
 mod grouping;
 mod managing;

@@ -7,7 +7,8 @@ use quire_client::{BrokerId, Client, Consumer, NewTopic, Position};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{connect, first_start, partition, record, values};
+use crate::embedded::Embedded;
+use crate::support::{connect, partition, record, values};
 
 /// Nothing here takes this long.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -21,14 +22,9 @@ struct Racks {
 
 impl Racks {
     async fn start() -> Racks {
-        let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a temporary folder")).collect();
-        let mut brokers: Vec<Option<Broker>> = Vec::new();
-        for (dir, rack) in dirs.iter().zip(["a", "b", "c"]) {
-            let first_start = first_start(brokers.first().and_then(Option::as_ref)).await;
-            let builder =
-                Broker::builder().data_dir(dir.path()).shards(1).rack(rack).first_start(first_start);
-            brokers.push(Some(builder.start().await.expect("it starts")));
-        }
+        let started = Embedded::start(3, |at, builder| builder.rack(["a", "b", "c"][at])).await;
+        let Embedded { dirs, brokers } = started.expect("they start");
+        let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let client = connect(brokers[0].as_ref().expect("it runs")).await;
         Racks { brokers, client, _dirs: dirs }
     }

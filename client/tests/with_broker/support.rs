@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, StartError};
 use quire_client::{
     Backoff, Client, ClientConfig, ConsumedRecord, Consumer, NewTopic, PartitionIndex, Profile, Record,
@@ -16,6 +15,8 @@ use quire_client::{
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
+
+use crate::embedded::Embedded;
 
 pub struct Rig {
     pub broker: Broker,
@@ -39,15 +40,6 @@ impl Rig {
     }
 }
 
-/// How a broker finds the cluster of this one; without one it founds its own.
-pub async fn first_start(founder: Option<&Broker>) -> FirstStart {
-    let Some(founder) = founder else { return FirstStart::Found };
-    let address = founder.address();
-    let at = HostPort { host: address.ip().to_string(), port: address.port() };
-    let token = founder.join_token(Duration::from_secs(3600)).await.expect("a token");
-    FirstStart::Join { at, token }
-}
-
 /// A cluster of the brokers 1, 2 and 3, each with its place before its number.
 pub struct Trio {
     brokers: Vec<Option<Broker>>,
@@ -62,13 +54,9 @@ pub struct Trio {
 
 impl Trio {
     pub async fn start() -> Trio {
-        let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a temporary folder")).collect();
-        let mut brokers: Vec<Option<Broker>> = Vec::new();
-        for dir in &dirs {
-            let first_start = first_start(brokers.first().and_then(Option::as_ref)).await;
-            let builder = Broker::builder().data_dir(dir.path()).shards(1).first_start(first_start);
-            brokers.push(Some(builder.start().await.expect("it starts")));
-        }
+        let started = Embedded::start(3, |_, builder| builder).await;
+        let Embedded { dirs, brokers } = started.expect("they start");
+        let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let addresses = brokers.iter().flatten().map(Broker::address).collect();
         let peers = brokers.iter().flatten().filter_map(Broker::peer_address).collect();
         let credentials = profile(brokers[0].as_ref().expect("it runs"));

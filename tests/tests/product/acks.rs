@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quire_client::{NewTopic, PartitionIndex, Record};
-use quire_tests::process::{BrokerProcess, can_trace, free_address};
+use quire_tests::process::{can_trace, standalone};
 
 const RECORDS: usize = 40;
 
@@ -96,7 +96,7 @@ async fn no_acknowledgement_arrives_before_fdatasync_covered_the_batch() -> Resu
         "-o",
         trace_path,
     ];
-    let mut broker = BrokerProcess::start(&data, free_address()?, &strace)?;
+    let mut broker = standalone(&data, strace.map(String::from).into()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("watched").partitions(1)).await?;
 
@@ -108,7 +108,7 @@ async fn no_acknowledgement_arrives_before_fdatasync_covered_the_batch() -> Resu
         producer.send_to("watched", PartitionIndex(0), record).await?;
         sends.push((begin, now()));
     }
-    broker.stop()?;
+    broker.terminate().await?;
 
     let calls = parse(&finished_trace(&trace).await?, &data.join("topics"));
     for (number, (sent, acknowledged)) in sends.iter().enumerate() {

@@ -9,7 +9,7 @@ use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionDescription, PartitionIndex, Record};
 use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Load, TOPIC};
-use quire_tests::process::{BrokerProcess, FakeClock, free_address, quire_binary};
+use quire_tests::process::{FakeClock, quire_binary, standalone};
 use tokio::time::{Instant, sleep, timeout};
 
 /// A topic that only the broker with the wrong clock has.
@@ -192,8 +192,7 @@ async fn a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_nex
         return Ok(());
     };
     clock.set(20 * 365 * 24 * 3600)?;
-    let (data, address) = (folder.path().join("data"), free_address()?);
-    let mut broker = BrokerProcess::start(&data, address, &clock.wrapper())?;
+    let mut broker = standalone(&folder.path().join("data"), clock.wrapper()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let load = Arc::new(Load::default());
@@ -201,14 +200,15 @@ async fn a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_nex
     let producer = tokio::spawn(load::produce(client, 0, Arc::clone(&load)));
     timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
-    broker.stop()?;
+    broker.terminate().await?;
     clock.set(0)?;
-    let mut broker = BrokerProcess::start(&data, address, &clock.wrapper())?;
+    broker.start()?;
     let client = broker.client().await.context("it does not work with the right clock")?;
     timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;
     load.stop.store(true, Ordering::Relaxed);
     let account = producer.await??;
     load::check(0, &account, &load::read(&client, 0).await?)?;
     client.close().await;
-    broker.stop()
+    broker.terminate().await?;
+    Ok(())
 }

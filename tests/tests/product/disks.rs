@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,10 +13,9 @@ use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
 use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::power_loss::{LossyDisk, SmallDisk, unavailable};
-use quire_tests::process::{BrokerProcess, free_address};
+use quire_tests::process::standalone;
 
 const MIB: u64 = 1024 * 1024;
-const NO_WRAPPER: [&str; 0] = [];
 const PARTITIONS: u32 = 4;
 /// How often the power goes.
 const POWER_LOSSES: u32 = 8;
@@ -33,10 +31,6 @@ fn can_run(test: &str) -> bool {
         println!("skipped: {test} ({why})");
     }
     why.is_none()
-}
-
-fn start(data: &Path, address: std::net::SocketAddr) -> Result<BrokerProcess> {
-    BrokerProcess::start(data, address, &NO_WRAPPER)
 }
 
 fn record(counter: u64, bytes: usize) -> Record {
@@ -89,8 +83,7 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
     let data = disk.path().to_owned();
-    let address = free_address()?;
-    let mut broker = start(&data, address)?;
+    let mut broker = standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
@@ -103,9 +96,9 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
     let mut acknowledged = load.acknowledged.subscribe();
     for loss in 0..POWER_LOSSES {
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_MAX;
-        tokio::time::timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= enough))
-            .await
-            .with_context(|| format!("loss {loss}: nothing was acknowledged any more\n{}", broker.log()))??;
+        tokio::time::timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= enough)).await.with_context(
+            || format!("loss {loss}: nothing was acknowledged any more\n{}", broker.log_tail()),
+        )??;
         // Every other time the process goes first: what it left in the page cache is lost with the power.
         if loss % 2 == 0 {
             disk.cut_power()?;
@@ -115,7 +108,7 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
             disk.cut_power()?;
         }
         disk.restore_power()?;
-        broker = start(&data, address)?;
+        broker.start()?;
     }
     load.stop.store(true, Ordering::Relaxed);
 
@@ -124,11 +117,12 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
     for (partition, producer) in (0..PARTITIONS).zip(producers) {
         let account = producer.await??;
         let found = load::read(&client, partition).await?;
-        load::check(partition, &account, &found).with_context(|| broker.log())?;
+        load::check(partition, &account, &found).with_context(|| broker.log_tail())?;
         all += account.sent;
     }
     println!("{POWER_LOSSES} power losses, {all} records acknowledged, none lost");
-    broker.stop()
+    broker.terminate().await?;
+    Ok(())
 }
 
 /// The harness loses what was not synced, and keeps what was: a test on a disk that loses nothing shows nothing.
@@ -162,8 +156,7 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
     let data = disk.path().to_owned();
-    let address = free_address()?;
-    let mut broker = start(&data, address)?;
+    let mut broker = standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("failing").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(5)).build();
@@ -187,7 +180,7 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
     let (before, end) = (acknowledged.len(), Instant::now() + TIME_MAX);
     let mut counter = 10_000;
     while acknowledged.len() < before + 100 {
-        ensure!(Instant::now() < end, "it did not go on\n{}", broker.log());
+        ensure!(Instant::now() < end, "it did not go on\n{}", broker.log_tail());
         counter += 1;
         if let Ok(metadata) = producer.send_to("failing", PartitionIndex(0), record(counter, 64 * 1024)).await
         {
@@ -195,21 +188,22 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
         }
     }
     broker.kill()?;
-    let mut broker = start(&data, address)?;
+    broker.start()?;
     let client = broker.client().await?;
-    ensure_all_there(&acknowledged, &numbers(&client, "failing").await?).with_context(|| broker.log())?;
+    ensure_all_there(&acknowledged, &numbers(&client, "failing").await?)
+        .with_context(|| broker.log_tail())?;
     disk.cut_power()?;
     broker.kill()?;
     disk.restore_power()?;
-    let mut broker = start(&data, address)?;
+    broker.start()?;
     let client = broker.client().await?;
     ensure_all_there(&acknowledged, &numbers(&client, "failing").await?)
-        .with_context(|| format!("after the power loss\n{}", broker.log()))?;
+        .with_context(|| format!("after the power loss\n{}", broker.log_tail()))?;
     println!(
         "{before} records acknowledged before the sync that failed at record {at}, {} after it, none lost",
         acknowledged.len() - before
     );
-    broker.kill()
+    Ok(broker.kill()?)
 }
 
 /// Row 17: the broker stays up, refuses with an error that may be retried, serves reads, and resumes by itself.
@@ -221,7 +215,7 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 64 * MIB)?;
     let data = disk.path().to_owned();
-    let mut broker = start(&data, free_address()?)?;
+    let mut broker = standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("full").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(2)).build();
@@ -241,7 +235,8 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
         }
         let error = refused.context("a full disk took every record")?;
         println!("round {round}: {} records acknowledged, then: {error}", acknowledged.len());
-        ensure_all_there(&acknowledged, &numbers(&client, "full").await?).with_context(|| broker.log())?;
+        ensure_all_there(&acknowledged, &numbers(&client, "full").await?)
+            .with_context(|| broker.log_tail())?;
         drop(filler);
         let metadata = tokio::time::timeout(TIME_MAX, async {
             loop {
@@ -252,11 +247,11 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
                 }
             }
         });
-        let metadata = metadata.await.with_context(|| format!("it did not resume\n{}", broker.log()))?;
+        let metadata = metadata.await.with_context(|| format!("it did not resume\n{}", broker.log_tail()))?;
         acknowledged.push((round * 10_000 + 9_999, metadata.offset));
     }
     ensure_all_there(&acknowledged, &numbers(&client, "full").await?)?;
-    broker.kill()
+    Ok(broker.kill()?)
 }
 
 /// Of files that came back from a backup as another user's the kernel says that every page is in memory: reads of them would

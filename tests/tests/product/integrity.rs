@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_broker::config::{FirstStart, HostPort};
+use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Profile, Record};
 use quire_engine::{Random, SplitMix64};
+use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -36,10 +37,9 @@ struct Node {
 }
 
 impl Node {
-    async fn start(first_start: FirstStart) -> Result<Node> {
-        let dir = tempfile::tempdir()?;
+    fn config(dir: &Path, first_start: FirstStart) -> Config {
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut config = Config::new(dir.path());
+        let mut config = Config::new(dir);
         config.network.listen = loopback;
         config.admin_listen = Some(loopback);
         config.cluster.peer_listen = loopback;
@@ -48,13 +48,15 @@ impl Node {
         config.scrub.bytes_per_second = 1 << 30;
         config.scrub.interval = Duration::from_millis(200);
         config.first_start = first_start;
-        let mut node = Node { dir, config, broker: None };
-        node.start_again().await?;
-        let broker = node.broker()?;
-        let (listen, peer_listen) = (broker.address(), broker.peer_address().context("it is in a cluster")?);
-        node.config.network.listen = listen;
-        node.config.cluster.peer_listen = peer_listen;
-        Ok(node)
+        config
+    }
+
+    /// Keeps the addresses of a running broker for its later starts.
+    fn of((broker, dir): (Broker, TempDir)) -> Result<Node> {
+        let mut config = Node::config(dir.path(), FirstStart::Alone);
+        config.network.listen = broker.address();
+        config.cluster.peer_listen = broker.peer_address().context("it is in a cluster")?;
+        Ok(Node { dir, config, broker: Some(broker) })
     }
 
     async fn start_again(&mut self) -> Result<()> {
@@ -89,13 +91,9 @@ struct Three {
 
 impl Three {
     async fn start() -> Result<Three> {
-        let mut nodes = vec![Node::start(FirstStart::Found).await?];
-        for _ in 0..2 {
-            let first = nodes[0].broker()?;
-            let token = first.join_token(Duration::from_secs(3600)).await?;
-            let at = HostPort { host: first.address().ip().to_string(), port: first.address().port() };
-            nodes.push(Node::start(FirstStart::Join { at, token }).await?);
-        }
+        let Embedded { dirs, brokers } =
+            Embedded::start_by(3, |_, dir, first| Broker::from_config(Node::config(dir, first))).await?;
+        let nodes = brokers.into_iter().zip(dirs).map(Node::of).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<_> =
             nodes.iter().map(|node| Ok(node.broker()?.address().to_string())).collect::<Result<_>>()?;
         let credentials = nodes[0].broker()?.credentials();

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quire_client::NewTopic;
 use quire_engine::{Random, SplitMix64};
 use quire_tests::load::{Load, TOPIC, check, produce, read};
-use quire_tests::process::{BrokerProcess, free_address};
+use quire_tests::process::standalone;
 
 const KILLS: u32 = 50;
 const PARTITIONS: u32 = 4;
@@ -21,9 +21,7 @@ const RESUME_TIME_MAX: Duration = Duration::from_secs(60);
 async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
-    let address = free_address()?;
-    let no_wrapper: [&str; 0] = [];
-    let mut broker = BrokerProcess::start(&data, address, &no_wrapper)?;
+    let mut broker = standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
     // Small segments, so that kills also meet rolls.
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
@@ -39,9 +37,11 @@ async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<(
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
         tokio::time::timeout(RESUME_TIME_MAX, acknowledged.wait_for(|count| *count >= enough))
             .await
-            .with_context(|| format!("kill {kill}: nothing was acknowledged any more\n{}", broker.log()))??;
+            .with_context(|| {
+                format!("kill {kill}: nothing was acknowledged any more\n{}", broker.log_tail())
+            })??;
         broker.kill()?;
-        broker = BrokerProcess::start(&data, address, &no_wrapper)?;
+        broker.start()?;
     }
     load.stop.store(true, Ordering::Relaxed);
 
@@ -50,10 +50,11 @@ async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<(
     for (partition, producer) in (0..PARTITIONS).zip(producers) {
         let account = producer.await??;
         let found = read(&client, partition).await?;
-        check(partition, &account, &found).with_context(|| broker.log())?;
+        check(partition, &account, &found).with_context(|| broker.log_tail())?;
         ensure!(account.acknowledged.len() as u64 == account.sent, "every record is acknowledged in the end");
         acknowledged += account.sent;
     }
     println!("{KILLS} kills, {acknowledged} records acknowledged, none lost");
-    broker.stop()
+    broker.terminate().await?;
+    Ok(())
 }

@@ -21,10 +21,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use quire_broker::Broker;
-use quire_broker::config::{FirstStart, HostPort};
+use quire_broker::{Broker, Builder};
 use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Profile, Record};
 use quire_storage::disk::{CrashOptions, SimDisk};
+use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -239,19 +239,21 @@ struct Node {
     broker: Option<Broker>,
 }
 
+/// Puts a broker on its host of the network, and on its disk.
+fn on_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Builder {
+    let ports = Arc::clone(&network.hosts[&host]);
+    builder
+        .names([ip(host).to_string()])
+        .listen((ip(host), CLIENT_PORT).into())
+        .peer_listen((ip(host), PEER_PORT).into())
+        .disk(Arc::new(disk.clone()))
+        .sockets(quire_broker::Sockets::new(move |address| ports.bind(host, address.port())))
+}
+
 impl Node {
-    async fn start(&mut self, network: &Network, first_start: FirstStart) -> Result<()> {
-        let (host, ports) = (self.host, Arc::clone(&network.hosts[&self.host]));
-        let broker = Broker::builder()
-            .data_dir(self.dir.path())
-            .shards(1)
-            .names([ip(host).to_string()])
-            .listen((ip(host), CLIENT_PORT).into())
-            .peer_listen((ip(host), PEER_PORT).into())
-            .disk(Arc::new(self.disk.clone()))
-            .sockets(quire_broker::Sockets::new(move |address| ports.bind(host, address.port())))
-            .first_start(first_start)
-            .start();
+    async fn start_again(&mut self, network: &Network) -> Result<()> {
+        let builder = Broker::builder().data_dir(self.dir.path()).shards(1);
+        let broker = on_host(builder, network, self.host, &self.disk).start();
         self.broker = Some(tokio::time::timeout(TIME_MAX, broker).await.context("it starts in time")??);
         Ok(())
     }
@@ -276,20 +278,13 @@ struct Cluster {
 impl Cluster {
     async fn start(seed: u64) -> Result<Cluster> {
         let network = Network::start(seed);
-        let mut nodes: Vec<Node> = Vec::new();
-        for host in 1..=BROKERS {
-            let disk = SimDisk::new(seed * 10 + u64::from(host));
-            let mut node = Node { host, dir: tempfile::tempdir()?, disk, broker: None };
-            let first_start = match nodes.first().and_then(|node| node.broker.as_ref()) {
-                None => FirstStart::Found,
-                Some(first) => FirstStart::Join {
-                    at: HostPort { host: ip(1).to_string(), port: CLIENT_PORT },
-                    token: first.join_token(Duration::from_secs(3600)).await?,
-                },
-            };
-            node.start(&network, first_start).await?;
-            nodes.push(node);
-        }
+        let disks: Vec<_> = (1..=BROKERS).map(|host| SimDisk::new(seed * 10 + u64::from(host))).collect();
+        let place = |at: usize, builder| on_host(builder, &network, at as u8 + 1, &disks[at]);
+        let Embedded { dirs, brokers } = Embedded::start(BROKERS.into(), place).await?;
+        let parts = (1..).zip(brokers).zip(dirs.into_iter().zip(disks));
+        let nodes: Vec<_> = parts
+            .map(|((host, broker), (dir, disk))| Node { host, dir, disk, broker: Some(broker) })
+            .collect();
         let credentials = nodes[0].broker.as_ref().context("it runs")?.credentials();
         let addresses: Vec<_> = (1..=BROKERS).map(|host| format!("{}:{CLIENT_PORT}", ip(host))).collect();
         let profile = Profile::new(format!("quire://{}", addresses.join(",")))
@@ -401,7 +396,7 @@ async fn run(seed: u64) -> Result<()> {
     let leader = cluster.leader().await?;
     cluster.nodes[leader].lose_power(&cluster.network, seed)?;
     load.goes_on(&cluster).await.context("without the leader")?;
-    cluster.nodes[leader].start(&cluster.network, FirstStart::Alone).await?;
+    cluster.nodes[leader].start_again(&cluster.network).await?;
     cluster.in_sync(3).await.context("after the power loss")?;
     load.goes_on(&cluster).await?;
 

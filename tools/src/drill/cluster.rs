@@ -274,6 +274,15 @@ impl Node {
         }
     }
 
+    /// A client of this broker, as soon as it serves.
+    ///
+    /// # Errors
+    /// If it ends, takes too long, or refuses the client.
+    pub async fn client(&mut self) -> Result<Client, ClusterError> {
+        self.ready().await?;
+        Ok(Client::connect_with(self.profile()?).await?)
+    }
+
     /// The value of a metric without labels, as the broker tells it now.
     ///
     /// # Errors
@@ -445,7 +454,8 @@ impl Node {
         ClusterError::TooLate { broker: self.setup.id, what, after, log: self.log_tail() }
     }
 
-    fn log_tail(&self) -> String {
+    /// The end of its log.
+    pub fn log_tail(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]).trim_end().to_owned()
     }

@@ -44,15 +44,20 @@ impl Three {
     }
 
     pub fn start_with(environment: &[(&str, &str)]) -> Three {
-        let home = Home::new();
         let environment: Vec<_> = environment.iter().map(|(key, value)| (*key, Path::new(*value))).collect();
-        let mut brokers = vec![Some(start_with(&home, 1, &["--init"], &environment))];
+        Three::start_by(|home, broker, flags| start_with(home, broker, flags, &environment))
+    }
+
+    /// Types the commands that make a cluster; `start` runs one broker with these flags.
+    pub fn start_by(start: impl Fn(&Home, u32, &[&str]) -> Running) -> Three {
+        let home = Home::new();
+        let mut brokers = vec![Some(start(&home, 1, &["--init"]))];
         let founder = address(&home, 1);
         home.stdout(&["cluster", "profile", "--data", path(&data(&home, 1))]);
         for broker in [2, 3] {
             let token = home.stdout(&["cluster", "token"]);
             let join = ["--join", &founder, "--token", token.trim()];
-            brokers.push(Some(start_with(&home, broker, &join, &environment)));
+            brokers.push(Some(start(&home, broker, &join)));
             address(&home, broker);
             // For requests to this broker first.
             let name = format!("broker-{broker}");
@@ -161,7 +166,7 @@ fn three_commands_make_a_cluster_that_keeps_every_record_three_times() {
     wait_for(&token_file);
     let token = std::fs::read_to_string(&token_file).expect("it is whole");
     let founder = address(&home, 1);
-    brokers.push(start(&home, 2, &["--join", &founder, "--token", token.trim()]));
+    brokers.push(start(&home, 2, &["--join", &founder, "--token-file", path(&token_file)]));
     address(&home, 2);
 
     let used = home.failure(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::cluster::{address, data, example};
+use crate::cluster::{Three, address, data, example};
 use crate::support::{Home, Running, path, text};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -45,19 +45,10 @@ fn lines(count: u32) -> String {
 
 #[test]
 fn one_machine_of_three_is_left_and_becomes_the_cluster() {
-    let home = Home::new();
     let places = [1, 2, 3, 4].map(Place::new);
-    let one = places[0].start(&home, &["--init"]);
-    let founder = address(&home, 1);
-    home.stdout(&["cluster", "profile", "--data", path(&data(&home, 1))]);
-    let mut joined = places[1..3].iter().map(|place| {
-        let token = home.stdout(&["cluster", "token"]);
-        let broker = place.start(&home, &["--join", &founder, "--token", token.trim()]);
-        address(&home, place.broker);
-        broker
-    });
-    let (two, three) = (joined.next().expect("two join"), joined.next().expect("two join"));
-    drop(joined);
+    let Three { home, mut brokers } =
+        Three::start_by(|home, broker, flags| places[broker as usize - 1].start(home, flags));
+    let [one, two, three] = [0, 1, 2].map(|at| brokers[at].take().expect("it runs"));
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);
     home.stdout(&["topic", "create", "thin", "--partitions", "6", "--replicas", "1"]);
     home.pipe(&["produce", "orders"], lines(2_000));

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
-use quire_broker::config::{FirstStart, HostPort};
+use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
+use quire_tests::embedded::Embedded;
 use quire_tests::process::free_address;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -35,19 +36,12 @@ fn config(data: &Path) -> Result<Config> {
 
 /// Writes what a cluster leaves behind.
 pub async fn freeze(target: &Path) -> Result<()> {
-    let folders: Vec<TempDir> = (0..BROKERS).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
-    let mut brokers: Vec<Broker> = Vec::new();
-    for folder in &folders {
-        let mut config = config(folder.path())?;
-        config.first_start = match brokers.first() {
-            None => FirstStart::Found,
-            Some(first) => {
-                let at = HostPort { host: first.address().ip().to_string(), port: first.address().port() };
-                FirstStart::Join { at, token: first.join_token(Duration::from_secs(3600)).await? }
-            }
-        };
-        brokers.push(Broker::from_config(config).await?);
-    }
+    let start = |_, dir: &Path, first_start| {
+        let mut config = config(dir).expect("free ports");
+        config.first_start = first_start;
+        Broker::from_config(config)
+    };
+    let Embedded { dirs: folders, brokers } = Embedded::start_by(BROKERS, start).await?;
     let client = client_of(&brokers[0]).await?;
     fill(&client).await?;
     in_sync(&client).await?;

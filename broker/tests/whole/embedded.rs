@@ -1,0 +1,54 @@
+//! Starts clusters of embedded brokers, for the tests of every crate. Clusters of processes are `quire::drill::cluster`'s.
+//!
+//! Other crates include this file by its path, because a feature for it would build the broker twice.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quire_broker::config::{FirstStart, HostPort};
+use quire_broker::{Broker, Builder, StartError};
+use tempfile::TempDir;
+
+/// A broker that takes longer to start has failed.
+const START_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Running brokers in this process. The broker at place 0 has the id 1, and founded the cluster.
+pub struct Embedded {
+    /// The brokers, by place.
+    pub brokers: Vec<Broker>,
+    /// Their data directories, which are removed when they are dropped.
+    pub dirs: Vec<TempDir>,
+}
+
+impl Embedded {
+    /// Brokers with one shard each, on loopback. `adjust` gets each one's place and builder.
+    pub async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Embedded> {
+        Embedded::start_by(count, |place, dir, first_start| {
+            adjust(place, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
+        })
+        .await
+    }
+
+    /// For settings that only a `Config` has. `start` gets each broker's place, directory and way into the cluster.
+    pub async fn start_by<F: Future<Output = Result<Broker, StartError>>>(
+        count: usize,
+        start: impl Fn(usize, &Path, FirstStart) -> F,
+    ) -> Result<Embedded> {
+        let mut cluster = Embedded { brokers: Vec::new(), dirs: Vec::new() };
+        for place in 0..count {
+            let first_start = match cluster.brokers.first() {
+                None => FirstStart::Found,
+                Some(founder) => FirstStart::Join {
+                    at: HostPort { host: founder.address().ip().to_string(), port: founder.address().port() },
+                    token: founder.join_token(Duration::from_secs(3600)).await?,
+                },
+            };
+            let dir = tempfile::tempdir()?;
+            let started = tokio::time::timeout(START_TIME_MAX, start(place, dir.path(), first_start)).await;
+            cluster.brokers.push(started.with_context(|| format!("broker {} does not start", place + 1))??);
+            cluster.dirs.push(dir);
+        }
+        Ok(cluster)
+    }
+}
