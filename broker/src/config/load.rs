@@ -194,15 +194,30 @@ fn override_one(table: &mut Table, known: &Table, variable: &str, text: &str) ->
     let Some((section, option)) = name.split_once('_') else { return Ok(()) };
     let Some(Value::Table(options)) = known.get(section) else { return Ok(()) };
     let Some(default) = options.get(option) else {
+        if text.is_empty() || is_service_link(option, text) {
+            return Ok(());
+        }
         let names: Vec<String> = options.keys().map(|key| variable_name(section, key)).collect();
         return Err(unknown("environment".to_owned(), variable.to_owned(), &names));
     };
+    // An empty variable is unset, except where empty is a value of the option.
+    if text.is_empty() && !default.is_array() && default.as_str() != Some("") {
+        return Ok(());
+    }
     let value = like(option, default, text)
         .map_err(|expected| ConfigError::Variable { variable: variable.to_owned(), expected })?;
     if let Some(Value::Table(section)) = table.get_mut(section) {
         section.insert(option.to_owned(), value);
     }
     Ok(())
+}
+
+/// Whether Kubernetes set the variable, for a service with a name such as `quire-broker` or `quire-admin-0`.
+fn is_service_link(option: &str, text: &str) -> bool {
+    let words: Vec<_> = option.split('_').collect();
+    words.windows(2).any(|pair| matches!(pair, ["service", "host" | "port"]))
+        || words.windows(3).any(|three| matches!(three, ["port", _, "tcp" | "udp" | "sctp"]))
+        || words.ends_with(&["port"]) && text.contains("://")
 }
 
 fn variable_name(section: &str, option: &str) -> String {

@@ -127,3 +127,20 @@ fn a_broker_that_cannot_write_its_profile_serves_all_the_same() {
     broker.signal(Signal::TERM);
     assert!(broker.end().status.success());
 }
+
+#[test]
+fn variables_of_kubernetes_and_empty_ones_keep_no_broker_from_starting() {
+    let home = Home::new();
+    let check = || home.quire(&["broker", "--check", "--config", path(&config(&home))]);
+    let variables = [
+        ("QUIRE_BROKER_PORT", "tcp://127.0.0.1:9440"),
+        ("QUIRE_BROKER_PORT_9440_UDP_ADDR", "127.0.0.1"),
+        ("QUIRE_BROKER_SERVICE_HOST", "127.0.0.1"),
+        ("QUIRE_ADMIN_0_SERVICE_PORT_HTTP", "9644"),
+        ("QUIRE_BROKER_SHARDS", ""),
+        ("QUIRE_NETWORK_LISTEN", ""),
+    ];
+    check().envs(variables).assert().success();
+    // A person meant this one, and there is no such option.
+    check().env("QUIRE_BROKER_PORT", "9440").assert().code(2);
+}
