@@ -118,16 +118,7 @@ fn session(text: &str) -> Result<Duration, String> {
 impl ConsumeArgs {
     /// Whether there can be anything from the one position until the other.
     fn check_range(&self) -> Result<(), Failure> {
-        let is_reversed = match (self.from.0, self.until.map(|until| until.0)) {
-            (Position::Offset(from), Some(Position::Offset(until))) => until < from,
-            (Position::Timestamp(from), Some(Position::Timestamp(until))) => until < from,
-            (Position::BeforeEnd(from), Some(Position::BeforeEnd(until))) => until > from,
-            _ => false,
-        };
-        match is_reversed {
-            true => Err(Failure::usage("the range ends before it begins: --until lies before --from")),
-            false => Ok(()),
-        }
+        crate::position::refuse_reversed(self.from, self.until)
     }
 
     fn follows(&self, on_terminal: bool) -> bool {

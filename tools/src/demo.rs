@@ -43,9 +43,7 @@ pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen_to_all()?;
     let folder = embedded::temporary_folder()?;
     let builder = Broker::builder().data_dir(folder.path()).listen(([127, 0, 0, 1], 0).into());
-    let Some(broker) = embedded::start(builder.start(), &mut stop).await? else {
-        return Ok(Exit::Interrupted);
-    };
+    let broker = embedded::start_temporary(builder).await?;
     let outcome = tokio::select! {
         outcome = tell(args, &broker) => outcome,
         () = stop.stop() => Ok(Exit::Interrupted),

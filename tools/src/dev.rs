@@ -77,7 +77,11 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
         .admin(Some(args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?));
     let builder = with_kafka(args, builder)?;
     let is_new = embedded::is_new(data.path());
-    let Some(broker) = embedded::start(builder.start(), &mut stop).await? else { return Ok(Exit::Done) };
+    let started = match args.ephemeral {
+        true => Some(embedded::start_temporary(builder).await?),
+        false => embedded::start(builder.start(), &mut stop).await?,
+    };
+    let Some(broker) = started else { return Ok(Exit::Done) };
     embedded::keep_profile(&embedded::profile(&broker), &data.path().join(CLIENT_PROFILE));
     let profile = WrittenProfile::of(name, &broker)?;
     let (written, address) = (profile.path.clone(), embedded::profile(&broker).address().to_owned());

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use quire_broker::{Broker, DataDirectoryError, ShutdownReport, StartError};
+use quire_broker::{Broker, Builder, DataDirectoryError, ShutdownReport, StartError};
 use quire_client::Profile;
 
 use crate::failure::{Failure, describe_io};
@@ -39,6 +39,15 @@ pub async fn start(
             Ok(None)
         }
     }
+}
+
+/// Starts a broker in an empty temporary folder. A signal waits for the end of this short start, because the threads of an
+/// aborted one would write into the folder while it is removed.
+///
+/// # Errors
+/// If it does not start.
+pub async fn start_temporary(builder: Builder) -> Result<Broker, Failure> {
+    builder.start().await.map_err(|error| explain_start(&error))
 }
 
 /// A profile that reaches `broker` with the certificates it made.

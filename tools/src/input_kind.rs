@@ -70,16 +70,26 @@ impl Foreign {
     }
 }
 
-/// Text in UTF-16 without a byte-order mark: most of it is ASCII, so that every second byte is zero.
+/// Text in UTF-16 without a byte-order mark. Where most of it is ASCII, every second byte is zero.
 fn unmarked_utf16(head: &[u8]) -> Option<Foreign> {
     let units = head.len().min(SAMPLE_BYTES) / 2;
     let zeros = |at: usize| head.iter().skip(at).step_by(2).take(units).filter(|byte| **byte == 0).count();
     let is_most = |zeros: usize| units >= 2 && zeros * 2 > units;
-    match (zeros(0), zeros(1)) {
-        (0, high) if is_most(high) => Some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16LE -t UTF-8")),
-        (high, 0) if is_most(high) => Some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16BE -t UTF-8")),
-        _ => None,
+    let sample = &head[..units * 2];
+    if zeros(0) == 0 && is_most(zeros(1)) || has_utf16_lines(sample, u16::from_le_bytes) {
+        return Some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16LE -t UTF-8"));
     }
+    let is_big_endian = zeros(1) == 0 && is_most(zeros(0)) || has_utf16_lines(sample, u16::from_be_bytes);
+    is_big_endian.then_some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16BE -t UTF-8"))
+}
+
+/// Scripts other than Latin have few zero bytes. They are printable lines as UTF-16, and not printable as UTF-8.
+fn has_utf16_lines(sample: &[u8], unit: fn([u8; 2]) -> u16) -> bool {
+    let is_printable = |c: char| c != char::REPLACEMENT_CHARACTER && (c.is_whitespace() || !c.is_control());
+    let units: Vec<_> = sample.as_chunks().0.iter().copied().map(unit).collect();
+    let (wide, narrow) = (String::from_utf16_lossy(&units), String::from_utf8_lossy(sample));
+    wide.rsplit_once('\n').is_some_and(|(lines, _)| lines.chars().all(is_printable))
+        && !narrow.chars().all(|c| c == '\0' || is_printable(c))
 }
 
 /// The command line that reads an input, to show it again with another program in front.
@@ -186,6 +196,17 @@ mod tests {
             assert_eq!(what(&utf16(text, bytes)), Some("text in UTF-16, not UTF-8"));
             assert_eq!(what(&utf16(&format!("\u{feff}{text}"), bytes)), Some("text in UTF-16, not UTF-8"));
         }
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_known_in_any_script() {
+        for text in ["Привет мир\n", "日本語のテキスト\r\n二行目", "the number 一 größer\n"]
+        {
+            let program = |bytes| Foreign::of_bytes(&utf16(text, bytes)).and_then(|foreign| foreign.of_pipe);
+            assert_eq!(program(u16::to_le_bytes), Some("iconv -f UTF-16LE -t UTF-8"), "{text}");
+            assert_eq!(program(u16::to_be_bytes), Some("iconv -f UTF-16BE -t UTF-8"), "{text}");
+        }
+        assert_eq!(Foreign::of_bytes(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
     }
 
     #[test]

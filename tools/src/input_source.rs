@@ -54,6 +54,7 @@ impl InputSource {
     fn detect(origin: Origin, stored: impl Read + Send + 'static) -> Result<InputSource, Failure> {
         let stored_bytes_read = Arc::new(AtomicU64::new(0));
         let counted = Counted { inner: stored, bytes: stored_bytes_read.clone() };
+        let counted = with_whole_head(counted).map_err(|error| origin.unreadable(&error))?;
         let mut stored = BufReader::with_capacity(BUFFER_BYTES, counted);
         let head = stored.fill_buf().map_err(|error| origin.unreadable(&error))?;
         let found = Compression::of_bytes(head);
@@ -75,6 +76,28 @@ impl InputSource {
         }
         Ok(InputSource { name: origin.name(), stored_bytes: origin.stored_bytes, stored_bytes_read, reader })
     }
+}
+
+/// The same bytes, of which the first read has enough to recognise the input: a pipe may deliver them one by one. No record
+/// waits for this, because it ends with the first line.
+fn with_whole_head(mut input: impl Read) -> io::Result<impl Read> {
+    const HEAD_BYTES: usize = 512;
+    let (mut head, mut length) = (vec![0; BUFFER_BYTES], 0);
+    let is_enough = |head: &[u8]| {
+        head.len() >= HEAD_BYTES || head.contains(&b'\n') || Compression::of_bytes(head) != Compression::None
+    };
+    let mut rest = u64::MAX;
+    while rest > 0 && !is_enough(&head[..length]) {
+        match input.read(&mut head[length..]) {
+            // A terminal reports its end only once.
+            Ok(0) => rest = 0,
+            Ok(count) => length += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    head.truncate(length);
+    Ok(io::Cursor::new(head).chain(input.take(rest)))
 }
 
 fn buffered(reader: impl Read + Send + 'static) -> Box<dyn BufRead + Send> {
@@ -197,6 +220,19 @@ mod tests {
         source.reader.read_to_end(&mut out).map_err(|error| Failure::file(path, &error))?;
         assert_eq!(Some(source.stored_bytes_read.load(Ordering::Relaxed)), source.stored_bytes);
         Ok(out)
+    }
+
+    #[test]
+    fn an_input_is_recognised_when_its_first_byte_comes_alone() {
+        let detect = |bytes: &[u8]| {
+            let origin = Origin { path: None, stored_bytes: None, invocation: Invocation::default() };
+            let [first, rest] = [&bytes[..1], &bytes[1..]].map(|part| io::Cursor::new(part.to_vec()));
+            InputSource::detect(origin, first.chain(rest))
+                .map(|source| io::read_to_string(source.reader).expect("text"))
+        };
+        assert_eq!(detect(&gzip(TEXT)).as_deref(), Ok("one\ntwo\n"));
+        assert_eq!(detect(b"one").as_deref(), Ok("one"));
+        assert!(detect(b"BZh91AY&SY\0").expect_err("not text").to_string().contains("bzip2"));
     }
 
     #[test]

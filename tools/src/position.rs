@@ -60,6 +60,24 @@ pub fn refuse_time_in_digits(
     }
 }
 
+/// Refuses `--until` before `--from`.
+///
+/// # Errors
+/// If that is so whatever the topic holds.
+pub fn refuse_reversed(from: PositionArg, until: Option<PositionArg>) -> Result<(), Failure> {
+    let is_reversed = match (from.0, until.map(|until| until.0)) {
+        (Position::Offset(from), Some(Position::Offset(until))) => until < from,
+        (Position::Timestamp(from), Some(Position::Timestamp(until))) => until < from,
+        (Position::BeforeEnd(from), Some(Position::BeforeEnd(until))) => until > from,
+        (Position::End, Some(Position::Beginning)) => true,
+        _ => false,
+    };
+    match is_reversed {
+        true => Err(Failure::usage("the range ends before it begins: --until lies before --from")),
+        false => Ok(()),
+    }
+}
+
 fn begins_like_a_date(text: &str) -> bool {
     text.len() > 4
         && text.bytes().take(4).all(|byte| byte.is_ascii_digit())

@@ -178,6 +178,7 @@ struct CopyAnswer<'a> {
 /// If topic or position do not exist, a broker cannot be asked, what it sends is damaged, or a record that was to be
 /// produced was not acknowledged.
 pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
+    crate::position::refuse_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
             let other = Choice { profile: Some(other.clone()), broker_address: None };

@@ -132,9 +132,13 @@ async fn plan(
     if topics.is_empty() {
         topics = group.iter().flat_map(|group| &group.offsets).map(|offset| offset.topic.clone()).collect();
     }
+    if topics.is_empty() && group.is_none() {
+        return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", args.group))
+            .hint("see what there is: quire group list   or create it: --topic TOPIC"));
+    }
     if topics.is_empty() {
         let what = format!("group \"{}\" has committed nothing yet", args.group);
-        return Err(Failure::usage(what).hint("say which topic it is to consume: --topic TOPIC"));
+        return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
     }
     let mut moves = Vec::new();
     for topic in topics {

@@ -13,7 +13,7 @@ use crate::consume::{Form, RecordWriter};
 use crate::failure::{Exit, Failure};
 use crate::flags::{PartitionRange, path};
 use crate::output::{self, counted};
-use crate::position::{PositionArg, refuse_time_in_digits};
+use crate::position::{PositionArg, refuse_reversed, refuse_time_in_digits};
 use crate::record_format::Template;
 
 /// Which records to write.
@@ -56,6 +56,7 @@ pub struct ExportArgs {
 
 /// Writes them. Exit code 1 if a wanted log is damaged or missing.
 pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
+    refuse_reversed(args.from, Some(args.until))?;
     let _held = directory::hold(disk, &args.dir)?;
     let logs = directory::find(disk, &args.dir)?;
     let id = topic_id(&logs, args)?;

@@ -65,3 +65,21 @@ fn ctrl_c_interrupts_the_demo() {
         "its broker's folder is gone"
     );
 }
+
+/// The folder was removed while the broker's start still wrote into it.
+#[test]
+fn a_signal_during_the_start_leaves_no_folder() {
+    for file in ["lock", "tls", "broker", "metadata", "metadata/journal", "metadata/vote"] {
+        let home = Home::new();
+        let folders = || std::fs::read_dir(home.path()).expect("a folder").flatten();
+        let demo = home.spawn(&["demo"]);
+        let began = std::time::Instant::now();
+        while !folders().any(|folder| folder.path().join(file).exists()) {
+            assert!(began.elapsed().as_secs() < 60, "{file} does not come");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        demo.signal(Signal::TERM);
+        demo.end();
+        assert_eq!(folders().count(), 0, "stopped at {file}");
+    }
+}

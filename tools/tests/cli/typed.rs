@@ -103,3 +103,15 @@ fn a_tilde_that_no_shell_replaced_is_the_home_folder() {
     let told = text(&checked.get_output().stderr);
     assert!(told.contains(&format!("{}/in-home.toml: fine", home.path().display())), "{told}");
 }
+
+#[test]
+fn a_reversed_range_and_a_group_that_does_not_exist_are_named() {
+    let dev = with_topic("t");
+    for command in [&["consume", "t"][..], &["replay", "t"], &["log", "export", path(dev.home.path()), "t"]] {
+        for range in [["--from=5", "--until=2"], ["--from=end", "--until=beginning"]] {
+            assert!(dev.home.failure(&[command, &range].concat(), 2).contains("ends before it begins"));
+        }
+    }
+    let failure = dev.home.failure(&["group", "reset", "biling", "--to", "end"], 2);
+    assert!(failure.starts_with("error: no group \"biling\""), "{failure}");
+}
