@@ -179,6 +179,22 @@ const READY_SECONDS: Description = Description {
     help: "From the start of the broker until it served.",
 };
 
+const KAFKA_REQUEST_SECONDS: Description = Description {
+    name: "quire_kafka_request_seconds",
+    unit: Unit::Seconds,
+    help: "From the start of a Kafka client's request to its answer, waiting included.",
+};
+const KAFKA_RECEIVED_BYTES: Description = Description {
+    name: "quire_kafka_received_bytes_total",
+    unit: Unit::Bytes,
+    help: "Bytes of the requests of Kafka's clients.",
+};
+const KAFKA_SENT_BYTES: Description = Description {
+    name: "quire_kafka_sent_bytes_total",
+    unit: Unit::Bytes,
+    help: "Bytes of the answers to Kafka's clients.",
+};
+
 /// Upper bounds of the buckets of produce and sync times (seconds): one sync takes a few tenths of a millisecond.
 const TIME_BUCKETS: &[f64] =
     &[0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0, 4.0];
@@ -186,6 +202,7 @@ const TIME_BUCKETS: &[f64] =
 /// Handles to everything the broker counts.
 pub(crate) struct Metrics {
     handle: PrometheusHandle,
+    registry: Registry,
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) handshakes_failed: Counter,
@@ -214,6 +231,13 @@ pub(crate) struct Metrics {
     pub(crate) shards: Arc<ShardMetrics>,
 }
 
+/// What is counted of one kind of request of Kafka's protocol.
+pub(crate) struct KafkaApiMetrics {
+    pub(crate) seconds: Histogram,
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
+}
+
 /// What shards and their flushers count.
 #[derive(Debug)]
 pub struct ShardMetrics {
@@ -233,7 +257,7 @@ pub struct ShardMetrics {
 
 impl Metrics {
     pub(crate) fn new() -> Metrics {
-        let times = [&PRODUCE_SECONDS, &LOG_SYNC_SECONDS];
+        let times = [&PRODUCE_SECONDS, &LOG_SYNC_SECONDS, &KAFKA_REQUEST_SECONDS];
         let builder = times.into_iter().fold(PrometheusBuilder::new(), |builder, time| {
             let matcher = Matcher::Full(time.name.to_owned());
             builder.set_buckets_for_metric(matcher, TIME_BUCKETS).expect("there are buckets")
@@ -281,6 +305,25 @@ impl Metrics {
                 chains_compared: registry.counter(&CHAINS_COMPARED),
                 chains_different: registry.counter(&CHAINS_DIFFERENT),
             }),
+            registry,
+        }
+    }
+
+    /// The handles for the request of this name.
+    pub(crate) fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
+        let recorder = &self.registry.0;
+        let key = |description: &Description| Key::from_parts(description.name, &[("api", api)]);
+        let counter = |description: &Description| {
+            let (name, unit, help) = description.parts();
+            recorder.describe_counter(name, unit, help);
+            recorder.register_counter(&key(description), &METADATA)
+        };
+        let (name, unit, help) = KAFKA_REQUEST_SECONDS.parts();
+        recorder.describe_histogram(name, unit, help);
+        KafkaApiMetrics {
+            seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &METADATA),
+            received_bytes: counter(&KAFKA_RECEIVED_BYTES),
+            sent_bytes: counter(&KAFKA_SENT_BYTES),
         }
     }
 

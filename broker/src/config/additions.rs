@@ -34,10 +34,12 @@ pub struct KafkaConfig {
     pub listen: Vec<KafkaListen>,
     /// Whether a topic that a client names is created if it does not exist.
     pub auto_create_topics: bool,
-    /// Partitions of a topic where the client gives no count.
+    /// Partitions of a topic where the client gives no count, and the cluster has no default.
     pub default_partitions: u32,
     /// How long a group without members waits for more after its first one joined.
     pub group_delay: Duration,
+    /// Connections held at once, over all listeners.
+    pub connections_max: usize,
 }
 
 /// One address for them.

@@ -29,21 +29,56 @@ pub(super) struct Kafka {
     auto_create_topics: bool,
     default_partitions: u32,
     group_delay_ms: u64,
+    connections_max: usize,
 }
 
 impl Default for Kafka {
     fn default() -> Kafka {
-        let KafkaConfig { auto_create_topics, default_partitions, group_delay, .. } = KafkaConfig::default();
+        let KafkaConfig { auto_create_topics, default_partitions, group_delay, connections_max, .. } =
+            KafkaConfig::default();
         let group_delay_ms = group_delay.as_millis() as u64;
         let (listen, advertise, security) = (Vec::new(), Vec::new(), Vec::new());
-        Kafka { listen, advertise, security, auto_create_topics, default_partitions, group_delay_ms }
+        Kafka {
+            listen,
+            advertise,
+            security,
+            auto_create_topics,
+            default_partitions,
+            group_delay_ms,
+            connections_max,
+        }
     }
 }
 
 impl Default for KafkaConfig {
     fn default() -> KafkaConfig {
         let group_delay = limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT;
-        KafkaConfig { listen: Vec::new(), auto_create_topics: true, default_partitions: 1, group_delay }
+        KafkaConfig {
+            listen: Vec::new(),
+            auto_create_topics: true,
+            default_partitions: 1,
+            group_delay,
+            connections_max: limits::KAFKA_CONNECTIONS_MAX,
+        }
+    }
+}
+
+impl KafkaConfig {
+    /// Moves the first listener to this address, or adds one if there is none.
+    ///
+    /// # Errors
+    /// If that opens to other machines what the configuration keeps on loopback.
+    pub fn listen_at(&mut self, address: SocketAddr) -> Result<(), ConfigError> {
+        let is_open = self.listen.first().is_some_and(|first| !first.address.ip().is_loopback());
+        if !address.ip().is_loopback() && !is_open {
+            let expected = "an address on loopback; for other machines set kafka.listen and kafka.security";
+            return Err(refused("--kafka", &address.to_string(), expected));
+        }
+        match self.listen.first_mut() {
+            Some(first) => first.address = address,
+            None => self.listen.push(KafkaListen::new(NAMELESS, address, ANONYMOUS)),
+        }
+        Ok(())
     }
 }
 
@@ -61,6 +96,7 @@ impl Kafka {
         let default_partitions = in_range("kafka.default_partitions", self.default_partitions, 1, max)?;
         let group_delay_ms = in_range("kafka.group_delay_ms", self.group_delay_ms, 0, GROUP_DELAY_MS_MAX)?;
         let group_delay = Duration::from_millis(group_delay_ms);
+        let connections_max = in_range("kafka.connections_max", self.connections_max, 1, 1 << 20)?;
         let mut listen: Vec<KafkaListen> = Vec::new();
         for given in &self.listen {
             let (name, place) = named(given);
@@ -81,7 +117,7 @@ impl Kafka {
         }
         self.check_security(&mut listen)?;
         let auto_create_topics = self.auto_create_topics;
-        Ok(KafkaConfig { listen, auto_create_topics, default_partitions, group_delay })
+        Ok(KafkaConfig { listen, auto_create_topics, default_partitions, group_delay, connections_max })
     }
 
     /// Plain text that other machines can reach is a choice that somebody wrote down.

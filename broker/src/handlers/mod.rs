@@ -6,6 +6,7 @@ pub(crate) mod acl;
 pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod context;
+pub(crate) mod defaults;
 pub(crate) mod describe;
 pub(crate) mod fetch;
 pub(crate) mod groups;

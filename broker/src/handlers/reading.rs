@@ -12,7 +12,7 @@ use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{ReadError, Residency, Slice};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use self::ahead::Ahead;
+pub(crate) use self::ahead::Ahead;
 use super::context::Context;
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, not_leader};
@@ -36,7 +36,8 @@ pub(crate) struct Reading<'a> {
     /// One permit for each read from the disk that the connection has in hand.
     cold_reads: &'a Semaphore,
     pub(crate) partition: PartitionHandle,
-    ahead: Ahead,
+    /// A consumer that reads in separate requests keeps this between them.
+    pub(crate) ahead: Ahead,
 }
 
 impl<'a> Reading<'a> {

@@ -2,27 +2,44 @@
 
 use std::sync::Arc;
 
+use quire_engine::SplitMix64;
 use quire_engine::controller::image::{Operation, Topic};
-use quire_engine::controller::{AlterTopic, CreateTopic, Request, Response};
-use quire_protocol::{ErrorCode, is_internal_topic, limits};
+use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Request, Response};
+use quire_engine::machine::Replicated;
+use quire_protocol::{BrokerId, ErrorCode, Timestamp, is_internal_topic, limits};
 use tokio::time::timeout;
 
 use super::access;
 use super::caller::Caller;
 use super::context::Context;
 use crate::error::{RequestError, unexpected};
+use crate::metadata_log::ProposeError;
 
 /// Creates a topic; returns when its partitions can be used.
 ///
 /// # Errors
 /// If the caller may not, or the controller refuses.
 pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<Topic>, RequestError> {
+    create_on(caller, topic, None).await
+}
+
+/// As [`create`], with the replicas of each partition if the caller chose them.
+pub(crate) async fn create_on(
+    caller: &Caller,
+    topic: CreateTopic,
+    chosen: Option<Vec<Vec<BrokerId>>>,
+) -> Result<Arc<Topic>, RequestError> {
     let context = &caller.context;
     access::check(caller, Operation::Manage, &topic.name)?;
     check_own(&topic.name, "is made by the brokers when it is needed")?;
     let validate_only = topic.validate_only;
-    let topic = propose_topic(context, Request::CreateTopic(topic)).await?;
+    let request = match chosen {
+        Some(replicas) => Request::CreateTopicOn { topic, replicas },
+        None => Request::CreateTopic(topic),
+    };
+    let topic = propose_topic(context, request).await?;
     if !validate_only {
+        note_compression(&topic);
         tracing::info!(
             topic = %topic.name, id = %topic.id, partitions = topic.partitions.len(), principal = caller.principal,
             "topic created"
@@ -37,6 +54,34 @@ pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<To
 /// # Errors
 /// What the controller refuses.
 pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+    check_alteration(caller, &alter)?;
+    change(caller, Request::AlterTopic(alter)).await
+}
+
+/// The topic as [`alter`] would leave it.
+pub(crate) fn preview(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+    check_alteration(caller, &alter)?;
+    decide_here(&caller.context, Request::AlterTopic(alter))
+}
+
+/// Gives a topic so many partitions, with the replicas of each new one if the caller chose them.
+pub(crate) async fn grow(
+    caller: &Caller,
+    name: &str,
+    partitions: u32,
+    chosen: Option<Vec<Vec<BrokerId>>>,
+    validate_only: bool,
+) -> Result<Arc<Topic>, RequestError> {
+    let alter = AlterTopic { name: name.to_owned(), partitions: Some(partitions), ..AlterTopic::default() };
+    check_alteration(caller, &alter)?;
+    let request = match chosen {
+        Some(replicas) => Request::AddPartitionsOn { name: alter.name, partitions, replicas },
+        None => Request::AlterTopic(alter),
+    };
+    if validate_only { decide_here(&caller.context, request) } else { change(caller, request).await }
+}
+
+fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
     access::check(caller, Operation::Manage, &alter.name)?;
     if alter.partitions.is_some() {
         check_own(&alter.name, "cannot get more partitions: groups are placed by their number")?;
@@ -45,7 +90,12 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topi
     for key in altered.filter(|key| OWN_SETTINGS.contains(&key.as_str())) {
         check_own(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
     }
-    let topic = propose_topic(&caller.context, Request::AlterTopic(alter)).await?;
+    Ok(())
+}
+
+async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+    let topic = propose_topic(&caller.context, request).await?;
+    note_compression(&topic);
     tracing::info!(topic = %topic.name, id = %topic.id, principal = caller.principal, "topic altered");
     opened(&caller.context, &topic).await;
     Ok(topic)
@@ -86,6 +136,25 @@ pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
     }
     let message = format!("the internal topic \"{name}\" {why}");
     Err(RequestError::new(ErrorCode::NotPossible, message))
+}
+
+/// Decides on a copy of the metadata, and so changes nothing. An older controller would not know a flag for that, and make the change.
+fn decide_here(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
+    let decided = Controller::with_image(context.metadata.image()).decide(
+        Timestamp::NONE,
+        &mut SplitMix64::new(0),
+        request,
+    );
+    match decided.map_err(ProposeError::Refused)?.response {
+        Response::Topic(topic) => Ok(topic),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn note_compression(topic: &Topic) {
+    if topic.notes.inert.get("compression.type").is_some_and(|codec| codec != "producer") {
+        tracing::info!(topic = %topic.name, "compression.type has no effect: batches stay as producers sent them");
+    }
 }
 
 async fn propose_topic(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {

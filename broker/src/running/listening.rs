@@ -21,11 +21,11 @@ pub(super) async fn bind_admin(
     Ok(Some((listener, bound)))
 }
 
-pub(super) async fn bind_kafka(config: &Config) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
+pub(super) fn bind_kafka(config: &Config) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
     let mut listeners = Vec::new();
     for listen in &config.additions().kafka.listen {
         let listening = |source| StartError::Listen { address: listen.address, source };
-        let listener = match KafkaListener::bind(listen.clone()).await {
+        let listener = match KafkaListener::bind(listen.clone(), config) {
             Err(error) if listen.is_optional && error.kind() == io::ErrorKind::AddrInUse => continue,
             bound => bound.map_err(listening)?,
         };

@@ -29,7 +29,7 @@ use crate::coordinator::Coordinators;
 use crate::handlers::context::{Context, Memory};
 use crate::handlers::producer_ids::ProducerIds;
 use crate::listeners::http;
-use crate::listeners::kafka::KafkaServer;
+use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::quic::connection;
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
@@ -104,7 +104,7 @@ impl Running {
         let address = endpoint.local_addr().map_err(listening)?;
         let admin = bind_admin(config.admin_listen).await?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
-        let kafka = bind_kafka(&config).await?;
+        let kafka = bind_kafka(&config)?;
         let kafka_address = kafka.first().map(|(_, address)| *address);
 
         let metrics = Metrics::new();
@@ -112,13 +112,14 @@ impl Running {
         let revoked = Arc::<Revoked>::default();
         let opening = Opening {
             config: &config,
-            disk,
+            disk: Arc::clone(&disk),
             directory,
             clock,
             member: &member,
             certificate,
             revoked: Arc::clone(&revoked),
             advertised: &advertised,
+            kafka: kafka.iter().map(|(listener, _)| listener.advertised.clone()).collect(),
             metrics: &metrics,
         };
         let logs = opening.open().await?;
@@ -132,13 +133,7 @@ impl Running {
         });
         tokio::spawn(http::upkeep(Arc::clone(&context)));
         threads::spawn_task("accept", connection::accept_all(endpoint.clone(), Arc::clone(&context)));
-        if !kafka.is_empty() && context.metadata.image().brokers().len() > 1 {
-            tracing::warn!(
-                "Kafka's clients reach only the partitions that this broker leads: this version does not tell them where the \
-                 other brokers of a cluster are"
-            );
-        }
-        let kafka = kafka.into_iter().map(|(listener, _)| listener.serve(Arc::clone(&context))).collect();
+        let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
         // From here on dropping it closes the logs, also if the caller stops waiting.
         let mut running = Running {

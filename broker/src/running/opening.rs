@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quire_engine::controller::RegisterBroker;
+use quire_engine::controller::image::KafkaAddress;
 use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
@@ -50,6 +51,7 @@ pub(super) struct Opening<'a> {
     pub(super) certificate: Arc<BrokerCertificate>,
     pub(super) revoked: Arc<Revoked>,
     pub(super) advertised: &'a HostPort,
+    pub(super) kafka: Vec<KafkaAddress>,
     pub(super) metrics: &'a Metrics,
 }
 
@@ -63,6 +65,7 @@ impl Opening<'_> {
             directory: identity.directory,
             host: self.advertised.host.clone(),
             port: self.advertised.port,
+            kafka: self.kafka.clone(),
             rack: self.config.rack.clone(),
             ..RegisterBroker::default()
         }

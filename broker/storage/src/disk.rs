@@ -56,6 +56,12 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Bytes that can still be written on the file system that holds `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
+    /// The size of the file system that holds `dir` (bytes). `Unsupported` if it has none.
+    fn total_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let _ = dir;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Takes the exclusive lock that the file at `path` stands for, creating it if needed; held until the returned
     /// value is dropped or the process ends. `WouldBlock` if another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;

@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 /// What the disk was asked for.
 #[derive(Debug, Default)]
-pub(super) enum Ahead {
+pub(crate) enum Ahead {
     /// Nothing: the consumer reads what is in memory.
     #[default]
     Off,

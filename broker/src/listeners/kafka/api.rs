@@ -6,11 +6,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_protocol::limits;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 use super::client::Client;
 use super::frames::{Close, Request};
 use super::shape::{self, Shape};
-use super::{commits, fetch, groups, members, metadata, offsets, producers, shapes, topics, versions};
+use super::{
+    commits, configs, epochs, fetch, group_admin, groups, members, metadata, offsets, producers, replicas,
+    shapes, topics, versions,
+};
 use crate::handlers::reading::ColdRead;
 
 /// One kind of request.
@@ -37,10 +41,21 @@ const JOIN_GROUP: i16 = 11;
 const HEARTBEAT: i16 = 12;
 const LEAVE_GROUP: i16 = 13;
 const SYNC_GROUP: i16 = 14;
+const DESCRIBE_GROUPS: i16 = 15;
+const LIST_GROUPS: i16 = 16;
 pub(super) const API_VERSIONS: i16 = 18;
 const CREATE_TOPICS: i16 = 19;
 const DELETE_TOPICS: i16 = 20;
 const INIT_PRODUCER_ID: i16 = 22;
+const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
+const DESCRIBE_CONFIGS: i16 = 32;
+const ALTER_CONFIGS: i16 = 33;
+const DESCRIBE_LOG_DIRS: i16 = 35;
+const CREATE_PARTITIONS: i16 = 37;
+const DELETE_GROUPS: i16 = 42;
+const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
+const OFFSET_DELETE: i16 = 47;
 const DESCRIBE_CLUSTER: i16 = 60;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, shape: &'static Shape) -> Api {
@@ -61,10 +76,27 @@ pub(super) static APIS: &[Api] = &[
     api(HEARTBEAT, "Heartbeat", 0, 4, &shapes::HEARTBEAT),
     api(LEAVE_GROUP, "LeaveGroup", 0, 5, &shapes::LEAVE_GROUP),
     api(SYNC_GROUP, "SyncGroup", 0, 5, &shapes::SYNC_GROUP),
+    api(DESCRIBE_GROUPS, "DescribeGroups", 0, 6, &shapes::DESCRIBE_GROUPS),
+    api(LIST_GROUPS, "ListGroups", 0, 5, &shapes::LIST_GROUPS),
     api(API_VERSIONS, "ApiVersions", 0, 4, &shapes::API_VERSIONS),
     api(CREATE_TOPICS, "CreateTopics", 2, 7, &shapes::CREATE_TOPICS),
     api(DELETE_TOPICS, "DeleteTopics", 1, 6, &shapes::DELETE_TOPICS),
     api(INIT_PRODUCER_ID, "InitProducerId", 0, 5, &shapes::INIT_PRODUCER_ID),
+    api(OFFSET_FOR_LEADER_EPOCH, "OffsetForLeaderEpoch", 2, 4, &shapes::OFFSET_FOR_LEADER_EPOCH),
+    api(DESCRIBE_CONFIGS, "DescribeConfigs", 1, 4, &shapes::DESCRIBE_CONFIGS),
+    api(ALTER_CONFIGS, "AlterConfigs", 0, 2, &shapes::ALTER_CONFIGS),
+    api(DESCRIBE_LOG_DIRS, "DescribeLogDirs", 1, 4, &shapes::DESCRIBE_LOG_DIRS),
+    api(CREATE_PARTITIONS, "CreatePartitions", 0, 3, &shapes::CREATE_PARTITIONS),
+    api(DELETE_GROUPS, "DeleteGroups", 0, 2, &shapes::DELETE_GROUPS),
+    api(INCREMENTAL_ALTER_CONFIGS, "IncrementalAlterConfigs", 0, 1, &shapes::INCREMENTAL_ALTER_CONFIGS),
+    api(
+        LIST_PARTITION_REASSIGNMENTS,
+        "ListPartitionReassignments",
+        0,
+        0,
+        &shapes::LIST_PARTITION_REASSIGNMENTS,
+    ),
+    api(OFFSET_DELETE, "OffsetDelete", 0, 0, &shapes::OFFSET_DELETE),
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &shapes::DESCRIBE_CLUSTER),
 ];
 
@@ -141,10 +173,10 @@ impl Answer<'_> {
 }
 
 /// The body of a request that has the right shape.
-fn checked(request: &mut Request) -> Result<Bytes, Close> {
+pub(super) fn checked(request: &mut Request) -> Result<BytesMut, Close> {
     let (name, version) = (request.api.name, request.version);
     match shape::walk(request.api.shape, version, &request.body) {
-        Ok(()) => Ok(request.body.split().freeze()),
+        Ok(()) => Ok(std::mem::take(&mut request.body)),
         Err(error) => Err(Close::refused(format!("malformed {name} request, version {version}: {error}"))),
     }
 }
@@ -154,7 +186,7 @@ pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, Close> {
     let (name, version) = (request.api.name, request.version);
     let malformed =
         |why: String| Close::refused(format!("malformed {name} request, version {version}: {why}"));
-    let mut body = checked(request)?;
+    let mut body = checked(request)?.freeze();
     let decoded = Q::decode(&mut body, version).map_err(|error| malformed(error.to_string()))?;
     match body.len() {
         0 => Ok(decoded),
@@ -173,7 +205,11 @@ pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answ
     if is_fetch || len <= limits::HELLO_BYTES_MAX {
         return Ok(answer);
     }
-    let memory = Arc::clone(&client.caller.context.memory.rpc).acquire_many_owned(len as u32).await;
+    let memory = Arc::clone(&client.caller.context.memory.rpc).acquire_many_owned(len as u32);
+    // Limited, because the connection's next request may hold the memory that this one waits for.
+    let memory = timeout(limits::MESSAGE_TIME_MAX, memory)
+        .await
+        .map_err(|_| Close::refused("no memory for an answer"))?;
     Ok(Answer { control: memory.ok(), ..answer })
 }
 
@@ -191,12 +227,14 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
             head.encode(&versions::offer())
         }
         METADATA => head.encode(&metadata::describe(client, decode(asked)?, head.version).await),
-        DESCRIBE_CLUSTER => head.encode(&metadata::describe_cluster(client)),
+        DESCRIBE_CLUSTER => head.encode(&metadata::describe_cluster(client, &decode(asked)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(asked)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(asked)?, head.version).await),
         LIST_OFFSETS => head.encode(&offsets::list(client, decode(asked)?, head.version).await),
         FIND_COORDINATOR => head.encode(&groups::find(client, decode(asked)?, head.version).await),
         JOIN_GROUP => {
+            // It may wait for minutes, for members that need this memory to join. The coordinator limits what members take.
+            asked.memory = None;
             let client_id = std::mem::take(&mut asked.client_id);
             head.encode(&members::join(client, &client_id, decode(asked)?, head.version).await)
         }
@@ -204,7 +242,7 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
         HEARTBEAT => head.encode(&members::beat(client, decode(asked)?).await),
         LEAVE_GROUP => head.encode(&members::leave(client, decode(asked)?, head.version).await),
         OFFSET_COMMIT if head.version == 1 => {
-            let asked = commits::decode_first(checked(asked)?);
+            let asked = commits::decode_first(checked(asked)?.freeze());
             let asked = asked.ok_or_else(|| Close::refused("malformed OffsetCommit request, version 1"))?;
             // The answer is the same in version 2.
             head.encode_as(2, &commits::commit(client, asked).await)
@@ -212,6 +250,17 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
         OFFSET_COMMIT => head.encode(&commits::commit(client, decode(asked)?).await),
         OFFSET_FETCH => head.encode(&commits::fetch(client, decode(asked)?, head.version).await),
         INIT_PRODUCER_ID => head.encode(&producers::init(client, &decode(asked)?).await),
+        DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(asked)?, head.version).await),
+        LIST_GROUPS => head.encode(&group_admin::list(client, &decode(asked)?).await),
+        OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::ends(client, decode(asked)?)),
+        DESCRIBE_CONFIGS => head.encode(&configs::describe(client, decode(asked)?)),
+        ALTER_CONFIGS => head.encode(&configs::replace(client, decode(asked)?).await),
+        DESCRIBE_LOG_DIRS => head.encode(&replicas::log_dirs(client, decode(asked)?).await),
+        CREATE_PARTITIONS => head.encode(&topics::grow(client, decode(asked)?).await),
+        DELETE_GROUPS => head.encode(&group_admin::delete(client, decode(asked)?).await),
+        INCREMENTAL_ALTER_CONFIGS => head.encode(&configs::change(client, decode(asked)?).await),
+        LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::reassignments(client, decode(asked)?)),
+        OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(asked)?).await),
         FETCH => Ok(fetch::answer(client, head, decode(asked)?).await),
         _ => Err(Close::refused(format!("{} is not served", head.api.name))),
     }

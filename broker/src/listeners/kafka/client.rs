@@ -1,42 +1,62 @@
 //! One client, as its requests see it.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quire_protocol::BrokerId;
-use tokio::sync::Notify;
+use quire_engine::controller::image::KafkaAddress;
+use quire_storage::disk::Disk;
+use tokio::sync::{Mutex, Notify};
 
-use crate::config::HostPort;
+use super::fetch::interest::Interest;
+use super::produce::first_batches::FirstBatches;
+use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
+use crate::metrics::KafkaApiMetrics;
 
-/// One client's connection.
+/// What the connections of one listener share.
+pub(super) struct Listener {
+    pub(super) listen: KafkaListen,
+    pub(super) advertised: KafkaAddress,
+    /// By API key.
+    pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
+    /// Holds the data directory.
+    pub(super) disk: Arc<dyn Disk>,
+}
+
+/// One client's connection. Its requests start one after another, so none waits for a lock here.
 pub(super) struct Client {
     pub(super) caller: Caller,
+    pub(super) listener: Arc<Listener>,
     /// Where it is.
     pub(super) address: SocketAddr,
-    /// Where it reaches this broker.
-    reached_at: HostPort,
+    /// Where its connection arrived.
+    pub(super) arrived_at: SocketAddr,
     /// Whether another request waits for the current one to be answered.
     pub(super) hurry: Hurry,
+    pub(super) interest: Mutex<Interest>,
+    pub(super) first_batches: Mutex<FirstBatches>,
 }
 
 impl Client {
     pub(super) fn new(
         context: Arc<Context>,
-        principal: String,
+        listener: Arc<Listener>,
         address: SocketAddr,
-        reached_at: HostPort,
+        arrived_at: SocketAddr,
     ) -> Client {
-        let caller = Caller::new(context, principal, address.ip());
-        Client { caller, address, reached_at, hurry: Hurry::default() }
-    }
-
-    /// Where clients of this listener find a broker; `None` if it has no such listener.
-    pub(super) fn address_of(&self, broker: BrokerId) -> Option<(String, u16)> {
-        let own = self.caller.context.identity.broker;
-        (broker == own).then(|| (self.reached_at.host.clone(), self.reached_at.port))
+        let caller = Caller::new(context, listener.listen.principal.clone(), address.ip());
+        Client {
+            caller,
+            listener,
+            address,
+            arrived_at,
+            hurry: Hurry::default(),
+            interest: Mutex::default(),
+            first_batches: Mutex::default(),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! OffsetCommit and OffsetFetch: how far groups are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::offset_commit_request::{
@@ -19,15 +19,16 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::image::Operation;
+use quire_engine::group::GroupRefusal;
 use quire_engine::group::records::Committed;
 use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, OffsetToCommit, Request, Response};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::client::Client;
 use super::errors;
-use super::members::{ask_group, asker};
+use super::members::{Refused, ask_group, asker};
 use super::metadata::text;
-use super::partitions::{self, Named};
+use super::partitions::{self, Named, partition};
 use crate::handlers::access;
 
 /// The first version with an error for all offsets together, and the first that asks about several groups.
@@ -60,6 +61,7 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
     let outcomes = match ask_group(client, &asked.group_id, Request::Commit(commit)).await {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
         Ok(_) => Err(errors::UNKNOWN_SERVER_ERROR),
+        Err(Refused::Refusal(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
         Err(refused) => Err(refused.number()),
     };
     // In the order in which they were asked for.
@@ -139,7 +141,9 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     if version >= FETCHES_OF_MANY {
         let mut groups = Vec::with_capacity(asked.groups.len());
-        for group in asked.groups {
+        // What is named twice is answered once, or a short request could have a very long answer.
+        let mut seen = BTreeSet::new();
+        for group in asked.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())) {
             groups.push(fetch_of(client, group.group_id, group.topics).await);
         }
         return OffsetFetchResponse::default().with_groups(groups);
@@ -172,8 +176,12 @@ pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i
 async fn fetch_of(
     client: &Client,
     group: GroupId,
-    topics: Option<Vec<OffsetFetchRequestTopics>>,
+    mut topics: Option<Vec<OffsetFetchRequestTopics>>,
 ) -> OffsetFetchResponseGroup {
+    let mut seen = BTreeSet::new();
+    for topic in topics.iter_mut().flatten() {
+        topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
+    }
     let found = |topic: &OffsetFetchRequestTopics| {
         partitions::resolve(client, Named::Name(&topic.name), Operation::Consume)
     };
@@ -194,10 +202,6 @@ async fn fetch_of(
         None => all(client, &committed),
     };
     OffsetFetchResponseGroup::default().with_group_id(group).with_topics(topics).with_error_code(error)
-}
-
-fn partition(topic: TopicId, index: i32) -> TopicPartition {
-    TopicPartition { topic, partition: PartitionIndex(index as u32) }
 }
 
 fn answer(

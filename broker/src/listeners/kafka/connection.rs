@@ -13,6 +13,7 @@ use std::io::IoSlice;
 use std::pin::Pin;
 
 use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
 use quire_protocol::limits;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -22,12 +23,21 @@ use super::api::{self, Answer};
 use super::client::Client;
 use super::frames::{Budget, Close, Request, Requests};
 use super::produce;
+use crate::metrics::KafkaApiMetrics;
 
 /// Most pieces of an answer that are written with one call; more is the kernel's limit.
 const PIECES_MAX: usize = 256;
 
-/// A request that was started; `None` if it has no answer.
-type Started<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Close>> + Send + 'a>>;
+/// `None` if the request has no answer.
+type Answering<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Close>> + Send + 'a>>;
+
+/// A request that was started.
+struct Started<'a> {
+    is_produce: bool,
+    answer: Answering<'a>,
+    metrics: &'a KafkaApiMetrics,
+    at: Instant,
+}
 
 /// Serves a client until it leaves, or the broker stops.
 pub(super) async fn serve(mut stream: TcpStream, client: Client) {
@@ -49,7 +59,7 @@ pub(super) async fn serve(mut stream: TcpStream, client: Client) {
 
 async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Requests) -> Result<(), Close> {
     let (mut from, mut to) = stream.split();
-    let mut started = VecDeque::<(bool, Started<'_>)>::new();
+    let mut started = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
@@ -57,11 +67,13 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
         if let Some(request) = waiting.take_if(|request| may_start(request, &started)) {
             client.hurry.set(false);
             let is_produce = request.api.key == api::PRODUCE;
-            let answer: Started<'_> = match is_produce {
+            let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
+            metrics.received_bytes.increment(request.body.len() as u64);
+            let answer: Answering<'_> = match is_produce {
                 true => Box::pin(produce::start(client, request).await?),
                 false => Box::pin(async move { api::answer(client, request).await.map(Some) }),
             };
-            started.push_back((is_produce, answer));
+            started.push_back(Started { is_produce, answer, metrics, at });
         }
         let is_idle = started.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
@@ -69,10 +81,7 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
         }
         tokio::select! {
             answer = first(&mut started) => {
-                started.pop_front();
-                if let Some(answer) = answer? {
-                    write(&mut to, answer).await?;
-                }
+                write_ready(&mut to, answer?, &mut started).await?;
                 last = Instant::now();
             }
             request = requests.next(&mut from), if waiting.is_none() && !stopping.is_requested() => {
@@ -87,18 +96,38 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
     }
 }
 
-fn may_start(request: &Request, started: &VecDeque<(bool, Started<'_>)>) -> bool {
+fn may_start(request: &Request, started: &VecDeque<Started<'_>>) -> bool {
     let is_produce = request.api.key == api::PRODUCE;
-    let overlaps = is_produce && started.iter().all(|(is_produce, _)| *is_produce);
+    let overlaps = is_produce && started.front().is_some_and(|first| first.is_produce);
     started.is_empty() || (overlaps && started.len() < limits::PRODUCE_WINDOW_BATCHES as usize)
 }
 
-/// The answer to the oldest request. Cancel-safe.
-async fn first<'a>(started: &mut VecDeque<(bool, Started<'a>)>) -> Result<Option<Answer<'a>>, Close> {
-    match started.front_mut() {
-        Some((_, answer)) => answer.await,
-        None => pending().await,
+/// Takes the oldest request out once it is answered. Cancel-safe.
+async fn first<'a>(started: &mut VecDeque<Started<'a>>) -> Result<Option<Answer<'a>>, Close> {
+    let Some(oldest) = started.front_mut() else { return pending().await };
+    let answer = (&mut oldest.answer).await;
+    oldest.metrics.seconds.record(oldest.at.elapsed());
+    if let Ok(Some(answer)) = &answer {
+        oldest.metrics.sent_bytes.increment(answer.pieces.iter().map(|piece| piece.len() as u64).sum());
     }
+    started.pop_front();
+    answer
+}
+
+/// Writes an answer, and with it those that are ready behind it: one sync commits the records of many requests.
+async fn write_ready<'a>(
+    to: &mut (impl AsyncWrite + Unpin),
+    answer: Option<Answer<'a>>,
+    started: &mut VecDeque<Started<'a>>,
+) -> Result<(), Close> {
+    let Some(mut answer) = answer else { return Ok(()) };
+    let mut outcome = Ok(());
+    while outcome.is_ok()
+        && let Some(next) = first(started).now_or_never()
+    {
+        outcome = next.map(|next| answer.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
+    }
+    write(to, answer).await.and(outcome)
 }
 
 async fn write(to: &mut (impl AsyncWrite + Unpin), answer: Answer<'_>) -> Result<(), Close> {

@@ -1,7 +1,12 @@
 //! Kafka's numbers for what can go wrong.
 
+use std::collections::BTreeMap;
+
+use kafka_protocol::protocol::StrBytes;
 use quire_engine::group::GroupRefusal;
 use quire_protocol::ErrorCode;
+
+use crate::error::RequestError;
 
 pub(super) const NONE: i16 = 0;
 pub(super) const UNKNOWN_SERVER_ERROR: i16 = -1;
@@ -16,10 +21,18 @@ pub(super) const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 pub(super) const NOT_COORDINATOR: i16 = 16;
 pub(super) const INVALID_TOPIC: i16 = 17;
 pub(super) const ILLEGAL_GENERATION: i16 = 22;
+pub(super) const UNKNOWN_MEMBER_ID: i16 = 25;
 pub(super) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 pub(super) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+pub(super) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
 pub(super) const UNSUPPORTED_VERSION: i16 = 35;
+pub(super) const INVALID_PARTITIONS: i16 = 37;
+pub(super) const INVALID_REPLICATION_FACTOR: i16 = 38;
+pub(super) const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
+pub(super) const INVALID_CONFIG: i16 = 40;
 pub(super) const INVALID_REQUEST: i16 = 42;
+pub(super) const NON_EMPTY_GROUP: i16 = 68;
+pub(super) const GROUP_ID_NOT_FOUND: i16 = 69;
 pub(super) const LISTENER_NOT_FOUND: i16 = 72;
 pub(super) const FENCED_LEADER_EPOCH: i16 = 74;
 pub(super) const UNKNOWN_LEADER_EPOCH: i16 = 75;
@@ -41,6 +54,41 @@ pub(super) enum About {
     Topic,
     /// A group.
     Group,
+}
+
+/// Why one topic or resource of a request is refused.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) number: i16,
+    pub(super) message: String,
+}
+
+impl Failure {
+    pub(super) fn new(number: i16, message: impl Into<String>) -> Failure {
+        Failure { number, message: message.into() }
+    }
+
+    /// The error and the sentence of an answer.
+    pub(super) fn fields(failure: Option<Failure>) -> (i16, Option<StrBytes>) {
+        failure.map_or((NONE, None), |failure| (failure.number, Some(StrBytes::from_string(failure.message))))
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Failure {
+        Failure::new(number(error.code, About::Topic), error.message)
+    }
+}
+
+/// The changes of a request by what they change, in its order. What is named twice is refused, once.
+pub(super) fn once_each<T, K: Ord>(changes: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(K, Result<T, Failure>)> {
+    let mut counts = BTreeMap::<K, usize>::new();
+    changes.iter().for_each(|change| *counts.entry(key(change)).or_default() += 1);
+    let judged = changes.into_iter().filter_map(|change| match counts.remove_entry(&key(&change))? {
+        (key, 1) => Some((key, Ok(change))),
+        (key, _) => Some((key, Err(Failure::new(INVALID_REQUEST, "the request has a name twice")))),
+    });
+    judged.collect()
 }
 
 /// Kafka's number for an error of ours.
@@ -73,7 +121,7 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::FencedLeaderEpoch => FENCED_LEADER_EPOCH,
         ErrorCode::TopicAlreadyExists => 36,
         ErrorCode::InvalidTopicName => INVALID_TOPIC,
-        ErrorCode::InvalidConfig => 40,
+        ErrorCode::InvalidConfig => INVALID_CONFIG,
         ErrorCode::InvalidRequest | ErrorCode::NotPossible | ErrorCode::UnknownBroker => INVALID_REQUEST,
         ErrorCode::UnsupportedVersion => UNSUPPORTED_VERSION,
         ErrorCode::NotAuthorized => match about {
@@ -83,8 +131,8 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::LimitExceeded if about == About::Group => 81,
         ErrorCode::LimitExceeded => 44,
         ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
-        ErrorCode::InvalidPartitionCount => 37,
-        ErrorCode::InvalidReplicaCount => 38,
+        ErrorCode::InvalidPartitionCount => INVALID_PARTITIONS,
+        ErrorCode::InvalidReplicaCount => INVALID_REPLICATION_FACTOR,
         ErrorCode::NotEnoughReplicas => 19,
         ErrorCode::FencedBrokerEpoch => 77,
         ErrorCode::PartitionChanged => 60,
@@ -96,10 +144,10 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::FencedProducerEpoch => 47,
         ErrorCode::NotCoordinator => NOT_COORDINATOR,
         ErrorCode::CoordinatorLoading => COORDINATOR_LOAD_IN_PROGRESS,
-        ErrorCode::UnknownGroup => 69,
-        ErrorCode::UnknownMember => 25,
+        ErrorCode::UnknownGroup => GROUP_ID_NOT_FOUND,
+        ErrorCode::UnknownMember => UNKNOWN_MEMBER_ID,
         ErrorCode::FencedMemberEpoch | ErrorCode::StaleMemberEpoch => ILLEGAL_GENERATION,
-        ErrorCode::GroupNotEmpty => 68,
+        ErrorCode::GroupNotEmpty => NON_EMPTY_GROUP,
         ErrorCode::InstanceInUse => 82,
         ErrorCode::OffsetGoesBack => INVALID_REQUEST,
     }
@@ -114,15 +162,16 @@ pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
         | GroupRefusal::Unknown
         | GroupRefusal::Unreadable(_)
         | GroupRefusal::OlderBrokers => COORDINATOR_NOT_AVAILABLE,
-        GroupRefusal::UnknownGroup { .. } => 69,
-        GroupRefusal::UnknownMember { .. } => 25,
-        GroupRefusal::NotItsPrincipal { .. } => GROUP_AUTHORIZATION_FAILED,
+        GroupRefusal::UnknownGroup { .. } => GROUP_ID_NOT_FOUND,
+        GroupRefusal::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
+        // Listeners of two brokers can give one client two principals. It joins again as a new member.
+        GroupRefusal::NotItsPrincipal { .. } => UNKNOWN_MEMBER_ID,
         GroupRefusal::FencedMemberEpoch { .. } | GroupRefusal::StaleMemberEpoch { .. } => ILLEGAL_GENERATION,
         GroupRefusal::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
         GroupRefusal::Rebalancing { .. } => 27,
         GroupRefusal::OtherProtocol { .. } => 23,
         // Only commits of consumers that are no members are answered so.
-        GroupRefusal::GroupNotEmpty { .. } => 25,
+        GroupRefusal::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
         GroupRefusal::InstanceInUse { .. } => 82,
         GroupRefusal::InvalidName(_) => 24,
         GroupRefusal::Invalid(_) | GroupRefusal::ControlCharacter { .. } | GroupRefusal::TooLong { .. } => {
@@ -143,6 +192,11 @@ mod tests {
         for code in ErrorCode::ALL {
             assert!(ABOUT.iter().all(|about| number(*code, *about) != NONE), "{code}");
         }
+    }
+
+    #[test]
+    fn a_leader_that_does_not_know_its_end_yet_is_asked_again() {
+        assert_eq!(number(ErrorCode::Unavailable, About::Offsets), 78);
     }
 
     /// librdkafka resends a batch under a new number when it is told that it was not written.

@@ -21,8 +21,9 @@ use super::shape;
 const START_LEN: usize = 8;
 /// Bytes of a request that its length does not count.
 const LENGTH_LEN: usize = 4;
-/// What is allocated on the word of a length (bytes); the rest once so much has come.
-const PROMISE_BYTES_MAX: usize = 1024 * 1024;
+/// What is allocated on the word of a length (bytes); the rest once so much has come, which costs a copy. Clients' default
+/// limits keep their requests below it.
+const PROMISE_BYTES_MAX: usize = (1024 + 64) * 1024;
 
 /// A whole request.
 #[derive(Debug)]
@@ -101,17 +102,15 @@ impl Requests {
             self.filled = read(from.read(&mut self.start)).await?;
             self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
         }
-        let due = self.due.unwrap_or_else(Instant::now);
-        let received = timeout_at(due, self.receive(from)).await;
-        let request = received.map_err(|_| Close::refused("a request took too long to arrive"))??;
+        while self.filled < START_LEN {
+            self.filled += in_time(self.due, from.read(&mut self.start[self.filled..])).await?;
+        }
+        let request = self.receive(from).await?;
         (self.filled, self.due) = (0, None);
         Ok(request)
     }
 
     async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<Request, Close> {
-        while self.filled < START_LEN {
-            self.filled += read(from.read(&mut self.start[self.filled..])).await?;
-        }
         let rest = match &mut self.rest {
             Some(rest) => rest,
             None => self.rest.insert(begin(&self.budget, &self.start)?),
@@ -119,17 +118,29 @@ impl Requests {
         if let Some(acquiring) = &mut rest.acquiring {
             let memory = acquiring.await.map_err(|_| Close::Gone)?;
             (rest.memory, rest.acquiring) = (Some(memory), None);
+            // The wait for memory was not the client's.
+            self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
         }
         while rest.bytes.len() < rest.len {
             let missing = rest.len - rest.bytes.len();
             if rest.bytes.len() == rest.bytes.capacity() {
-                rest.bytes.reserve(missing.min(rest.bytes.len().max(PROMISE_BYTES_MAX)));
+                let room = if rest.bytes.is_empty() { rest.len.min(PROMISE_BYTES_MAX) } else { rest.len };
+                let received = std::mem::replace(&mut rest.bytes, BytesMut::with_capacity(room));
+                rest.bytes.put_slice(&received);
             }
-            read(from.read_buf(&mut (&mut rest.bytes).limit(missing))).await?;
+            in_time(self.due, from.read_buf(&mut (&mut rest.bytes).limit(missing))).await?;
         }
         let Rest { api, version, bytes, memory, .. } = self.rest.take().ok_or(Close::Gone)?;
         parse(api, version, bytes, memory)
     }
+}
+
+async fn in_time(
+    due: Option<Instant>,
+    reading: impl Future<Output = std::io::Result<usize>>,
+) -> Result<usize, Close> {
+    let received = timeout_at(due.unwrap_or_else(Instant::now), read(reading)).await;
+    received.map_err(|_| Close::refused("a request took too long to arrive"))?
 }
 
 async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<usize, Close> {
@@ -162,14 +173,7 @@ fn begin(budget: &Budget, start: &[u8; START_LEN]) -> Result<Rest, Close> {
             api.name
         )));
     };
-    let mut rest = Rest {
-        api,
-        version,
-        len,
-        bytes: BytesMut::with_capacity(len.min(PROMISE_BYTES_MAX)),
-        acquiring: None,
-        memory: None,
-    };
+    let mut rest = Rest { api, version, len, bytes: BytesMut::new(), acquiring: None, memory: None };
     // What fits a hello is nothing to wait for; but records take their part of the memory along.
     if key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
         match Arc::clone(memory).try_acquire_many_owned(len as u32) {

@@ -7,7 +7,7 @@ use quire_protocol::ErrorCode;
 
 use super::client::Client;
 use super::errors::{self, About};
-use super::metadata::{node, text};
+use super::metadata::text;
 use crate::error::RequestError;
 use crate::handlers::groups;
 
@@ -39,19 +39,15 @@ pub(super) async fn find(
 }
 
 async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
-    let coordinator = Coordinator::default().with_node_id((-1).into()).with_port(-1);
+    let coordinator = Coordinator::default().with_node_id((-1).into()).with_port(-1).with_error_message(None);
     let found = match key_type {
         OF_GROUP => groups::coordinator_of(&client.caller, &key).await,
         // At once and for good: a producer that is told "later" waits for ever.
         _ => Err(RequestError::new(ErrorCode::InvalidRequest, "transactions are not supported")),
     };
     match found {
-        Ok(place) => match client.address_of(place.leader) {
-            Some((host, port)) => coordinator
-                .with_key(key)
-                .with_node_id(node(place.leader))
-                .with_host(StrBytes::from_string(host))
-                .with_port(port.into()),
+        Ok(place) => match client.endpoint(&client.caller.context.metadata.image(), place.leader) {
+            Some(at) => coordinator.with_key(key).with_node_id(at.id).with_host(at.host).with_port(at.port),
             None => coordinator.with_key(key).with_error_code(errors::COORDINATOR_NOT_AVAILABLE),
         },
         Err(error) => coordinator

@@ -8,19 +8,22 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::client::Client;
+use super::client::{Client, Listener};
 use super::connection;
-use crate::config::{KafkaListen, reachable};
 use crate::handlers::context::Context;
 
 /// Serves clients until the broker stops. Dropping the future cuts them off.
-pub(super) async fn serve(listener: TcpListener, listen: KafkaListen, context: Arc<Context>) {
-    let slots = Arc::new(Semaphore::new(limits::KAFKA_CONNECTIONS_MAX));
+pub(super) async fn serve(
+    socket: TcpListener,
+    listener: Arc<Listener>,
+    slots: Arc<Semaphore>,
+    context: Arc<Context>,
+) {
     let mut connections = JoinSet::new();
     let mut stopping = context.stopping.clone();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = socket.accept() => accepted,
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 continue;
@@ -40,29 +43,25 @@ pub(super) async fn serve(listener: TcpListener, listen: KafkaListen, context: A
             context.metrics.connections_refused.increment(1);
             continue;
         };
-        let Ok(client) = welcome(&stream, address, &listen, &context) else { continue };
+        let Ok(client) = welcome(&stream, address, &listener, &context) else { continue };
         let alive = (context.connections.enter(), context.streams.enter());
         connections.spawn(async move {
             let _held = (slot, alive);
             connection::serve(stream, client).await;
         });
     }
-    drop(listener);
+    drop(socket);
     while connections.join_next().await.is_some() {}
 }
 
 fn welcome(
     stream: &TcpStream,
     address: SocketAddr,
-    listen: &KafkaListen,
+    listener: &Arc<Listener>,
     context: &Arc<Context>,
 ) -> std::io::Result<Client> {
     // Answers are written whole: nothing is gained by holding back their ends.
     stream.set_nodelay(true)?;
-    let reached_at = match &listen.advertise {
-        Some(told) => told.clone(),
-        None => reachable(stream.local_addr()?),
-    };
-    tracing::debug!(%address, listener = listen.name, "Kafka client connected");
-    Ok(Client::new(Arc::clone(context), listen.principal.clone(), address, reached_at))
+    tracing::debug!(%address, listener = listener.listen.name, "Kafka client connected");
+    Ok(Client::new(Arc::clone(context), Arc::clone(listener), address, stream.local_addr()?))
 }

@@ -16,6 +16,7 @@ use quire_engine::group::classic::request::{
 };
 use quire_engine::group::records::{Generation, MemberProtocol};
 use quire_engine::group::request::{Asker, Request, Response};
+use quire_protocol::limits;
 
 use super::client::Client;
 use super::errors;
@@ -29,6 +30,7 @@ const NAMES_PROTOCOL_TYPE: i16 = 7;
 const SKIPS_ASSIGNMENT: i16 = 9;
 /// From this version on several members leave at once.
 const LEAVES_MANY: i16 = 3;
+const INVALID_SESSION_TIMEOUT: i16 = 26;
 
 /// Waits for the group's next generation.
 pub(super) async fn join(
@@ -68,11 +70,19 @@ pub(super) async fn join(
             .with_protocol_name(no_protocol.clone())
             .with_member_id(member)
     };
+    // The answer has no place for another session than the member asked for.
+    if !(limits::GROUP_SESSION_MIN..=limits::GROUP_SESSION_MAX).contains(&session) {
+        return failed(INVALID_SESSION_TIMEOUT, member);
+    }
     match ask(client, &asked.group_id, ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR, member),
         Err(Refused::Refusal(GroupRefusal::MemberIdRequired { member })) => {
             failed(errors::MEMBER_ID_REQUIRED, text(&member))
+        }
+        // Its instance id belongs to another principal: joining again would not help.
+        Err(Refused::Refusal(GroupRefusal::NotItsPrincipal { .. })) if member.is_empty() => {
+            failed(errors::GROUP_AUTHORIZATION_FAILED, member)
         }
         Err(refused) => failed(refused.number(), member),
     }

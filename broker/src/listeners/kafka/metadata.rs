@@ -4,7 +4,6 @@
 //! forwards what only the controller decides.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -12,7 +11,8 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::messages::{
-    BrokerId as NodeId, DescribeClusterResponse, MetadataRequest, MetadataResponse, TopicName,
+    BrokerId as NodeId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest, MetadataResponse,
+    TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::CreateTopic;
@@ -20,24 +20,31 @@ use quire_engine::controller::image::{self, Image, Operation, Topic};
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, TopicId, TopicPartition};
 use uuid::Uuid;
 
+use super::addresses::Endpoint;
 use super::client::Client;
 use super::errors::{self, About};
-use crate::handlers::{access, topics};
+use super::{operations, topics};
+use crate::handlers::access;
 
 /// From this version on a client says whether a topic that it names may be created.
 const ASKS_FOR_CREATION: i16 = 4;
+/// From this version on a topic that is not found by its id has no name.
+const OMITS_NAMES: i16 = 12;
+/// The kind of endpoint that clients use; controllers have none of their own.
+const OF_BROKERS: i8 = 1;
+const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 
 /// Answers each topic by itself.
 pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
     let may_create = asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION;
-    let topics = match asked.topics {
+    let mut topics = match asked.topics {
         Some(topics) if version > 0 || !topics.is_empty() => {
             // A name repeated thousands of times is answered once, or the answer would be far longer than the request.
             let mut seen = BTreeSet::new();
             let mut described = Vec::new();
             for topic in topics {
-                if seen.insert((topic.topic_id, topic.name.clone())) {
-                    described.push(describe_one(client, topic, may_create).await);
+                if seen.insert(name_of(&topic).ok_or(topic.topic_id)) {
+                    described.push(describe_one(client, topic, may_create, version).await);
                 }
             }
             described
@@ -47,11 +54,17 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
             let visible = image
                 .topics()
                 .filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-            visible.map(|topic| describe_known(client, topic)).collect()
+            visible.map(|topic| describe_known(client, &image, topic)).collect()
         }
     };
     let image = client.caller.context.metadata.image();
-    let brokers = listed(client, &image).map(|(id, host, port, rack)| {
+    if asked.include_topic_authorized_operations {
+        for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
+            topic.topic_authorized_operations =
+                operations::on_topic(client, &image, topic.name.as_ref().map_or("", |name| name.as_str()));
+        }
+    }
+    let brokers = listed(client, &image, false).map(|Endpoint { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
     MetadataResponse::default()
@@ -59,47 +72,77 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
         .with_cluster_id(Some(text(&client.caller.context.identity.cluster_id)))
         .with_controller_id(node(client.caller.context.identity.broker))
         .with_topics(topics)
+        .with_cluster_authorized_operations(on_cluster(
+            client,
+            &image,
+            asked.include_cluster_authorized_operations,
+        ))
 }
 
-pub(super) fn describe_cluster(client: &Client) -> DescribeClusterResponse {
+pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
+    if asked.endpoint_type != OF_BROKERS {
+        return DescribeClusterResponse::default()
+            .with_error_code(MISMATCHED_ENDPOINT_TYPE)
+            .with_error_message(Some(text("this is a broker: use --bootstrap-server")));
+    }
     let image = client.caller.context.metadata.image();
-    let brokers = listed(client, &image).map(|(id, host, port, rack)| {
-        DescribeClusterBroker::default().with_broker_id(id).with_host(host).with_port(port).with_rack(rack)
-    });
+    let brokers =
+        listed(client, &image, asked.include_fenced_brokers).map(|Endpoint { id, host, port, rack }| {
+            let is_fenced = asked.include_fenced_brokers && !image.is_active(BrokerId(id.0 as u32));
+            DescribeClusterBroker::default()
+                .with_broker_id(id)
+                .with_host(host)
+                .with_port(port)
+                .with_rack(rack)
+                .with_is_fenced(is_fenced)
+        });
     DescribeClusterResponse::default()
+        .with_cluster_authorized_operations(on_cluster(
+            client,
+            &image,
+            asked.include_cluster_authorized_operations,
+        ))
         .with_cluster_id(text(&client.caller.context.identity.cluster_id))
         .with_controller_id(node(client.caller.context.identity.broker))
         .with_brokers(brokers.collect())
 }
 
-/// The brokers that the client can connect to.
+fn on_cluster(client: &Client, image: &Image, is_wanted: bool) -> i32 {
+    if is_wanted { operations::on_cluster(client, image) } else { i32::MIN }
+}
+
+/// The brokers that the client can connect to. Tools ask each of them, and would wait for one that is away.
 fn listed<'a>(
     client: &'a Client,
     image: &'a Image,
-) -> impl Iterator<Item = (NodeId, StrBytes, i32, Option<StrBytes>)> + 'a {
-    image.brokers().filter_map(|broker| {
-        let (host, port) = client.address_of(broker.id)?;
-        let rack = Some(broker.rack.as_str()).filter(|rack| !rack.is_empty()).map(text);
-        Some((node(broker.id), StrBytes::from_string(host), port.into(), rack))
-    })
+    with_fenced: bool,
+) -> impl Iterator<Item = Endpoint> + 'a {
+    let own = client.caller.context.identity.broker;
+    let there = image.brokers().filter(move |broker| with_fenced || broker.is_active() || broker.id == own);
+    there.filter_map(|broker| client.endpoint(image, broker.id))
+}
+
+/// `None` if the topic is named by its id. Java sends an empty name then, others none.
+fn name_of(asked: &MetadataRequestTopic) -> Option<TopicName> {
+    asked.name.clone().filter(|name| !name.is_empty() || asked.topic_id.is_nil())
 }
 
 async fn describe_one(
     client: &Client,
     asked: MetadataRequestTopic,
     may_create: bool,
+    version: i16,
 ) -> MetadataResponseTopic {
     let image = client.caller.context.metadata.image();
-    let Some(name) = asked.name else {
+    let Some(name) = name_of(&asked) else {
         let known = image.topic(topic_id(asked.topic_id));
         let visible = known.filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
         return match visible {
-            Some(topic) => describe_known(client, topic),
+            Some(topic) => describe_known(client, &image, topic),
             None => MetadataResponseTopic::default()
                 .with_error_code(errors::UNKNOWN_TOPIC_ID)
                 .with_topic_id(asked.topic_id)
-                // Versions before 12 have no way to leave it out.
-                .with_name(Some(TopicName::default())),
+                .with_name((version < OMITS_NAMES).then(TopicName::default)),
         };
     };
     let failed =
@@ -108,36 +151,33 @@ async fn describe_one(
         return failed(errors::TOPIC_AUTHORIZATION_FAILED);
     }
     if let Some(topic) = image.topic_named(&name) {
-        return describe_known(client, topic);
+        return describe_known(client, &image, topic);
     }
     let is_wanted = may_create && client.caller.context.config.additions().kafka.auto_create_topics;
     let may_manage = || access::is_allowed(&image, &client.caller.principal, Operation::Manage, &name);
     if !is_wanted || !may_manage() {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }
-    match create(client, &name).await {
-        Ok(topic) => describe_known(client, &topic),
-        Err(number) => failed(number),
-    }
-}
-
-/// Creates a topic that a client named.
-async fn create(client: &Client, name: &str) -> Result<Arc<Topic>, i16> {
     let create = CreateTopic {
-        name: name.to_owned(),
-        partitions: client.caller.context.config.additions().kafka.default_partitions,
+        name: name.to_string(),
+        partitions: topics::default_partitions(client),
         ..CreateTopic::default()
     };
-    match topics::create(&client.caller, create).await {
-        Ok(topic) => Ok(topic),
-        // Another client named it at the same time; its partitions are being opened.
-        Err(error) if error.code == ErrorCode::TopicAlreadyExists => Err(errors::LEADER_NOT_AVAILABLE),
-        Err(error) => Err(errors::number(error.code, About::Topic)),
+    match topics::create_usable(client, create, None).await {
+        Ok(topic) => describe_known(client, &image, &topic),
+        Err(error) => failed(match error.code {
+            // Another client named it at the same time; its partitions are being opened.
+            ErrorCode::TopicAlreadyExists => errors::LEADER_NOT_AVAILABLE,
+            // The internal topic, which comes with the first group.
+            ErrorCode::NotPossible => errors::UNKNOWN_TOPIC_OR_PARTITION,
+            code => errors::number(code, About::Topic),
+        }),
     }
 }
 
-fn describe_known(client: &Client, topic: &Topic) -> MetadataResponseTopic {
-    let partitions = topic.partitions.iter().map(|partition| describe_partition(client, topic.id, partition));
+fn describe_known(client: &Client, image: &Image, topic: &Topic) -> MetadataResponseTopic {
+    let partitions =
+        topic.partitions.iter().map(|partition| describe_partition(client, image, topic.id, partition));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(text(&topic.name))))
         .with_topic_id(uuid(topic.id))
@@ -147,13 +187,15 @@ fn describe_known(client: &Client, topic: &Topic) -> MetadataResponseTopic {
 
 fn describe_partition(
     client: &Client,
+    image: &Image,
     topic: TopicId,
     partition: &image::Partition,
 ) -> MetadataResponsePartition {
-    let nodes = |brokers: &[BrokerId]| brokers.iter().map(|broker| node(*broker)).collect::<Vec<_>>();
+    let offline =
+        partition.replicas.iter().copied().filter(|id| !image.is_active(*id) || !client.reaches(image, *id));
     let (leader, error) = match partition.leader {
         None => (None, errors::LEADER_NOT_AVAILABLE),
-        Some(leader) if client.address_of(leader).is_none() => (None, errors::LISTENER_NOT_FOUND),
+        Some(leader) if !client.reaches(image, leader) => (None, errors::LISTENER_NOT_FOUND),
         Some(leader) => {
             let id = TopicPartition { topic, partition: partition.index };
             let is_ours = leader == client.caller.context.identity.broker;
@@ -170,7 +212,12 @@ fn describe_partition(
         .with_leader_id(leader.map_or(NodeId(-1), node))
         .with_leader_epoch(partition.leader_epoch.0 as i32)
         .with_replica_nodes(nodes(&partition.replicas))
+        .with_offline_replicas(offline.map(node).collect())
         .with_isr_nodes(nodes(&partition.in_sync))
+}
+
+pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<NodeId> {
+    brokers.iter().copied().map(node).collect()
 }
 
 pub(super) fn node(broker: BrokerId) -> NodeId {

@@ -8,23 +8,31 @@
 //! | `api.rs` | the table of what is served, and the dispatch |
 //! | `shape.rs`, `shapes/` | checks bytes from strangers before they are decoded |
 //! | `errors.rs` | Kafka's numbers for our errors |
+//! | `addresses.rs` | where clients find each broker |
 //! | all others | one kind of request each |
 
+mod addresses;
 mod api;
 mod client;
 mod commits;
+mod configs;
 mod connection;
+mod consumer_protocol;
+mod epochs;
 mod errors;
 mod fetch;
 mod frames;
+mod group_admin;
 mod groups;
 mod listener;
 mod members;
 mod metadata;
 mod offsets;
+mod operations;
 mod partitions;
 mod produce;
 mod producers;
+mod replicas;
 mod shape;
 mod shapes;
 mod topics;
@@ -34,18 +42,26 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
+use quire_engine::controller::image::KafkaAddress;
+use quire_storage::disk::Disk;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::config::KafkaListen;
+use crate::config::{Config, KafkaListen};
 use crate::handlers::context::Context;
 use crate::threads;
+
+/// Connections that may wait to be accepted: after a restart all clients come at once.
+const BACKLOG: u32 = 4096;
 
 /// A socket that clients can connect to already.
 #[derive(Debug)]
 pub(crate) struct KafkaListener {
     listener: TcpListener,
     listen: KafkaListen,
+    /// Where other brokers send its clients.
+    pub(crate) advertised: KafkaAddress,
 }
 
 /// The running listener. Its clients are cut off when this is dropped.
@@ -54,9 +70,14 @@ pub(crate) struct KafkaServer(JoinHandle<()>);
 
 impl KafkaListener {
     /// # Errors
-    /// If the address can not be listened on.
-    pub(crate) async fn bind(listen: KafkaListen) -> io::Result<KafkaListener> {
-        Ok(KafkaListener { listener: TcpListener::bind(listen.address).await?, listen })
+    /// If the address cannot be listened on, or other brokers could not send clients there.
+    pub(crate) fn bind(listen: KafkaListen, config: &Config) -> io::Result<KafkaListener> {
+        let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(listen.address)?;
+        let advertised =
+            addresses::advertised(&listen, socket.local_addr()?, config).map_err(io::Error::other)?;
+        Ok(KafkaListener { listener: socket.listen(BACKLOG)?, listen, advertised })
     }
 
     /// Where it listens.
@@ -66,10 +87,30 @@ impl KafkaListener {
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
+}
 
-    pub(crate) fn serve(self, context: Arc<Context>) -> KafkaServer {
-        KafkaServer(threads::spawn_task("kafka", listener::serve(self.listener, self.listen, context)))
+/// Serves the clients of all listeners.
+pub(crate) fn serve(
+    listeners: Vec<KafkaListener>,
+    context: &Arc<Context>,
+    disk: &Arc<dyn Disk>,
+) -> Vec<KafkaServer> {
+    if listeners.is_empty() {
+        return Vec::new();
     }
+    let advertised = listeners.iter().map(|listener| listener.advertised.clone()).collect();
+    let mut tasks =
+        vec![threads::spawn_task("kafka-addresses", addresses::keep_known(Arc::clone(context), advertised))];
+    let slots = Arc::new(Semaphore::new(context.config.additions().kafka.connections_max));
+    for KafkaListener { listener: socket, listen, advertised } in listeners {
+        let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
+        let listener = Arc::new(client::Listener { listen, advertised, metrics, disk: Arc::clone(disk) });
+        tasks.push(threads::spawn_task(
+            "kafka",
+            listener::serve(socket, listener, Arc::clone(&slots), Arc::clone(context)),
+        ));
+    }
+    tasks.into_iter().map(KafkaServer).collect()
 }
 
 impl KafkaServer {

@@ -6,17 +6,21 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use quire_engine::controller::image::Operation;
-use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{Offset, Timestamp, TopicId};
 use uuid::Uuid;
 
 use super::client::Client;
 use super::errors::{self, About};
 use super::partitions::{self, Named};
+use crate::error::RequestError;
+use crate::handlers::context::Context;
 use crate::handlers::offsets::{self, Found};
 use crate::shard::PartitionHandle;
 
 /// The first version whose answers have a leader epoch.
 const HAS_EPOCH: i16 = 4;
+/// The first version whose clients know the error of a leader that has just begun.
+const KNOWS_UNAVAILABLE_OFFSETS: i16 = 5;
 /// Times that stand for something else.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -37,7 +41,12 @@ pub(super) async fn list(client: &Client, asked: ListOffsetsRequest, version: i1
         for partition in partitions {
             answers.push(match found {
                 Ok(topic) => {
-                    let answer = answer(client, topic, &partition).await;
+                    let mut answer = answer(client, topic, &partition).await;
+                    if version < KNOWS_UNAVAILABLE_OFFSETS
+                        && answer.error_code == errors::OFFSET_NOT_AVAILABLE
+                    {
+                        answer.error_code = errors::LEADER_NOT_AVAILABLE;
+                    }
                     if version < HAS_EPOCH { answer.with_leader_epoch(-1) } else { answer }
                 }
                 Err(number) => refused(&partition, number),
@@ -59,15 +68,11 @@ async fn answer(
     topic: TopicId,
     asked: &ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
-    let id = TopicPartition { topic, partition: PartitionIndex(asked.partition_index as u32) };
-    let partition = match client.caller.context.partitions.find(id) {
+    let id = partitions::partition(topic, asked.partition_index);
+    let partition = match partitions::led(client, id, asked.current_leader_epoch) {
         Ok(partition) => partition,
-        // A leader that is asked for anything says so in this way; only an end that it does not know yet is another matter.
-        Err(error) => return refused(asked, errors::number(error.code, About::Fetch)),
+        Err(number) => return refused(asked, number),
     };
-    if let Err(number) = partitions::check_epoch(&partition, asked.current_leader_epoch) {
-        return refused(asked, number);
-    }
     match find(client, &partition, asked.timestamp).await {
         Ok(None) => refused(asked, errors::NONE),
         Ok(Some(Found { offset, timestamp })) => {
@@ -86,31 +91,44 @@ async fn answer(
 async fn find(client: &Client, partition: &PartitionHandle, time: i64) -> Result<Option<Found>, i16> {
     let context = &*client.caller.context;
     let at = |offset: Offset| Ok(Some(Found { offset, timestamp: Timestamp::NONE }));
-    let number = |error: crate::error::RequestError| errors::number(error.code, About::Offsets);
+    let number = |error: RequestError| errors::number(error.code, About::Offsets);
     if matches!(time, EARLIEST | EARLIEST_LOCAL) {
         return at(partition.reader().log_start());
     }
     offsets::end_is_known(partition).map_err(number)?;
-    let sought = match time {
-        LATEST => return at(partition.reader().high_watermark()),
-        // Nothing is kept elsewhere.
-        LATEST_TIERED => return Ok(None),
-        OF_MAX_TIMESTAMP => match partition.reader().max_timestamp() {
-            Some(latest) => latest,
-            None => return Ok(None),
-        },
-        time if time < 0 => return Err(errors::INVALID_REQUEST),
-        time => Timestamp(time),
-    };
-    let found = offsets::at_time(context, partition, sought).await.map_err(number)?;
-    let is_there = found.timestamp != Timestamp::NONE;
     match time {
-        // The record with it is not committed yet.
-        OF_MAX_TIMESTAMP
-            if !is_there && partition.reader().high_watermark() > partition.reader().log_start() =>
-        {
-            Err(errors::OFFSET_NOT_AVAILABLE)
-        }
-        _ => Ok(is_there.then_some(found)),
+        LATEST => at(partition.reader().high_watermark()),
+        // Nothing is kept elsewhere.
+        LATEST_TIERED => Ok(None),
+        OF_MAX_TIMESTAMP => with_max_timestamp(context, partition).await.map_err(number),
+        ..0 => Err(errors::INVALID_REQUEST),
+        time => first_at(context, partition, time).await.map_err(number),
     }
+}
+
+async fn first_at(
+    context: &Context,
+    partition: &PartitionHandle,
+    time: i64,
+) -> Result<Option<Found>, RequestError> {
+    let found = offsets::at_time(context, partition, Timestamp(time)).await?;
+    Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
+}
+
+/// The log's latest timestamp may be of a record that is deleted or not committed yet. Then the latest readable one is found by halving.
+async fn with_max_timestamp(
+    context: &Context,
+    partition: &PartitionHandle,
+) -> Result<Option<Found>, RequestError> {
+    let (mut low, mut high) = (0, partition.reader().max_timestamp().map_or(-1, |latest| latest.0));
+    let (mut sought, mut best) = (high, None);
+    while low <= high {
+        match first_at(context, partition, sought).await? {
+            Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
+            Some(found) => (low, best) = (found.timestamp.0.max(sought) + 1, Some(found)),
+            None => high = sought - 1,
+        }
+        sought = i64::midpoint(low, high);
+    }
+    Ok(best)
 }

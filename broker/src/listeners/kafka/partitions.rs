@@ -2,11 +2,11 @@
 
 use kafka_protocol::messages::TopicName;
 use quire_engine::controller::image::Operation;
-use quire_protocol::{LeaderEpoch, TopicId};
+use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition, is_internal_topic};
 use uuid::Uuid;
 
 use super::client::Client;
-use super::errors;
+use super::errors::{self, About};
 use super::metadata::topic_id;
 use crate::handlers::access;
 use crate::shard::PartitionHandle;
@@ -48,6 +48,38 @@ pub(super) fn resolve(client: &Client, named: Named<'_>, operation: Operation) -
         return Err(errors::TOPIC_AUTHORIZATION_FAILED);
     }
     topic.map(|topic| topic.id).ok_or(unknown)
+}
+
+/// As [`resolve`], to write or read records. Those of the internal topic are written by brokers alone, and not in Kafka's format.
+pub(super) fn resolve_records(
+    client: &Client,
+    named: Named<'_>,
+    operation: Operation,
+) -> Result<TopicId, i16> {
+    let id = resolve(client, named, operation)?;
+    let is_internal =
+        client.caller.context.metadata.image().topic(id).is_some_and(|topic| is_internal_topic(&topic.name));
+    match (is_internal, operation) {
+        (false, _) => Ok(id),
+        (true, Operation::Produce) => Err(errors::INVALID_TOPIC),
+        (true, _) => Err(errors::TOPIC_AUTHORIZATION_FAILED),
+    }
+}
+
+/// A negative index becomes one that no topic has.
+pub(super) fn partition(topic: TopicId, index: i32) -> TopicPartition {
+    TopicPartition { topic, partition: PartitionIndex(index as u32) }
+}
+
+/// A partition that this broker leads, in the leadership that the client knows.
+pub(super) fn led(client: &Client, id: TopicPartition, known_epoch: i32) -> Result<PartitionHandle, i16> {
+    let partition = client
+        .caller
+        .context
+        .partitions
+        .find(id)
+        .map_err(|error| errors::number(error.code, About::Fetch))?;
+    check_epoch(&partition, known_epoch).map(|()| partition)
 }
 
 /// Whether the client knows the current leadership; −1 is no matter.

@@ -1,19 +1,26 @@
 //! Produce: one batch a partition, each handed to its shard before the next request is read.
 
-use std::future::Future;
-use std::time::{Duration, Instant};
+pub(super) mod first_batches;
+pub(super) mod request;
 
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use kafka_protocol::messages::ProduceResponse;
+use kafka_protocol::messages::produce_response::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
+};
 use quire_engine::controller::image::Operation;
-use quire_protocol::batch::{self, Compression};
+use quire_protocol::batch::{self, BatchHeader, Compression};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
+use super::addresses::{Endpoint, NewLeader};
 use super::api::{self, Answer, Head};
 use super::client::Client;
 use super::errors::{self, About};
@@ -21,9 +28,13 @@ use super::frames::{Close, Request};
 use super::metadata::text;
 use super::partitions::{self, Named};
 use crate::error::RequestError;
-use crate::handlers::produce;
-use crate::shard::{self, Collected, OnceReply, ProduceReply, Reply};
+use crate::handlers::produce::{self, Appender, Batch};
+use crate::shard::{Collected, OnceReply, ProduceReply, Reply};
+use first_batches::FirstBatches;
+use request::Target;
 
+/// From this version on errors name the new leader.
+const HAS_NEW_LEADER: i16 = 10;
 /// From this version on batches may be compressed with zstd.
 const ALLOWS_ZSTD: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
@@ -49,6 +60,7 @@ impl From<RequestError> for Refusal {
 /// A batch on its way: refused before it reached its shard, or with it.
 struct Sent {
     index: i32,
+    id: Result<TopicPartition, i16>,
     refusal: Option<Refusal>,
     /// Whether the log stamps its records.
     has_append_time: bool,
@@ -66,31 +78,38 @@ pub(super) async fn start<'a>(
             head.version
         )));
     }
-    let asked: ProduceRequest = api::decode(&mut request)?;
+    let asked = request::parse(api::checked(&mut request)?, head.version)
+        .ok_or_else(|| Close::refused("malformed Produce request"))?;
     let acks = match asked.acks {
         -1 => Some(Acks::All),
         0 => Some(Acks::None),
         1 => Some(Acks::Leader),
         _ => None,
     };
-    let count = asked.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
-    let (collected, slots) = Collected::new(count);
-    let mut slots = slots.into_iter();
-    let mut sender = Sender { client, version: head.version, acks, memory: request.memory };
-    let mut topics = Vec::with_capacity(asked.topic_data.len());
-    for mut topic in asked.topic_data {
-        let found = partitions::resolve(client, Named::of(&topic.name, topic.topic_id), Operation::Produce);
-        let mut sent = Vec::with_capacity(topic.partition_data.len());
-        for (data, slot) in std::mem::take(&mut topic.partition_data).into_iter().zip(slots.by_ref()) {
-            sent.push(sender.send(found, data, slot).await);
-        }
-        topics.push((topic, sent));
-    }
-    let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
     let received = Instant::now();
+    let mut memory = request.memory.expect("records are received into memory that was taken for them");
+    let mut first_batches = client.first_batches.lock().await;
+    first_batches.expire(received);
+    let mut checker = Checker {
+        client,
+        version: head.version,
+        acks,
+        memory: &mut memory,
+        first_batches: &mut first_batches,
+        passed: Vec::new(),
+    };
+    let topics: Vec<_> =
+        asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
+    // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
+    let passed = checker.passed;
+    let (collected, slots) = Collected::new(passed.len());
+    send(passed, slots).await;
+    // The client's time limits the wait for other replicas only.
+    let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
+    let wait =
+        if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
     Ok(async move {
-        // With acks = 0 there is nothing to be told but a failure, which does not take long.
-        let _ = timeout(wait, collected.complete()).await;
+        let _ = timeout_at(received + wait, collected.complete()).await;
         let replies = collected.take();
         let metrics = &client.caller.context.metrics;
         metrics
@@ -100,77 +119,89 @@ pub(super) async fn start<'a>(
         if acks == Some(Acks::None) {
             return silent(&topics, &replies).map(|()| None);
         }
-        head.encode(&respond(topics, replies)).map(Some)
+        head.encode(&respond(client, head.version, topics, replies)).map(Some)
     })
 }
 
-/// Who sends the batches of one request.
-struct Sender<'a> {
+async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
+    for ((appender, batch), slot) in batches.into_iter().zip(slots) {
+        // A shard that has ended leaves the answer's place empty.
+        let _ = appender.append(batch, Reply::Once(slot)).await;
+    }
+}
+
+/// Checks the batches of one request.
+struct Checker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
     /// What the request occupies; each batch takes its part along.
-    memory: Option<OwnedSemaphorePermit>,
+    memory: &'b mut OwnedSemaphorePermit,
+    first_batches: &'b mut FirstBatches,
+    passed: Vec<(Appender<'a>, Batch)>,
 }
 
-impl Sender<'_> {
-    async fn send(
-        &mut self,
-        topic: Result<TopicId, i16>,
-        data: PartitionProduceData,
-        slot: OnceReply,
-    ) -> Sent {
-        let index = data.index;
-        let mut sent = Sent { index, refusal: None, has_append_time: false };
-        match self.try_send(topic, data, slot).await {
-            Ok(has_append_time) => sent.has_append_time = has_append_time,
-            Err(refusal) => {
+impl Checker<'_, '_> {
+    fn topic(&mut self, target: Target, batches: Vec<(i32, BytesMut)>) -> (Target, Vec<Sent>) {
+        let found =
+            partitions::resolve_records(self.client, Named::of(&target.name, target.id), Operation::Produce);
+        let sent = batches.into_iter().map(|(index, bytes)| {
+            let id = found.map(|topic| partitions::partition(topic, index));
+            let checked = self.batch((&target, index), id, bytes);
+            if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
-                sent.refusal = Some(refusal);
             }
-        }
-        sent
+            Sent {
+                index,
+                id,
+                has_append_time: matches!(checked, Ok(MessageTimestampType::LogAppendTime)),
+                refusal: checked.err(),
+            }
+        });
+        let sent = sent.collect();
+        (target, sent)
     }
 
-    /// Whether the log stamps the records.
-    async fn try_send(
+    fn batch(
         &mut self,
-        topic: Result<TopicId, i16>,
-        data: PartitionProduceData,
-        slot: OnceReply,
-    ) -> Result<bool, Refusal> {
-        let context = &self.client.caller.context;
+        to: (&Target, i32),
+        id: Result<TopicPartition, i16>,
+        mut bytes: BytesMut,
+    ) -> Result<MessageTimestampType, Refusal> {
+        let caller = &self.client.caller;
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
-        let id = TopicPartition { topic: topic?, partition: PartitionIndex(data.index as u32) };
-        let partition = context.partitions.find(id)?;
-        let config = partition.config();
-        let records = data.records.unwrap_or_default();
-        produce::check_len(records.len(), config.message_bytes_max)?;
-        let mut bytes = records.to_vec();
+        produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send anything there.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
-        let (header, _) = produce::check(&bytes)?;
+        let found = id.map_err(Refusal::from).and_then(|id| Ok(caller.context.partitions.find(id)?));
+        if found.is_err()
+            && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
+        {
+            self.first_batches.refused(Instant::now(), to, &numbering);
+        }
+        let partition = found?;
+        let config = partition.config();
+        produce::check_len(bytes.len(), config.message_bytes_max)?;
+        let (header, numbering) = produce::check(&bytes)?;
         if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        context.metrics.produce_records.increment(header.record_count.into());
-        context.metrics.produce_bytes.increment(bytes.len() as u64);
-        let permit = self.memory.as_mut().and_then(|memory| memory.split(bytes.len()));
-        let request = shard::ProduceRequest {
-            header,
-            batch: bytes,
-            leader_epoch: partition.leader_epoch(),
-            acks,
-            permit: permit.expect("the batch is a part of the request"),
-            reply: Reply::Once(slot),
-        };
-        partition.produce(request).await.map_err(|refused| refused.0)?;
-        Ok(config.timestamp_type == MessageTimestampType::LogAppendTime)
+        if numbering.is_some_and(|numbering| !self.first_batches.admit(to, &numbering)) {
+            return Err(RequestError::new(
+                ErrorCode::NotLeader,
+                "the producer's first batch was refused, and must come first",
+            )
+            .into());
+        }
+        let permit = self.memory.split(bytes.len()).expect("the batch is a part of the request");
+        self.passed
+            .push((Appender::new(caller, partition, acks), Batch { header, bytes: bytes.to_vec(), permit }));
+        Ok(config.timestamp_type)
     }
 }
 
 /// With acks = 0 a failure can only be told by closing the connection.
-fn silent(topics: &[(TopicProduceData, Vec<Sent>)], replies: &[Option<ProduceReply>]) -> Result<(), Close> {
+fn silent(topics: &[(Target, Vec<Sent>)], replies: &[Option<ProduceReply>]) -> Result<(), Close> {
     let refused = topics.iter().flat_map(|(_, sent)| sent).find_map(|sent| sent.refusal.as_ref());
     let failed = replies.iter().flatten().find_map(|reply| reply.as_ref().err());
     let why = match (refused, failed) {
@@ -182,20 +213,39 @@ fn silent(topics: &[(TopicProduceData, Vec<Sent>)], replies: &[Option<ProduceRep
     Err(Close::refused(format!("a batch sent with acks=0 was not appended: {why}")))
 }
 
+/// `replies` are those of the batches that reached their shards.
 fn respond(
-    topics: Vec<(TopicProduceData, Vec<Sent>)>,
+    client: &Client,
+    version: i16,
+    topics: Vec<(Target, Vec<Sent>)>,
     replies: Vec<Option<ProduceReply>>,
 ) -> ProduceResponse {
-    let mut replies = replies.into_iter();
+    let (mut replies, mut endpoints) = (replies.into_iter(), BTreeMap::new());
+    let mut of_partition = |sent: Sent| {
+        let reply = if sent.refusal.is_none() { replies.next().flatten() } else { None };
+        let id = sent.id.ok().filter(|_| version >= HAS_NEW_LEADER);
+        let mut answer = answer(sent, reply);
+        if let Some(NewLeader { endpoint, epoch }) =
+            id.and_then(|id| client.new_leader(id, answer.error_code))
+        {
+            let Endpoint { id, host, port, rack } = endpoint;
+            answer.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
+            endpoints.insert(
+                id,
+                NodeEndpoint::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack),
+            );
+        }
+        answer
+    };
     let answered = topics.into_iter().map(|(topic, sent)| {
-        let partitions =
-            sent.into_iter().zip(replies.by_ref()).map(|(sent, reply)| answer(sent, reply)).collect();
         TopicProduceResponse::default()
             .with_name(topic.name)
-            .with_topic_id(topic.topic_id)
-            .with_partition_responses(partitions)
+            .with_topic_id(topic.id)
+            .with_partition_responses(sent.into_iter().map(&mut of_partition).collect())
     });
-    ProduceResponse::default().with_responses(answered.collect())
+    ProduceResponse::default()
+        .with_responses(answered.collect())
+        .with_node_endpoints(endpoints.into_values().collect())
 }
 
 fn answer(sent: Sent, reply: Option<ProduceReply>) -> PartitionProduceResponse {

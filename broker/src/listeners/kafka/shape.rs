@@ -13,6 +13,8 @@ use quire_protocol::limits;
 const COST_BYTES_FREE: usize = 1024 * 1024;
 /// Most tagged fields of one structure that the table does not have.
 const UNKNOWN_TAGS_MAX: u32 = 64;
+/// Memory that the decoder may take for one of them (bytes): a node of a tree.
+const UNKNOWN_TAG_COST: usize = 512;
 
 /// The fields of one request.
 #[derive(Debug)]
@@ -168,8 +170,14 @@ pub(super) fn walk(shape: &Shape, version: i16, body: &[u8]) -> Result<(), Shape
 
 /// The length of the tagged fields that `bytes` begin with, none of which is known.
 pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
-    let mut walk =
-        Walk { rest: bytes, version: 0, is_flexible: true, cost_left: 0, items_left: 0, field: "header" };
+    let mut walk = Walk {
+        rest: bytes,
+        version: 0,
+        is_flexible: true,
+        cost_left: usize::MAX,
+        items_left: 0,
+        field: "header",
+    };
     walk.tagged(&[]).ok()?;
     Some(bytes.len() - walk.rest.len())
 }
@@ -247,6 +255,7 @@ impl Walk<'_> {
                 Some(field) => self.field(field)?,
                 None => {
                     unknown += 1;
+                    self.cost_left = self.cost_left.checked_sub(UNKNOWN_TAG_COST).ok_or(Why::Cost)?;
                     self.take(len)?;
                 }
             }

@@ -1,44 +1,51 @@
-//! CreateTopics and DeleteTopics.
+//! CreateTopics, CreatePartitions and DeleteTopics.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
+    BrokerId as NodeId, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
+    CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
-use quire_engine::controller::CreateTopic;
-use quire_engine::controller::image::Topic;
-use quire_protocol::{ErrorCode, topic_config};
+use quire_engine::controller::image::{Operation, Topic};
+use quire_engine::controller::{CreateTopic, Image};
+use quire_protocol::{BrokerId, ErrorCode, TopicId, limits};
 use tokio::time::timeout;
+use uuid::Uuid;
 
 use super::client::Client;
-use super::errors::{self, About};
+use super::configs;
+use super::errors::{self, About, Failure, once_each};
 use super::metadata::{text, topic_id, uuid};
 use crate::error::RequestError;
 use crate::handlers::{access, topics};
 
 /// From this version on topics to delete may be named by their id.
 const DELETES_BY_ID: i16 = 6;
-/// Where a setting comes from: the topic's own, or the default.
-const SOURCE_TOPIC: i8 = 1;
-const SOURCE_DEFAULT: i8 = 5;
+/// How long an answer waits for other brokers to open new partitions. One that has just died never does.
+const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The replicas of each new partition, if the client chose them.
+type Chosen = Option<Vec<Vec<BrokerId>>>;
 
 /// Each topic is answered by itself, once all its partitions can be used.
 pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> CreateTopicsResponse {
-    let mut results = Vec::with_capacity(asked.topics.len());
-    for topic in asked.topics {
-        let name = topic.name.clone();
-        let creating = create_one(client, topic, asked.validate_only);
-        let created = within(asked.timeout_ms, creating).await;
+    let mut results = Vec::new();
+    for (name, topic) in once_each(asked.topics, |topic| topic.name.clone()) {
+        let creating = async { create_one(client, topic?, asked.validate_only).await };
         let result = CreatableTopicResult::default().with_name(name);
-        results.push(match created {
+        results.push(match within(asked.timeout_ms, creating).await {
             Ok(topic) => describe(result, &topic),
-            Err(error) => result
-                .with_error_code(errors::number(error.code, About::Topic))
-                .with_error_message(Some(text(&error.message))),
+            Err(failure) => {
+                result.with_error_code(failure.number).with_error_message(Some(text(&failure.message)))
+            }
         });
     }
     CreateTopicsResponse::default().with_topics(results)
@@ -46,77 +53,154 @@ pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> Creat
 
 async fn create_one(
     client: &Client,
-    asked: CreatableTopic,
+    mut asked: CreatableTopic,
     validate_only: bool,
-) -> Result<std::sync::Arc<Topic>, RequestError> {
-    let invalid = |code, message: &str| Err(RequestError::new(code, message));
-    if !asked.assignments.is_empty() {
-        return invalid(
-            ErrorCode::InvalidRequest,
-            "replicas are placed by the cluster: give counts of partitions and replicas in place of an assignment",
-        );
-    }
-    let partitions = match asked.num_partitions {
-        -1 => client.caller.context.config.additions().kafka.default_partitions,
-        count => match u32::try_from(count) {
-            Ok(count) => count,
-            Err(_) => return invalid(ErrorCode::InvalidPartitionCount, "the partition count is negative"),
-        },
+) -> Result<Arc<Topic>, Failure> {
+    let chosen = chosen(&mut asked)?;
+    let partitions = match (&chosen, asked.num_partitions) {
+        (Some(chosen), _) => chosen.len() as u32,
+        (None, -1) => default_partitions(client),
+        (None, count @ 1..) => count as u32,
+        _ => return Err(Failure::new(errors::INVALID_PARTITIONS, "a topic has at least one partition")),
     };
     let replicas = match asked.replication_factor {
-        -1 => None,
-        count if count > 0 => Some(count as u32),
-        _ => return invalid(ErrorCode::InvalidReplicaCount, "a partition has at least one replica"),
+        -1 => chosen.iter().flatten().next().map(|first| first.len() as u32),
+        count @ 1.. => Some(count as u32),
+        _ => {
+            return Err(Failure::new(
+                errors::INVALID_REPLICATION_FACTOR,
+                "a partition has at least one replica",
+            ));
+        }
     };
-    let given = asked.configs.into_iter().filter(|setting| !is_without_effect(&setting.name));
-    let config = given.filter_map(|setting| Some((setting.name.to_string(), setting.value?.to_string())));
-    let create = CreateTopic {
-        name: asked.name.to_string(),
-        partitions,
-        replicas,
-        config: config.collect(),
-        validate_only,
+    let mut config = BTreeMap::new();
+    for setting in asked.configs {
+        let value =
+            setting.value.ok_or_else(|| Failure::new(errors::INVALID_CONFIG, "a setting has no value"))?;
+        config.insert(setting.name.to_string(), value.to_string());
+    }
+    let create = CreateTopic { name: asked.name.to_string(), partitions, replicas, config, validate_only };
+    let is_chosen = chosen.is_some();
+    create_usable(client, create, chosen).await.map_err(|error| failure(error, is_chosen))
+}
+
+fn chosen(asked: &mut CreatableTopic) -> Result<Chosen, Failure> {
+    if asked.assignments.is_empty() {
+        return Ok(None);
+    }
+    if (asked.num_partitions, asked.replication_factor) != (-1, -1) {
+        return Err(Failure::new(errors::INVALID_REQUEST, "give either counts or an assignment, not both"));
+    }
+    asked.assignments.sort_by_key(|assignment| assignment.partition_index);
+    if !asked.assignments.iter().zip(0..).all(|(assignment, index)| assignment.partition_index == index) {
+        return Err(Failure::new(
+            errors::INVALID_REPLICA_ASSIGNMENT,
+            "partitions are numbered from 0, without a gap",
+        ));
+    }
+    Ok(Some(asked.assignments.iter().map(|assignment| brokers(&assignment.broker_ids)).collect()))
+}
+
+fn brokers(nodes: &[NodeId]) -> Vec<BrokerId> {
+    nodes.iter().map(|node| BrokerId(node.0 as u32)).collect()
+}
+
+fn failure(error: RequestError, is_chosen: bool) -> Failure {
+    match error.code {
+        ErrorCode::InvalidReplicaCount | ErrorCode::UnknownBroker if is_chosen => {
+            Failure::new(errors::INVALID_REPLICA_ASSIGNMENT, error.message)
+        }
+        _ => error.into(),
+    }
+}
+
+/// The cluster's default, or else this broker's.
+pub(super) fn default_partitions(client: &Client) -> u32 {
+    let context = &client.caller.context;
+    context
+        .metadata
+        .image()
+        .topic_defaults()
+        .partitions()
+        .unwrap_or(context.config.additions().kafka.default_partitions)
+}
+
+/// Creates a topic, and returns when other brokers serve it too.
+pub(super) async fn create_usable(
+    client: &Client,
+    create: CreateTopic,
+    chosen: Chosen,
+) -> Result<Arc<Topic>, RequestError> {
+    let topic = topics::create_on(&client.caller, create, chosen).await?;
+    opened_everywhere(client, topic.id).await;
+    Ok(topic)
+}
+
+/// Clients turn to other brokers at once, and some give up where a new topic is not known yet.
+async fn opened_everywhere(client: &Client, id: TopicId) {
+    let is_open = |image: &Arc<Image>| {
+        let Some(topic) = image.topic(id) else { return true };
+        topic
+            .partitions
+            .iter()
+            .all(|partition| partition.in_sync.iter().all(|broker| topic.is_held(partition.index, *broker)))
     };
-    topics::create(&client.caller, create).await
+    let mut changes = client.caller.context.metadata.changes();
+    // The topic exists either way.
+    let _ = timeout(OPENING_TIME_MAX, changes.wait_for(is_open)).await;
 }
 
 fn describe(result: CreatableTopicResult, topic: &Topic) -> CreatableTopicResult {
-    let configs = topic.config.entries().map(|(name, value)| {
-        let is_own = topic.overrides.contains_key(name);
+    let configs = configs::of_topic(topic).into_iter().map(|entry| {
         CreatableTopicConfigs::default()
-            .with_name(text(name))
-            .with_value(Some(text(&value)))
-            .with_config_source(if is_own { SOURCE_TOPIC } else { SOURCE_DEFAULT })
+            .with_name(entry.name.into())
+            .with_value(Some(entry.value.into()))
+            .with_config_source(entry.source)
     });
     result
+        .with_error_message(None)
         .with_topic_id(uuid(topic.id))
         .with_num_partitions(topic.partitions.len() as i32)
         .with_replication_factor(topic.replicas as i16)
         .with_configs(Some(configs.collect()))
 }
 
-/// Settings of Kafka's topics that change nothing here; programs set them as a matter of course. They are not kept.
-fn is_without_effect(name: &str) -> bool {
-    const NAMES: &[&str] = &[
-        "compression.type",
-        "file.delete.delay.ms",
-        "flush.messages",
-        "flush.ms",
-        "follower.replication.throttled.replicas",
-        "index.interval.bytes",
-        "leader.replication.throttled.replicas",
-        "message.downconversion.enable",
-        "message.format.version",
-        "message.timestamp.after.max.ms",
-        "message.timestamp.before.max.ms",
-        "message.timestamp.difference.max.ms",
-        "preallocate",
-        "segment.index.bytes",
-        "segment.jitter.ms",
-    ];
-    let is_known = topic_config::KEYS.iter().any(|key| key.name == name);
-    !is_known
-        && (NAMES.contains(&name) || name.starts_with("compression.") || name.starts_with("local.retention."))
+/// Adds partitions. Each topic is answered by itself, once they can be used.
+pub(super) async fn grow(client: &Client, asked: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    let mut results = Vec::new();
+    for (name, topic) in once_each(asked.topics, |topic| topic.name.clone()) {
+        let growing = async { grow_one(client, topic?, asked.validate_only).await };
+        let (number, message) = Failure::fields(within(asked.timeout_ms, growing).await.err());
+        results.push(
+            CreatePartitionsTopicResult::default()
+                .with_name(name)
+                .with_error_code(number)
+                .with_error_message(message),
+        );
+    }
+    CreatePartitionsResponse::default().with_results(results)
+}
+
+async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: bool) -> Result<(), Failure> {
+    let image = client.caller.context.metadata.image();
+    access::check_topic(&image, &client.caller.principal, Operation::Manage, &asked.name)?;
+    let count = asked.count.max(0) as u32;
+    if image.topic_named(&asked.name).is_some_and(|topic| topic.partitions.len() == count as usize) {
+        return Err(Failure::new(
+            errors::INVALID_PARTITIONS,
+            format!("the topic has {count} partitions already"),
+        ));
+    }
+    let assignments = asked.assignments.filter(|assignments| !assignments.is_empty());
+    let chosen: Chosen = assignments.map(|all| all.iter().map(|one| brokers(&one.broker_ids)).collect());
+    let is_chosen = chosen.is_some();
+    let topic = topics::grow(&client.caller, &asked.name, count, chosen, validate_only)
+        .await
+        .map_err(|error| failure(error, is_chosen))?;
+    if !validate_only {
+        opened_everywhere(client, topic.id).await;
+    }
+    Ok(())
 }
 
 /// Each topic is answered by itself.
@@ -136,7 +220,7 @@ pub(super) async fn delete(
         let result =
             DeletableTopicResult::default().with_name(topic.name.clone()).with_topic_id(topic.topic_id);
         results.push(match deleted {
-            Ok(name) => result.with_name(Some(TopicName(text(&name)))),
+            Ok((name, id)) => result.with_topic_id(id).with_name(Some(TopicName(text(&name)))),
             Err(error) => {
                 let by_id = topic.name.is_none() && error.code == ErrorCode::UnknownTopic;
                 let number = errors::number(error.code, About::Topic);
@@ -149,12 +233,12 @@ pub(super) async fn delete(
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-/// Gives the name of what was deleted.
-async fn delete_one(client: &Client, asked: &DeleteTopicState) -> Result<String, RequestError> {
+/// Gives the name and the id of what was deleted.
+async fn delete_one(client: &Client, asked: &DeleteTopicState) -> Result<(String, Uuid), RequestError> {
+    let image = client.caller.context.metadata.image();
     let name = match &asked.name {
         Some(name) => name.to_string(),
         None => {
-            let image = client.caller.context.metadata.image();
             let known = image.topic(topic_id(asked.topic_id));
             let visible =
                 known.filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
@@ -163,15 +247,19 @@ async fn delete_one(client: &Client, asked: &DeleteTopicState) -> Result<String,
         }
     };
     topics::delete(&client.caller, &name).await?;
-    Ok(name)
+    let id = image.topic_named(&name).map_or(asked.topic_id, |topic| uuid(topic.id));
+    Ok((name, id))
 }
 
-async fn within<T>(
+async fn within<T, E: From<RequestError>>(
     timeout_ms: i32,
-    work: impl Future<Output = Result<T, RequestError>>,
-) -> Result<T, RequestError> {
-    let time = Duration::from_millis(timeout_ms.max(0) as u64);
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    // Without a time the client still wants the work done.
+    let time =
+        if timeout_ms > 0 { Duration::from_millis(timeout_ms as u64) } else { limits::MESSAGE_TIME_MAX };
     timeout(time, work).await.unwrap_or_else(|_| {
-        Err(RequestError::new(ErrorCode::TimedOut, "the request's time is over; it may take effect yet"))
+        Err(RequestError::new(ErrorCode::TimedOut, "the request's time is over; it may take effect yet")
+            .into())
     })
 }

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic, ForgottenTopic},
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+    offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
     produce_request::{PartitionProduceData, TopicProduceData},
 };
 
@@ -94,5 +95,20 @@ pub(in crate::listeners::kafka) static INIT_PRODUCER_ID: Shape = Shape {
         int16("producer_epoch").since(3),
         int8("enable2_pc").since(6),
         int8("keep_prepared_txn").since(6),
+    ],
+};
+
+static EPOCH_PARTITION: &[Field] =
+    &[int32("partition"), int32("current_leader_epoch"), int32("leader_epoch")];
+static EPOCH_TOPIC: &[Field] = &[
+    text("topic"),
+    list("partitions", &Kind::Struct(EPOCH_PARTITION), size_of::<OffsetForLeaderPartition>()),
+];
+/// Versions 2-4.
+pub(in crate::listeners::kafka) static OFFSET_FOR_LEADER_EPOCH: Shape = Shape {
+    flexible_from: 4,
+    fields: &[
+        int32("replica_id").since(3),
+        list("topics", &Kind::Struct(EPOCH_TOPIC), size_of::<OffsetForLeaderTopic>()),
     ],
 };

@@ -25,6 +25,7 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
         Asked::DescribeTopics(asked) => Answered::DescribeTopics(topics::describe(caller, asked)?),
         Asked::CreateTopic(asked) => Answered::CreateTopic(topics::create(caller, asked).await?),
         Asked::AlterTopic(asked) => Answered::AlterTopic(topics::alter(caller, asked).await?),
+        Asked::TopicDefaults(asked) => Answered::TopicDefaults(topics::defaults(caller, asked).await?),
         Asked::DeleteTopic(asked) => Answered::DeleteTopic(topics::delete(caller, asked).await?),
         Asked::TrimTopic(asked) => Answered::TrimTopic(offsets::trim(caller, asked).await?),
         Asked::CreateJoinToken(asked) => {

@@ -4,14 +4,15 @@ use quire_engine::controller::{AlterTopic, CreateTopic, image};
 use quire_protocol::TopicPartition;
 use quire_protocol::rpc::control::{
     self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse, TopicSummary,
+    DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse,
+    TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
 
 use super::values::assignment;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::describe::{self, Missing};
-use crate::handlers::topics;
+use crate::handlers::{defaults, topics};
 use crate::shard::Partitions;
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
@@ -66,6 +67,20 @@ pub(super) async fn alter(
     Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&caller.context.partitions))) })
 }
 
+pub(super) async fn defaults(
+    caller: &Caller,
+    asked: TopicDefaultsRequest,
+) -> Result<TopicDefaultsResponse, RequestError> {
+    if !asked.set.is_empty() || !asked.unset.is_empty() {
+        defaults::change(caller, asked.set, asked.unset).await?;
+    }
+    let image = caller.context.metadata.image();
+    Ok(TopicDefaultsResponse {
+        overrides: image.topic_defaults().0.clone(),
+        values: defaults::in_effect(&image),
+    })
+}
+
 pub(super) async fn delete(
     caller: &Caller,
     asked: DeleteTopicRequest,
@@ -104,7 +119,12 @@ fn write(topic: &image::Topic, logs: Option<&Partitions>) -> control::Topic {
         replicas: topic.replicas,
         partitions: described.collect(),
         overrides: topic.overrides.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
-        config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect(),
+        config: topic
+            .config
+            .entries()
+            .map(|(key, value)| (key.to_owned(), value))
+            .chain(topic.notes.inert.clone())
+            .collect(),
         suggestion: String::new(),
     }
 }

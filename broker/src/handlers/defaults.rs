@@ -1,0 +1,45 @@
+//! The cluster's defaults for new topics. Every client may read them; administrators change them.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::image::Operation;
+use quire_engine::controller::{Image, Request, TopicDefaults};
+use quire_protocol::ErrorCode;
+use quire_protocol::topic_config::TopicConfig;
+
+use super::access;
+use super::caller::Caller;
+use crate::error::RequestError;
+
+/// What a new topic gets: the two counts, and every setting.
+pub(crate) fn in_effect(image: &Image) -> BTreeMap<String, String> {
+    let defaults = image.topic_defaults();
+    let replicas = defaults.replicas(image.brokers().len());
+    let config = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
+    let counts = [
+        (TopicDefaults::PARTITIONS, defaults.partitions().unwrap_or(1)),
+        (TopicDefaults::REPLICAS, replicas),
+    ];
+    let all = config.entries().chain(counts.map(|(name, count)| (name, count.to_string())));
+    all.map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// # Errors
+/// If the caller is no administrator, an older broker could ignore the defaults, or the controller refuses.
+pub(crate) async fn change(
+    caller: &Caller,
+    set: BTreeMap<String, String>,
+    unset: Vec<String>,
+) -> Result<(), RequestError> {
+    let context = &caller.context;
+    access::check(caller, Operation::Administer, "")?;
+    // Every version that knows defaults compares clocks.
+    if context.metadata.image().brokers().len() > 1 && !context.clock.is_compared_by_all() {
+        let message =
+            "defaults can be changed once every broker of the cluster runs a version that knows them";
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
+    }
+    context.metadata.propose(Request::ChangeTopicDefaults { set, unset }).await?;
+    tracing::info!(principal = caller.principal, "defaults for new topics changed");
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! AlterConfigs, which replaces all settings of a topic, and IncrementalAlterConfigs, which changes some.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
+};
+use quire_engine::controller::AlterTopic;
+use quire_engine::controller::image::Operation;
+
+use super::brokers;
+use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
+use crate::handlers::{access, topics};
+use crate::listeners::kafka::client::Client;
+use crate::listeners::kafka::errors::{self, Failure, once_each};
+
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+/// How the changes of one request are made.
+#[derive(Clone, Copy)]
+struct Manner {
+    /// Whether settings that are not named return to their defaults.
+    replaces: bool,
+    validate_only: bool,
+}
+
+/// Each resource is answered by itself.
+pub(in crate::listeners::kafka) async fn replace(
+    client: &Client,
+    asked: AlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let manner = Manner { replaces: true, validate_only: asked.validate_only };
+    let mut responses = Vec::new();
+    for ((kind, name), resource) in
+        once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()))
+    {
+        let altering = async {
+            let changes = resource?.configs.into_iter().map(|one| {
+                AlterableConfig::default()
+                    .with_config_operation(SET)
+                    .with_name(one.name)
+                    .with_value(one.value)
+            });
+            alter(client, kind, &name, changes.collect(), manner).await
+        };
+        let (number, message) = Failure::fields(altering.await.err());
+        let response =
+            alter_configs_response::AlterConfigsResourceResponse::default().with_resource_type(kind);
+        responses.push(response.with_resource_name(name).with_error_code(number).with_error_message(message));
+    }
+    AlterConfigsResponse::default().with_responses(responses)
+}
+
+/// Each resource is answered by itself.
+pub(in crate::listeners::kafka) async fn change(
+    client: &Client,
+    asked: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let manner = Manner { replaces: false, validate_only: asked.validate_only };
+    let mut responses = Vec::new();
+    for ((kind, name), resource) in
+        once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()))
+    {
+        let altering = async { alter(client, kind, &name, resource?.configs, manner).await };
+        let (number, message) = Failure::fields(altering.await.err());
+        let response = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
+            .with_resource_type(kind);
+        responses.push(response.with_resource_name(name).with_error_code(number).with_error_message(message));
+    }
+    IncrementalAlterConfigsResponse::default().with_responses(responses)
+}
+
+async fn alter(
+    client: &Client,
+    kind: i8,
+    name: &str,
+    changes: Vec<AlterableConfig>,
+    manner: Manner,
+) -> Result<(), Failure> {
+    match kind {
+        TOPIC => {}
+        BROKER => return Err(brokers::refusal(changes.first().map_or("", |first| &first.name))),
+        _ => return Err(entry::no_settings()),
+    }
+    let image = client.caller.context.metadata.image();
+    access::check_topic(&image, &client.caller.principal, Operation::Manage, name)?;
+    let entries = entry::of_topic(image.topic_named(name).ok_or_else(entry::no_topic)?);
+    let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
+    let mut deleted = BTreeSet::new();
+    for (key, change) in once_each(changes, |change| change.name.to_string()) {
+        match new_value(&entries, &change?)? {
+            Some(value) => _ = alter.set_config.insert(key, value),
+            None => _ = deleted.insert(key),
+        }
+    }
+    // Only what the topic has set is unset: an inherited `min.insync.replicas` stays.
+    let own = entries
+        .iter()
+        .filter(|entry| entry.source == SOURCE_TOPIC && !alter.set_config.contains_key(entry.name));
+    alter.unset_config = own
+        .map(|entry| entry.name.to_owned())
+        .filter(|name| manner.replaces || deleted.contains(name))
+        .collect();
+    match manner.validate_only {
+        true => topics::preview(&client.caller, alter)?,
+        false => topics::alter(&client.caller, alter).await?,
+    };
+    Ok(())
+}
+
+/// `None` returns the setting to its default.
+fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<String>, Failure> {
+    let value = match (change.config_operation, change.value.as_deref()) {
+        (DELETE, _) => return Ok(None),
+        (SET, Some(value)) => return Ok(Some(value.to_owned())),
+        (APPEND | SUBTRACT, Some(value)) => value,
+        (_, None) => return Err(Failure::new(errors::INVALID_REQUEST, "a setting has no value")),
+        (other, _) => {
+            return Err(Failure::new(
+                errors::INVALID_REQUEST,
+                format!("no operation has the number {other}"),
+            ));
+        }
+    };
+    let list = entries.iter().find(|entry| entry.name == change.name.as_str() && entry.kind == Kind::List);
+    let list = list.ok_or_else(|| {
+        Failure::new(errors::INVALID_CONFIG, "only lists can be appended to and subtracted from")
+    })?;
+    let mut all: BTreeSet<&str> = items(&list.value).collect();
+    for item in items(value) {
+        if change.config_operation == APPEND {
+            all.insert(item);
+        } else {
+            all.remove(item);
+        }
+    }
+    Ok(Some(Vec::from_iter(all).join(",")))
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}

@@ -1,0 +1,125 @@
+//! The settings of brokers under Kafka's names. They can be read here, and are changed elsewhere.
+
+use quire_engine::controller::{Image, TopicDefaults};
+use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::{BrokerId, limits};
+
+use super::entry::{self, Entry, Kind, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE};
+use crate::config::Config;
+use crate::listeners::kafka::client::Client;
+use crate::listeners::kafka::errors::{self, Failure};
+
+/// Defaults for new topics: Kafka's name, and ours.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("default.replication.factor", TopicDefaults::REPLICAS),
+    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
+    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
+    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
+    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
+    ("log.cleanup.policy", "cleanup.policy"),
+    ("log.message.timestamp.type", "message.timestamp.type"),
+    ("log.retention.bytes", "retention.bytes"),
+    ("log.retention.ms", "retention.ms"),
+    ("log.roll.ms", "segment.ms"),
+    ("log.segment.bytes", "segment.bytes"),
+    ("message.max.bytes", "max.message.bytes"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("num.partitions", TopicDefaults::PARTITIONS),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+];
+
+/// Kafka's name for an option of `quire.toml`, ours, its type and its value.
+type FileOption = (&'static str, &'static str, Kind, fn(&Config) -> String);
+
+const OPTIONS: &[FileOption] = &[
+    ("auto.create.topics.enable", "kafka.auto_create_topics", Kind::Flag, |config| {
+        config.additions().kafka.auto_create_topics.to_string()
+    }),
+    ("broker.rack", "broker.rack", Kind::Text, |config| config.rack.clone()),
+    ("group.initial.rebalance.delay.ms", "kafka.group_delay_ms", Kind::Int, |config| {
+        config.additions().kafka.group_delay.as_millis().to_string()
+    }),
+    ("max.connections", "kafka.connections_max", Kind::Int, |config| {
+        config.additions().kafka.connections_max.to_string()
+    }),
+    ("replica.lag.time.max.ms", "cluster.replica_lag_ms", Kind::Long, |config| {
+        config.cluster.replica_lag.as_millis().to_string()
+    }),
+];
+
+/// The settings of this broker. Without a name: those that were set for the whole cluster.
+pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<Entry>, Failure> {
+    let context = &client.caller.context;
+    let (own, mut entries) = (context.identity.broker, defaults(image, &context.config));
+    if name.is_empty() {
+        entries.retain(|entry| entry.source == SOURCE_CLUSTER);
+    } else if name == own.to_string() {
+        entries.extend(OPTIONS.iter().map(|(name, _, kind, value)| {
+            plain(name, value(&context.config), *kind, SOURCE_FILE, "Set in quire.toml.")
+        }));
+        entries.extend(fixed(own));
+    } else {
+        return Err(Failure::new(
+            errors::INVALID_REQUEST,
+            format!("this is broker {own}: each broker describes itself"),
+        ));
+    }
+    entries.sort_by_key(|entry| entry.name);
+    Ok(entries)
+}
+
+/// Refuses a change, and says where it is made.
+pub(super) fn refusal(name: &str) -> Failure {
+    let message = if let Some((_, ours)) = DEFAULTS.iter().find(|(theirs, _)| *theirs == name) {
+        format!("{name} cannot be changed here; use: quire cluster defaults --set {ours}=VALUE")
+    } else if let Some((_, ours, ..)) = OPTIONS.iter().find(|(theirs, ..)| *theirs == name) {
+        format!("{name} cannot be changed here; set {ours} in quire.toml")
+    } else {
+        "brokers are configured in quire.toml, and defaults for topics with 'quire cluster defaults'"
+            .to_owned()
+    };
+    Failure::new(errors::INVALID_CONFIG, message)
+}
+
+fn defaults(image: &Image, config: &Config) -> Vec<Entry> {
+    let defaults = image.topic_defaults();
+    let is_set = |name: &str| defaults.0.contains_key(name);
+    let replicas = defaults.replicas(image.brokers().len());
+    let partitions = defaults.partitions().unwrap_or(config.additions().kafka.default_partitions);
+    let settings = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
+    let mut entries = entry::in_effect(&settings, SOURCE_CLUSTER, is_set);
+    for (name, count) in [(TopicDefaults::PARTITIONS, partitions), (TopicDefaults::REPLICAS, replicas)] {
+        let source = if is_set(name) { SOURCE_CLUSTER } else { SOURCE_DEFAULT };
+        entries.push(plain(
+            name,
+            count.to_string(),
+            Kind::Int,
+            source,
+            "For topics that are created without a count.",
+        ));
+    }
+    let renamed = |entry: Entry| {
+        DEFAULTS.iter().find(|(_, ours)| *ours == entry.name).map(|(name, _)| Entry { name, ..entry })
+    };
+    entries.into_iter().filter_map(renamed).collect()
+}
+
+fn fixed(own: BrokerId) -> impl Iterator<Item = Entry> {
+    let all = [
+        ("broker.id", own.to_string(), Kind::Int),
+        ("compression.type", "producer".to_owned(), Kind::Text),
+        ("connections.max.idle.ms", limits::KAFKA_IDLE_TIME_MAX.as_millis().to_string(), Kind::Long),
+        ("delete.topic.enable", true.to_string(), Kind::Flag),
+        ("group.max.session.timeout.ms", limits::GROUP_SESSION_MAX.as_millis().to_string(), Kind::Int),
+        ("group.min.session.timeout.ms", limits::GROUP_SESSION_MIN.as_millis().to_string(), Kind::Int),
+        ("node.id", own.to_string(), Kind::Int),
+        ("offset.metadata.max.bytes", limits::COMMIT_METADATA_BYTES_MAX.to_string(), Kind::Int),
+        ("offsets.topic.num.partitions", limits::OFFSETS_PARTITIONS.to_string(), Kind::Int),
+    ];
+    all.into_iter()
+        .map(|(name, value, kind)| plain(name, value, kind, SOURCE_DEFAULT, "It cannot be changed."))
+}
+
+fn plain(name: &'static str, value: String, kind: Kind, source: i8, doc: &'static str) -> Entry {
+    Entry { name, value, source, kind, doc, overridden: None }
+}

@@ -1,0 +1,78 @@
+//! DescribeConfigs: the settings of topics and brokers. Whatever is described of a topic can be sent back.
+
+mod alter;
+mod brokers;
+mod entry;
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
+
+use super::client::Client;
+use super::errors::{self, Failure};
+use crate::handlers::access;
+pub(super) use alter::{change, replace};
+pub(super) use entry::of_topic;
+use entry::{BROKER, Entry, SOURCE_DEFAULT, TOPIC};
+
+/// Each resource is answered by itself, and once.
+pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let mut seen = BTreeSet::new();
+    let resources = asked.resources.iter().filter(|one| seen.insert((one.resource_type, &one.resource_name)));
+    let results = resources.map(|resource| {
+        let result = DescribeConfigsResult::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name.clone());
+        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+        match entries(client, resource) {
+            Ok(mut entries) => {
+                entries.retain(|entry| keys.is_empty() || keys.iter().any(|key| key.as_str() == entry.name));
+                let written = entries
+                    .into_iter()
+                    .map(|entry| write(entry, &asked).with_read_only(resource.resource_type == BROKER));
+                result.with_error_message(None).with_configs(written.collect())
+            }
+            Err(failure) => {
+                result.with_error_code(failure.number).with_error_message(Some(failure.message.into()))
+            }
+        }
+    });
+    DescribeConfigsResponse::default().with_results(results.collect())
+}
+
+fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Failure> {
+    let (image, name) = (client.caller.context.metadata.image(), resource.resource_name.as_str());
+    match resource.resource_type {
+        TOPIC if !access::may_look(&image, &client.caller.principal, name) => {
+            Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic"))
+        }
+        TOPIC => image.topic_named(name).map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
+        BROKER => brokers::entries(client, &image, name),
+        _ => Err(entry::no_settings()),
+    }
+}
+
+fn write(entry: Entry, asked: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+    let synonym = |value: String, source| {
+        DescribeConfigsSynonym::default()
+            .with_name(entry.name.into())
+            .with_value(Some(value.into()))
+            .with_source(source)
+    };
+    let mut synonyms = Vec::new();
+    if asked.include_synonyms {
+        synonyms.push(synonym(entry.value.clone(), entry.source));
+        synonyms.extend(entry.overridden.map(|default| synonym(default, SOURCE_DEFAULT)));
+    }
+    DescribeConfigsResourceResult::default()
+        .with_name(entry.name.into())
+        .with_value(Some(entry.value.into()))
+        .with_config_source(entry.source)
+        .with_config_type(entry.kind as i8)
+        .with_synonyms(synonyms)
+        .with_documentation(asked.include_documentation.then(|| entry.doc.into()))
+}

@@ -1,0 +1,188 @@
+//! Writes a Fetch answer around its batches, which stay slices of the log's maps.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::messages::fetch_request::FetchTopic;
+
+use super::part::Part;
+use crate::handlers::reading::ColdRead;
+use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
+use crate::listeners::kafka::api::{Answer, Head};
+
+/// Batches shorter than this are copied between the headers (bytes): a slice costs more.
+const SLICE_BYTES_MIN: usize = 2048;
+/// Most that is copied so for one answer (bytes).
+const COPIED_BYTES_MAX: usize = 256 * 1024;
+/// The first versions whose answers have these fields.
+const HAS_ERROR: i16 = 7;
+const HAS_PREFERRED_REPLICA: i16 = 11;
+const NAMES_BY_ID: i16 = 13;
+const HAS_NEW_LEADER: i16 = 16;
+/// The numbers of tagged fields: of a partition, and of the whole answer.
+const TAG_CURRENT_LEADER: u8 = 1;
+const TAG_NODE_ENDPOINTS: u8 = 0;
+
+pub(super) struct Framing {
+    version: i16,
+    is_flexible: bool,
+    pieces: Vec<Bytes>,
+    /// What follows the last piece.
+    bytes: BytesMut,
+    /// Bytes of the pieces.
+    len: usize,
+    copied: usize,
+    /// The new leaders that errors name.
+    endpoints: BTreeMap<i32, Endpoint>,
+}
+
+impl Framing {
+    pub(super) fn new(head: Head, error: i16) -> Framing {
+        let mut bytes = head.begin(1024);
+        // The length is known at the end, and goes first.
+        let length = bytes.split_to(4).freeze();
+        // Throttle time.
+        bytes.put_i32(0);
+        if head.version >= HAS_ERROR {
+            bytes.put_i16(error);
+            // No session.
+            bytes.put_i32(0);
+        }
+        let (version, is_flexible) = (head.version, head.is_flexible());
+        Framing {
+            version,
+            is_flexible,
+            pieces: vec![length],
+            bytes,
+            len: 0,
+            copied: 0,
+            endpoints: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn frame<'a>(
+        mut self,
+        topics: &[FetchTopic],
+        parts: Vec<Vec<Part>>,
+        memory: Option<ColdRead<'a>>,
+    ) -> Answer<'a> {
+        self.length(topics.len());
+        for (topic, parts) in topics.iter().zip(parts) {
+            if self.version >= NAMES_BY_ID {
+                self.bytes.put_slice(topic.topic_id.as_bytes());
+            } else {
+                match self.is_flexible {
+                    true => self.length(topic.topic.len()),
+                    false => self.bytes.put_i16(topic.topic.len() as i16),
+                }
+                self.bytes.put_slice(topic.topic.as_bytes());
+            }
+            self.length(parts.len());
+            for part in parts {
+                self.part(part);
+            }
+            self.no_tags();
+        }
+        self.endpoints();
+        self.finish(memory)
+    }
+
+    fn part(&mut self, part: Part) {
+        self.bytes.put_i32(part.index);
+        self.bytes.put_i16(part.error);
+        self.bytes.put_i64(part.high_watermark);
+        // The last stable offset.
+        self.bytes.put_i64(part.high_watermark);
+        if self.version >= 5 {
+            self.bytes.put_i64(part.log_start);
+        }
+        // No transactions were aborted.
+        self.length(0);
+        if self.version >= HAS_PREFERRED_REPLICA {
+            self.bytes.put_i32(part.preferred.map_or(-1, |broker| broker.0 as i32));
+        }
+        self.length(part.len);
+        for batch in part.batches {
+            if batch.len() < SLICE_BYTES_MIN && self.copied < COPIED_BYTES_MAX {
+                self.copied += batch.len();
+                self.bytes.put_slice(&batch);
+            } else {
+                self.push(batch);
+            }
+        }
+        match part.new_leader.filter(|_| self.version >= HAS_NEW_LEADER) {
+            Some(NewLeader { endpoint, epoch }) => {
+                self.one_tag(
+                    TAG_CURRENT_LEADER,
+                    &[&endpoint.id.0.to_be_bytes()[..], &epoch.to_be_bytes(), &[0]].concat(),
+                );
+                self.endpoints.insert(endpoint.id.0, endpoint);
+            }
+            None => self.no_tags(),
+        }
+    }
+
+    fn endpoints(&mut self) {
+        if self.endpoints.is_empty() {
+            return self.no_tags();
+        }
+        let mut field = BytesMut::new();
+        put_varint(&mut field, self.endpoints.len() as u32 + 1);
+        for Endpoint { id, host, port, rack } in self.endpoints.values() {
+            field.put_i32(id.0);
+            put_text(&mut field, Some(host));
+            field.put_i32(*port);
+            put_text(&mut field, rack.as_deref());
+            field.put_u8(0);
+        }
+        self.one_tag(TAG_NODE_ENDPOINTS, &field);
+    }
+
+    fn one_tag(&mut self, tag: u8, field: &[u8]) {
+        self.bytes.put_slice(&[1, tag]);
+        put_varint(&mut self.bytes, field.len() as u32);
+        self.bytes.put_slice(field);
+    }
+
+    fn push(&mut self, batch: Bytes) {
+        self.len += self.bytes.len() + batch.len();
+        if !self.bytes.is_empty() {
+            self.pieces.push(self.bytes.split().freeze());
+        }
+        self.pieces.push(batch);
+    }
+
+    fn finish<'a>(mut self, memory: Option<ColdRead<'a>>) -> Answer<'a> {
+        let length = (self.len + self.bytes.len()) as i32;
+        self.pieces[0] = Bytes::copy_from_slice(&length.to_be_bytes());
+        self.pieces.push(self.bytes.freeze());
+        Answer { pieces: self.pieces, cold_read: memory, control: None }
+    }
+
+    /// Of bytes, or of an array.
+    fn length(&mut self, length: usize) {
+        match self.is_flexible {
+            true => put_varint(&mut self.bytes, length as u32 + 1),
+            false => self.bytes.put_i32(length as i32),
+        }
+    }
+
+    fn no_tags(&mut self) {
+        if self.is_flexible {
+            self.bytes.put_u8(0);
+        }
+    }
+}
+
+fn put_text(bytes: &mut BytesMut, text: Option<&str>) {
+    put_varint(bytes, text.map_or(0, |text| text.len() as u32 + 1));
+    bytes.put_slice(text.unwrap_or_default().as_bytes());
+}
+
+fn put_varint(bytes: &mut BytesMut, mut value: u32) {
+    while value >= 0x80 {
+        bytes.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    bytes.put_u8(value as u8);
+}

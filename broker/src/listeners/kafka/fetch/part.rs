@@ -1,0 +1,227 @@
+//! One partition of a fetch: whether it is served here, and its batches.
+
+use bytes::Bytes;
+use kafka_protocol::messages::fetch_request::FetchPartition;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::frame::{self, FrameHeader};
+use quire_protocol::{BrokerId, Offset, TopicId, TopicPartition, limits};
+
+use super::interest::Interest;
+use crate::error::RequestError;
+use crate::handlers::offsets;
+use crate::handlers::reading::{Ahead, ColdRead, Reading, is_readable};
+use crate::listeners::kafka::addresses::NewLeader;
+use crate::listeners::kafka::client::Client;
+use crate::listeners::kafka::errors::{self, About};
+use crate::listeners::kafka::partitions;
+use crate::shard::{PartitionHandle, PartitionState};
+
+/// What the partitions of one fetch share.
+pub(super) struct Fetch<'a, 'b> {
+    pub(super) client: &'a Client,
+    pub(super) interest: &'b mut Interest,
+    /// The client's rack; empty if it names none.
+    pub(super) rack: &'b str,
+    /// Batches so far (bytes), and the client's limit for them.
+    pub(super) bytes: usize,
+    pub(super) bytes_max: usize,
+    /// Whether nothing more is read.
+    pub(super) is_full: bool,
+    /// Memory of a read from the disk. Its holder must not wait for more, so that is the answer's last read.
+    pub(super) cold_read: Option<ColdRead<'a>>,
+}
+
+/// One partition in an answer.
+pub(super) struct Part {
+    pub(super) index: i32,
+    /// `None` once it has an error.
+    pub(super) id: Option<TopicPartition>,
+    known_epoch: i32,
+    /// Where the next read starts.
+    next: i64,
+    bytes_max: usize,
+    pub(super) error: i16,
+    pub(super) new_leader: Option<NewLeader>,
+    /// The replica in the client's rack.
+    pub(super) preferred: Option<BrokerId>,
+    pub(super) high_watermark: i64,
+    pub(super) log_start: i64,
+    pub(super) batches: Vec<Bytes>,
+    pub(super) len: usize,
+}
+
+impl Part {
+    pub(super) fn new(topic: Result<TopicId, i16>, asked: &FetchPartition) -> Part {
+        Part {
+            index: asked.partition,
+            id: topic.ok().map(|topic| partitions::partition(topic, asked.partition)),
+            known_epoch: asked.current_leader_epoch,
+            next: asked.fetch_offset,
+            bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or(0),
+            error: topic.err().unwrap_or(errors::NONE),
+            new_leader: None,
+            preferred: None,
+            high_watermark: -1,
+            log_start: -1,
+            batches: Vec::new(),
+            len: 0,
+        }
+    }
+
+    /// Whether the client must get the answer without delay.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.id.is_none() || self.preferred.is_some()
+    }
+
+    /// What it counts towards the fetch's minimum (bytes): its whole limit if more records wait than fit.
+    pub(super) fn weight(&self) -> usize {
+        if self.next < self.high_watermark { self.len.max(self.bytes_max) } else { self.len }
+    }
+
+    /// Looks at the partition, and reads what is new and fits.
+    pub(super) async fn update(&mut self, fetch: &mut Fetch<'_, '_>) {
+        let Some(id) = self.id else { return };
+        let outcome = match self.look(fetch, id) {
+            Ok(partition)
+                if self.preferred.is_none() && self.next < self.high_watermark && !fetch.is_full =>
+            {
+                let caller = &fetch.client.caller;
+                let mut reading = Reading::new(&caller.context, &caller.cold_reads, partition);
+                reading.ahead = fetch.interest.ahead.remove(&id).unwrap_or_default();
+                let outcome = self.read(fetch, &mut reading).await.map_err(number);
+                if !matches!(reading.ahead, Ahead::Off) {
+                    fetch.interest.ahead.insert(id, reading.ahead);
+                }
+                outcome
+            }
+            looked => looked.map(drop),
+        };
+        if let Err(error) = outcome {
+            self.id = None;
+            // What was read before is good, and the client asks again behind it.
+            if self.batches.is_empty() {
+                (self.error, self.new_leader) = (error, fetch.client.new_leader(id, error));
+            }
+        }
+    }
+
+    fn look(&mut self, fetch: &mut Fetch<'_, '_>, id: TopicPartition) -> Result<PartitionHandle, i16> {
+        let context = &fetch.client.caller.context;
+        let partition = context.partitions.find_replica(id).map_err(number)?;
+        fetch.interest.watch(&partition);
+        let (reader, is_leading) = (partition.reader(), partition.standing().is_leading);
+        self.log_start = reader.log_start().0 as i64;
+        self.high_watermark = (reader.high_watermark().0 as i64).max(self.log_start);
+        // Only a client that names a rack was sent to a follower. Any other has missed a change of leader.
+        if (!is_leading && fetch.rack.is_empty()) || *partition.state() == PartitionState::Closed {
+            return Err(errors::NOT_LEADER_OR_FOLLOWER);
+        }
+        is_readable(context, &partition).map_err(number)?;
+        partitions::check_epoch(&partition, self.known_epoch)?;
+        if self.next > self.high_watermark && offsets::end_is_known(&partition).is_err() {
+            return Err(errors::OFFSET_NOT_AVAILABLE);
+        }
+        // An offset that was acknowledged by the leader alone is valid, though not readable yet.
+        if !(self.log_start..=reader.end_offset().0 as i64).contains(&self.next) {
+            return Err(errors::OFFSET_OUT_OF_RANGE);
+        }
+        if is_leading && self.batches.is_empty() && self.next <= self.high_watermark {
+            self.preferred = replica_in_rack(fetch, id);
+        }
+        Ok(partition)
+    }
+
+    async fn read<'a>(
+        &mut self,
+        fetch: &mut Fetch<'a, '_>,
+        reading: &mut Reading<'a>,
+    ) -> Result<(), RequestError> {
+        while self.next < self.high_watermark && !fetch.is_full {
+            let (before, from) = (self.len, Offset(self.next as u64));
+            let room_in_answer = fetch.bytes_max.saturating_sub(fetch.bytes);
+            let room = self.bytes_max.saturating_sub(self.len).min(room_in_answer);
+            // A read checks at least one batch. The next one is about as long as the last.
+            if self.batches.last().is_some_and(|last| last.len() > room) {
+                break;
+            }
+            let read = reading.read(from, room).await?;
+            // Only the answer's first batch may be longer than what was asked for.
+            let least = read.slice.bytes.saturating_sub(frame::HEADER_LEN);
+            if least > room && fetch.bytes > 0 {
+                fetch.is_full = least > room_in_answer;
+                break;
+            }
+            self.next = read.slice.next_offset.0 as i64;
+            self.high_watermark = self.high_watermark.max(self.next);
+            read.slice.frames.into_iter().for_each(|frames| self.take(frames));
+            if self.len > before {
+                fetch.bytes += self.len - before;
+                fetch.cold_read = read.memory;
+                fetch.is_full = fetch.cold_read.is_some()
+                    || fetch.bytes >= fetch.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX);
+            } else if read.slice.next_offset == from {
+                break;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Cuts the batches out of their frames.
+    fn take(&mut self, frames: Bytes) {
+        let mut at = 0;
+        while at < frames.len() {
+            let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
+            let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
+            at += header.frame_len();
+            if is_sent(&batch, header.next_offset(), Offset(self.high_watermark as u64)) {
+                self.len += batch.len();
+                self.batches.push(batch);
+            }
+        }
+    }
+}
+
+/// Compaction leaves batches without records. Old clients go on from one only where nothing follows it, and others wait for the end of
+/// the log to be shown.
+fn is_sent(batch: &[u8], end: Offset, high_watermark: Offset) -> bool {
+    end >= high_watermark || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
+}
+
+/// An in-sync replica in the client's rack, if this broker is in another.
+fn replica_in_rack(fetch: &Fetch<'_, '_>, id: TopicPartition) -> Option<BrokerId> {
+    let context = &fetch.client.caller.context;
+    if fetch.rack.is_empty() || fetch.rack == context.config.rack {
+        return None;
+    }
+    let image = context.metadata.image();
+    let is_near = |id: &BrokerId| {
+        image.broker(*id).is_some_and(|broker| broker.rack == fetch.rack)
+            && image.is_unfenced(*id)
+            && fetch.client.reaches(&image, *id)
+    };
+    image.partition(id)?.in_sync.iter().copied().find(is_near)
+}
+
+fn number(error: RequestError) -> i16 {
+    errors::number(error.code, About::Fetch)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::Timestamp;
+    use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
+
+    use super::*;
+
+    #[test]
+    fn a_batch_without_records_is_sent_at_the_end_of_the_log_only() {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&Record::default(), Timestamp(1)).expect("it fits");
+        let mut batch = builder.finish().expect("nothing to compress").to_vec();
+        assert!(is_sent(&batch, Offset(1), Offset(2)));
+        // The header ends with the count of records.
+        batch[HEADER_LEN - 1] = 0;
+        assert!(!is_sent(&batch, Offset(1), Offset(2)) && is_sent(&batch, Offset(2), Offset(2)));
+    }
+}

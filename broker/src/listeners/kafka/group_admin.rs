@@ -1,0 +1,189 @@
+//! ListGroups, DescribeGroups, DeleteGroups and OffsetDelete. Native groups are shown as classic groups of consumers, so that
+//! Kafka's tools and monitors see them too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
+use kafka_protocol::messages::list_groups_response::ListedGroup;
+use kafka_protocol::messages::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
+    ListGroupsRequest, ListGroupsResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::Image;
+use quire_engine::controller::image::Operation;
+use quire_engine::group::GroupRefusal;
+use quire_engine::group::classic::subscription::CONSUMER;
+use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
+use quire_engine::group::records::{Generation, Phase, Protocol};
+use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
+use quire_protocol::ErrorCode;
+
+use super::client::Client;
+use super::errors::{self, About};
+use super::members::{Refused, ask_group};
+use super::metadata::text;
+use super::partitions::{self, Named, partition};
+use super::{consumer_protocol, operations};
+use crate::handlers::groups;
+
+const CLASSIC: &str = "classic";
+/// From this version on a group that does not exist is an error, and errors have a sentence.
+const REPORTS_UNKNOWN: i16 = 6;
+const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+
+/// The groups that this broker coordinates.
+pub(super) async fn list(client: &Client, asked: &ListGroupsRequest) -> ListGroupsResponse {
+    let (groups, loading) = groups::list(&client.caller).await;
+    let lowered =
+        |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect::<BTreeSet<_>>();
+    let (states, types) = (lowered(&asked.states_filter), lowered(&asked.types_filter));
+    let passes = |filter: &BTreeSet<String>, word: &str| {
+        filter.is_empty() || filter.contains(&word.to_ascii_lowercase())
+    };
+    let listed =
+        groups.iter().filter(|group| passes(&types, CLASSIC) && passes(&states, state(group))).map(|group| {
+            ListedGroup::default()
+                .with_group_id(GroupId(text(&group.group)))
+                .with_protocol_type(text(protocol_type(group)))
+                .with_group_state(state(group).into())
+                .with_group_type(CLASSIC.into())
+        });
+    let error = if loading.is_empty() { errors::NONE } else { errors::COORDINATOR_LOAD_IN_PROGRESS };
+    ListGroupsResponse::default().with_error_code(error).with_groups(listed.collect())
+}
+
+/// Each group is answered by itself, and once.
+pub(super) async fn describe(
+    client: &Client,
+    mut asked: DescribeGroupsRequest,
+    version: i16,
+) -> DescribeGroupsResponse {
+    let mut seen = BTreeSet::new();
+    asked.groups.retain(|group| seen.insert(group.clone()));
+    let mut answers = Vec::new();
+    for group in asked.groups {
+        let mut answer = DescribedGroup::default();
+        match groups::describe(&client.caller, &group).await {
+            Ok(description) => answer = write(&client.caller.context.metadata.image(), &description),
+            Err(error) => {
+                let is_unknown = error.code == ErrorCode::UnknownGroup;
+                if is_unknown {
+                    answer.group_state = "Dead".into();
+                }
+                if !is_unknown || version >= REPORTS_UNKNOWN {
+                    answer.error_code = errors::number(error.code, About::Group);
+                }
+                answer.error_message = (version >= REPORTS_UNKNOWN).then(|| error.message.into());
+            }
+        }
+        if asked.include_authorized_operations && answer.error_code == errors::NONE {
+            answer.authorized_operations = operations::ON_GROUP;
+        }
+        answers.push(answer.with_group_id(group));
+    }
+    DescribeGroupsResponse::default().with_groups(answers)
+}
+
+/// While a classic group rebalances it has no protocol, and its members own nothing.
+fn write(image: &Image, group: &GroupDescription) -> DescribedGroup {
+    let is_stable = group.summary.state == GroupState::Stable;
+    let members = group.members.iter().map(|member| {
+        let (metadata, assignment) = match &member.classic {
+            None => (consumer_protocol::subscription(member), consumer_protocol::assignment(image, member)),
+            Some(classic) if is_stable => (classic.metadata.clone(), classic.assignment.clone()),
+            Some(_) => Default::default(),
+        };
+        DescribedGroupMember::default()
+            .with_member_id(text(&member.member))
+            .with_group_instance_id(member.about.instance.as_deref().map(text))
+            .with_client_id(text(&member.about.client))
+            .with_client_host(format!("/{}", member.about.host).into())
+            .with_member_metadata(metadata)
+            .with_member_assignment(assignment)
+    });
+    let protocol = match &group.summary.protocol {
+        Protocol::Native if !group.members.is_empty() => group.assignor.name(),
+        Protocol::Classic(classic) if is_stable => &classic.protocol,
+        _ => "",
+    };
+    DescribedGroup::default()
+        .with_group_state(state(&group.summary).into())
+        .with_protocol_type(text(protocol_type(&group.summary)))
+        .with_protocol_data(text(protocol))
+        .with_members(members.collect())
+}
+
+fn state(group: &GroupSummary) -> &'static str {
+    match (group.state, &group.protocol) {
+        (GroupState::Empty, _) => "Empty",
+        (GroupState::Stable, _) => "Stable",
+        (GroupState::Rebalancing, Protocol::Classic(classic)) if classic.phase == Phase::Joining => {
+            "PreparingRebalance"
+        }
+        (GroupState::Rebalancing, _) => "CompletingRebalance",
+    }
+}
+
+/// A group that has offsets and never had a member has no type.
+fn protocol_type(group: &GroupSummary) -> &str {
+    match &group.protocol {
+        Protocol::Classic(classic) => &classic.protocol_type,
+        Protocol::Native if group.generation == Generation::JOINS => "",
+        Protocol::Native => CONSUMER,
+    }
+}
+
+/// Each group is answered by itself.
+pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    let mut results = Vec::new();
+    for group in asked.groups_names {
+        let refused = groups::delete(&client.caller, &group).await.err();
+        let number = refused.map_or(errors::NONE, |error| errors::number(error.code, About::Group));
+        results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(number));
+    }
+    DeleteGroupsResponse::default().with_results(results)
+}
+
+/// Removes committed offsets, except those of topics that members subscribe to.
+pub(super) async fn delete_offsets(client: &Client, asked: OffsetDeleteRequest) -> OffsetDeleteResponse {
+    let image = client.caller.context.metadata.image();
+    let mut topics = Vec::new();
+    for topic in asked.topics {
+        let found = partitions::resolve(client, Named::Name(&topic.name), Operation::Consume);
+        let find = |index| {
+            Some(partition(found?, index))
+                .filter(|id| image.partition(*id).is_some())
+                .ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)
+        };
+        let ids: Vec<_> =
+            topic.partitions.iter().map(|one| (one.partition_index, find(one.partition_index))).collect();
+        topics.push((topic.name, ids));
+    }
+    let partitions = topics.iter().flat_map(|(_, ids)| ids).filter_map(|(_, id)| id.ok()).collect();
+    let request = Request::DeleteOffsets(DeleteOffsets { group: asked.group_id.as_str().into(), partitions });
+    let failed = |number| OffsetDeleteResponse::default().with_error_code(number);
+    let outcomes = match ask_group(client, &asked.group_id, request).await {
+        Ok(Response::OffsetsDeleted(outcomes)) => BTreeMap::from_iter(outcomes),
+        Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
+        Err(Refused::Refusal(GroupRefusal::GroupNotEmpty { .. })) => return failed(errors::NON_EMPTY_GROUP),
+        Err(refused) => return failed(refused.number()),
+    };
+    let topics = topics.into_iter().map(|(name, ids)| {
+        let answers = ids.into_iter().map(|(index, id)| {
+            let number = match id.map(|id| outcomes.get(&id)) {
+                Ok(Some(DeleteOutcome::Deleted)) => errors::NONE,
+                Ok(Some(DeleteOutcome::Subscribed)) => GROUP_SUBSCRIBED_TO_TOPIC,
+                Ok(None) => errors::UNKNOWN_SERVER_ERROR,
+                Err(number) => number,
+            };
+            OffsetDeleteResponsePartition::default().with_partition_index(index).with_error_code(number)
+        });
+        OffsetDeleteResponseTopic::default().with_name(name).with_partitions(answers.collect())
+    });
+    OffsetDeleteResponse::default().with_topics(topics.collect())
+}

@@ -1,0 +1,43 @@
+//! A client's permissions as Kafka's sets of operations: consoles offer only what they find here.
+
+use quire_engine::controller::Image;
+use quire_engine::controller::image::Operation;
+
+use super::client::Client;
+use crate::handlers::access;
+
+const READ: i32 = 1 << 3;
+const WRITE: i32 = 1 << 4;
+const CREATE: i32 = 1 << 5;
+const DELETE: i32 = 1 << 6;
+const ALTER: i32 = 1 << 7;
+const DESCRIBE: i32 = 1 << 8;
+const CLUSTER_ACTION: i32 = 1 << 9;
+const DESCRIBE_CONFIGS: i32 = 1 << 10;
+const ALTER_CONFIGS: i32 = 1 << 11;
+const IDEMPOTENT_WRITE: i32 = 1 << 12;
+
+/// On a group that the client may join.
+pub(super) const ON_GROUP: i32 = READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
+
+/// On a topic that the client may look at.
+pub(super) fn on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
+    let all = [
+        (Operation::Consume, READ),
+        (Operation::Produce, WRITE),
+        (Operation::Manage, CREATE | DELETE | ALTER | ALTER_CONFIGS),
+    ];
+    let allowed = all
+        .into_iter()
+        .filter(|(operation, _)| access::is_allowed(image, &client.caller.principal, *operation, topic));
+    allowed.fold(DESCRIBE | DESCRIBE_CONFIGS, |set, (_, more)| set | more)
+}
+
+pub(super) fn on_cluster(client: &Client, image: &Image) -> i32 {
+    match access::is_allowed(image, &client.caller.principal, Operation::Administer, "") {
+        true => {
+            DESCRIBE | DESCRIBE_CONFIGS | CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION | IDEMPOTENT_WRITE
+        }
+        false => DESCRIBE | DESCRIBE_CONFIGS,
+    }
+}

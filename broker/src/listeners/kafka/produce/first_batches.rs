@@ -1,0 +1,50 @@
+//! Keeps an idempotent producer's second batch from overtaking its first.
+//!
+//! A partition takes any sequence of a producer that it does not know. If the first batch is refused because this broker is not the leader
+//! yet, the partition never sees it, and would take the second. So the connection refuses later batches until the first comes again.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::time::Duration;
+
+use quire_protocol::batch::Numbering;
+use quire_protocol::{Sequence, limits};
+use tokio::time::Instant;
+
+use super::request::Target;
+
+/// Batches that were on their way have arrived after so long. The first one may never come here again: another broker may have taken it.
+const KEPT_FOR: Duration = Duration::from_secs(5);
+
+/// When first batches were refused, by a hash of producer and partition.
+#[derive(Debug, Default)]
+pub(in crate::listeners::kafka) struct FirstBatches(HashMap<u64, Instant>);
+
+impl FirstBatches {
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.0.retain(|_, refused_at| now < *refused_at + KEPT_FOR);
+    }
+
+    /// Notes a batch for a partition that is not led here.
+    pub(super) fn refused(&mut self, now: Instant, to: (&Target, i32), batch: &Numbering) {
+        if batch.base_sequence == Sequence::ZERO && self.0.len() < limits::BROKER_PARTITIONS_MAX as usize {
+            self.0.insert(self.key(to, batch), now);
+        }
+    }
+
+    /// Whether a batch may go to its partition.
+    pub(super) fn admit(&mut self, to: (&Target, i32), batch: &Numbering) -> bool {
+        if self.0.is_empty() {
+            return true;
+        }
+        let key = self.key(to, batch);
+        if batch.base_sequence == Sequence::ZERO {
+            self.0.remove(&key);
+        }
+        !self.0.contains_key(&key)
+    }
+
+    fn key(&self, to: (&Target, i32), batch: &Numbering) -> u64 {
+        self.0.hasher().hash_one((to, batch.producer.id.0, batch.producer.epoch.0))
+    }
+}

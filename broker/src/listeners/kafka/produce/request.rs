@@ -1,0 +1,88 @@
+//! Reads a Produce request without copying its records: each batch stays where it was received, and is stamped there.
+
+use bytes::{Buf, BytesMut};
+use kafka_protocol::messages::TopicName;
+use uuid::Uuid;
+
+use crate::listeners::kafka::{shape, shapes};
+
+/// From this version on topics are named by their id.
+const NAMES_BY_ID: i16 = 13;
+
+#[derive(Debug)]
+pub(in crate::listeners::kafka) struct Produce {
+    pub acks: i16,
+    pub timeout_ms: i32,
+    /// Each topic with its partitions and their records.
+    pub topics: Vec<(Target, Vec<(i32, BytesMut)>)>,
+}
+
+/// A topic as the request names it: one of the two is empty.
+#[derive(Debug, Default, Hash)]
+pub(in crate::listeners::kafka) struct Target {
+    pub name: TopicName,
+    pub id: Uuid,
+}
+
+/// `None` if it is malformed. The shape check has limited its counts.
+pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<Produce> {
+    let mut fields = Fields { rest: body, is_flexible: version >= shapes::PRODUCE.flexible_from };
+    let _transactional_id = fields.bytes(size_of::<i16>())?;
+    let (acks, timeout_ms) = (fields.rest.try_get_i16().ok()?, fields.rest.try_get_i32().ok()?);
+    let mut topics = Vec::new();
+    for _ in 0..fields.length(size_of::<i32>())? {
+        let mut target = Target::default();
+        if version >= NAMES_BY_ID {
+            target.id = Uuid::from_u128(fields.rest.try_get_u128().ok()?);
+        } else {
+            // A copy: the name is kept for the answer, the records only until they are written.
+            target.name = TopicName(String::from_utf8(fields.bytes(size_of::<i16>())?.to_vec()).ok()?.into());
+        }
+        let mut batches = Vec::new();
+        for _ in 0..fields.length(size_of::<i32>())? {
+            batches.push((fields.rest.try_get_i32().ok()?, fields.bytes(size_of::<i32>())?));
+            fields.skip_tags()?;
+        }
+        fields.skip_tags()?;
+        topics.push((target, batches));
+    }
+    fields.skip_tags()?;
+    Some(Produce { acks, timeout_ms, topics })
+}
+
+struct Fields {
+    rest: BytesMut,
+    is_flexible: bool,
+}
+
+impl Fields {
+    /// A length or a count, which has `width` bytes in older versions. Null is 0.
+    fn length(&mut self, width: usize) -> Option<usize> {
+        if !self.is_flexible {
+            let bytes = self.rest.get(..width)?;
+            let is_null = bytes[0] >= 0x80;
+            let length = self.rest.get_uint(width);
+            return Some(if is_null { 0 } else { length as usize });
+        }
+        let mut value = 0_usize;
+        for shift in [0, 7, 14, 21, 28] {
+            let byte = self.rest.try_get_u8().ok()?;
+            value |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(value.saturating_sub(1));
+            }
+        }
+        None
+    }
+
+    fn bytes(&mut self, width: usize) -> Option<BytesMut> {
+        let length = self.length(width)?;
+        (length <= self.rest.len()).then(|| self.rest.split_to(length))
+    }
+
+    fn skip_tags(&mut self) -> Option<()> {
+        let length = if self.is_flexible { shape::tags_len(&self.rest)? } else { 0 };
+        self.rest.advance(length);
+        Some(())
+    }
+}

@@ -1,0 +1,100 @@
+//! DescribeLogDirs and ListPartitionReassignments: how large this broker's replicas are, and which replicas move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kafka_protocol::messages::describe_log_dirs_response::{
+    DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use kafka_protocol::messages::list_partition_reassignments_response::{
+    OngoingPartitionReassignment, OngoingTopicReassignment,
+};
+use kafka_protocol::messages::{
+    DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse, TopicName,
+};
+use quire_engine::controller::image::Partition;
+use quire_protocol::TopicPartition;
+
+use super::client::Client;
+use super::metadata::{nodes, text};
+use crate::handlers::access;
+use crate::threads::blocking;
+
+/// A broker has one directory.
+pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    let context = &client.caller.context;
+    let (disk, dir) = (Arc::clone(&client.listener.disk), context.config.data_dir.clone());
+    let shown = std::path::absolute(&dir).unwrap_or_else(|_| dir.clone());
+    let space = blocking(move || [disk.total_bytes(&dir), disk.free_bytes(&dir)]).await;
+    let [total, usable] =
+        space.map(|bytes| bytes.ok().and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1));
+    let named =
+        asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
+    let topics = described(client, named, |id, _| {
+        let size = context.partitions.find_replica(id).ok()?.reader().size_bytes();
+        Some(
+            DescribeLogDirsPartition::default()
+                .with_partition_index(id.partition.0 as i32)
+                .with_partition_size(size as i64),
+        )
+    });
+    let topics = topics
+        .into_iter()
+        .map(|(name, held)| DescribeLogDirsTopic::default().with_name(name).with_partitions(held));
+    let result = DescribeLogDirsResult::default()
+        .with_log_dir(text(&shown.to_string_lossy()))
+        .with_total_bytes(total)
+        .with_usable_bytes(usable)
+        .with_topics(topics.collect());
+    DescribeLogDirsResponse::default().with_results(vec![result])
+}
+
+pub(super) fn reassignments(
+    client: &Client,
+    asked: ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
+    let named = asked
+        .topics
+        .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
+    let topics = described(client, named, |id, partition| {
+        partition.is_reassigning().then(|| {
+            OngoingPartitionReassignment::default()
+                .with_partition_index(id.partition.0 as i32)
+                .with_replicas(nodes(&partition.replicas))
+                .with_adding_replicas(nodes(&partition.adding))
+                .with_removing_replicas(nodes(&partition.removing))
+        })
+    });
+    let topics = topics
+        .into_iter()
+        .map(|(name, moving)| OngoingTopicReassignment::default().with_name(name).with_partitions(moving));
+    ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics.collect())
+}
+
+/// Describes the named partitions, or all, of the topics that the client may look at. Topics without a description are left out.
+fn described<T>(
+    client: &Client,
+    named: Option<Vec<(TopicName, Vec<i32>)>>,
+    describe: impl Fn(TopicPartition, &Partition) -> Option<T>,
+) -> Vec<(TopicName, Vec<T>)> {
+    let mut wanted = BTreeMap::<&str, BTreeSet<i32>>::new();
+    for (name, indexes) in named.iter().flatten() {
+        wanted.entry(name).or_default().extend(indexes);
+    }
+    let image = client.caller.context.metadata.image();
+    let visible =
+        image.topics().filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
+    let topics = visible.filter_map(|topic| {
+        let indexes = if named.is_some() { Some(wanted.get(&*topic.name)?) } else { None };
+        let partitions = topic
+            .partitions
+            .iter()
+            .filter(|one| indexes.is_none_or(|indexes| indexes.contains(&(one.index.0 as i32))));
+        let described: Vec<T> = partitions
+            .filter_map(|one| describe(TopicPartition { topic: topic.id, partition: one.index }, one))
+            .collect();
+        (!described.is_empty()).then(|| (TopicName(text(&topic.name)), described))
+    });
+    topics.collect()
+}
