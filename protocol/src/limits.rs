@@ -52,6 +52,8 @@ pub const TOPIC_PARTITIONS_MAX: u32 = 10_000;
 pub const REPLICAS_MAX: usize = 16;
 /// Most partitions on one broker.
 pub const BROKER_PARTITIONS_MAX: u32 = 20_000;
+/// Most series of one metric on one broker.
+pub const METRIC_SERIES_MAX: usize = 4096;
 
 /// Batches a producer may have unacknowledged on one produce stream.
 pub const PRODUCE_WINDOW_BATCHES: u32 = 64;
@@ -185,6 +187,8 @@ pub const PEER_DATA_CONNECTIONS: usize = 2;
 pub const PEER_CONNECTIONS_OF_ONE_MAX: usize = 16;
 /// Connections from all brokers held at once.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
+/// Addresses of one name at which another broker is tried, and names in `network.peers`.
+pub const PEER_ADDRESSES_MAX: usize = 32;
 /// Largest message of a broker that asks to join, and of the answer (bytes).
 pub const JOIN_BYTES_MAX: usize = 64 * 1024;
 /// From the first packet of a broker that asks to join to its answer: the cluster's metadata has to take it.
@@ -249,6 +253,14 @@ pub const PROPOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Voters of the metadata log; every other node of it only follows.
 pub const CONTROLLERS_MAX: usize = 3;
+/// A learner replaces a voter that is dead or drained for so many broker sessions.
+pub const VOTER_ABSENCE_SESSIONS: u32 = 10;
+/// The replicas of a broker that is fenced for so long are rebuilt on others, by default.
+pub const REBUILD_AFTER_DEFAULT: Duration = Duration::from_secs(30 * 60);
+/// A rebuild starts no copy while so many partitions are being copied.
+pub const REBUILD_COPIES_MAX: usize = 4;
+/// The longest round trip between brokers that the following times allow. They grow with `cluster.round_trip_ms_max`.
+pub const ROUND_TRIP_MAX_DEFAULT: Duration = Duration::from_millis(75);
 /// The metadata log's leader is heard from this often.
 pub const RAFT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// A voter that did not hear from the leader for a time from here on asks for an election.

@@ -72,7 +72,7 @@ pub(crate) fn plan(
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
-    Ok(rebalance::plan(&image, without))
+    Ok(rebalance::plan(&image, without, &Default::default()).moves)
 }
 
 /// Gives a partition other replicas; `None` cancels that.

@@ -184,21 +184,6 @@ fn handed_over(image: &Image, partition: &Partition, from: BrokerId) -> Option<P
     Some(Partition { leader: Some(successor), ..partition.clone() })
 }
 
-/// Decides that a broker leaves for good. What it holds has to be held by others first.
-pub(super) fn remove(image: &Image, broker: BrokerId) -> Result<Vec<Record>, Refusal> {
-    if image.is_removed(broker) {
-        return Ok(Vec::new());
-    }
-    if image.broker(broker).is_none() {
-        return Err(Refusal::UnknownBroker { broker });
-    }
-    let replicas = image.replica_counts().get(&broker).copied().unwrap_or_default();
-    if replicas > 0 {
-        return Err(Refusal::BrokerInUse { broker, replicas });
-    }
-    Ok(vec![Record::BrokerRemoved { broker }])
-}
-
 /// Decides that a replica can not be trusted: it is in sync again once it caught up. What a follower says of its leader counts
 /// in that leadership alone: the broker may have caught up since, and lead again.
 pub(super) fn report_suspect(

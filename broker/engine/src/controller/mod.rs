@@ -7,6 +7,8 @@
 //! other nodes write to as well; [`liveness`] tells which brokers are heard of, [`presence`] as which process, [`clocks`] which
 //! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
 //! more replicas; [`recovery`] makes a cluster of the one broker that is left of it.
+//!
+//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`].
 
 mod access;
 mod brokers;
@@ -23,12 +25,16 @@ mod producers;
 pub mod proposals;
 mod reassignment;
 pub mod rebalance;
+pub mod rebuild;
 pub mod records;
 pub mod recovery;
 mod refusal;
+pub mod removal;
 mod request;
 mod settings;
 mod topics;
+pub mod usage;
+pub mod voters;
 pub mod wire;
 
 use std::sync::Arc;
@@ -128,7 +134,7 @@ impl Controller {
                 Ok(Decision { records, response: Response::Draining { leaderships } })
             }
             Request::RelieveBroker { broker, epoch } => done(brokers::relieve(image, broker, epoch)?),
-            Request::RemoveBroker { broker } => done(brokers::remove(image, broker)?),
+            Request::RemoveBroker { broker } => done(removal::remove(image, random, broker)?),
             Request::ReportSuspect { broker, epoch, partition, leader_epoch } => {
                 done(brokers::report_suspect(image, (broker, epoch), partition, leader_epoch)?)
             }

@@ -1,23 +1,58 @@
-//! A plan that evens out who holds and leads what: looked at first, then carried out as reassignments.
+//! A plan that evens out replicas, bytes and leaders: shown first, then carried out as reassignments.
 //!
-//! A replica moves only where that takes at least two off the difference between the fullest and the emptiest broker, so
-//! that a balanced cluster has an empty plan, and never onto a rack that makes its partition less safe.
+//! The goals, in this order; no step gives up an earlier goal for a later one:
+//!
+//! 1. A partition's replicas are on as many racks as possible.
+//! 2. Brokers hold equally many replicas of each topic, within one.
+//! 3. They hold equally many replicas in all, within one.
+//! 4. They hold equally many bytes, within a tenth.
+//!
+//! Preferred leaders are then evened out like replicas. Every step is a strict improvement, so planning ends, and a balanced cluster
+//! has an empty plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
-use super::image::{BrokerState, Image};
+use super::image::Image;
+use super::usage::Usage;
+
+/// A smaller difference between two brokers is not worth a copy.
+const GAP_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
+/// What must move, and the result.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The reassignments.
+    pub moves: Vec<Move>,
+    /// Each broker's load now.
+    pub before: BTreeMap<BrokerId, Load>,
+    /// Each broker's load after the moves.
+    pub after: BTreeMap<BrokerId, Load>,
+    /// Topics with replicas that must leave a broker, and that no other broker can take.
+    pub stuck: Vec<Arc<str>>,
+}
 
 /// One partition's move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     /// The partition.
     pub partition: TopicPartition,
-    /// The replicas it has, the preferred leader first.
+    /// Its replicas now, the preferred leader first.
     pub from: Vec<BrokerId>,
-    /// The replicas it is to have.
+    /// Its replicas afterwards.
     pub to: Vec<BrokerId>,
+}
+
+/// The replicas on one broker.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Load {
+    /// How many there are.
+    pub replicas: u32,
+    /// Their size.
+    pub bytes: u64,
 }
 
 impl Move {
@@ -27,136 +62,294 @@ impl Move {
     }
 }
 
-/// What would have to move so that brokers hold and lead equally much, those in `without` nothing. Partitions that are
-/// being reassigned stay as they are. A replica stays on a broker in `without` if nobody else can take it.
-pub fn plan(image: &Image, without: &BTreeSet<BrokerId>) -> Vec<Move> {
-    let mut plan = Plan::new(image, without);
-    plan.vacate(without);
-    plan.even_replicas();
-    plan.even_leaders();
-    plan.moves()
+/// Plans an even cluster in which the brokers in `without` hold nothing. Partitions that are being reassigned stay as they are.
+pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
+    let mut draft = Draft::new(image, without, usage);
+    let before = draft.loads.clone();
+    draft.vacate(without);
+    while draft.even_replicas() | draft.even_bytes() {}
+    while draft.even_leaders() {}
+    Plan { moves: draft.moves(), stuck: draft.stuck(without), before, after: draft.loads }
 }
 
-/// Moves at most one replica for each time there is one, so that it ends whatever the cluster looks like.
-struct Plan<'a> {
+/// The cluster as it is after the steps so far.
+struct Draft<'a> {
     image: &'a Image,
-    partitions: Vec<(TopicPartition, Vec<BrokerId>)>,
-    /// Replicas on each broker that can take some.
-    counts: BTreeMap<BrokerId, usize>,
+    /// The brokers that can take replicas.
+    takers: Vec<BrokerId>,
+    /// The partitions that can move, topic by topic.
+    partitions: Vec<Placed>,
+    topics: Vec<TopicDraft>,
+    loads: BTreeMap<BrokerId, Load>,
 }
 
-impl<'a> Plan<'a> {
-    fn new(image: &'a Image, without: &BTreeSet<BrokerId>) -> Plan<'a> {
-        let takes = image.brokers().filter(|b| b.state == BrokerState::Unfenced && !without.contains(&b.id));
-        let mut counts: BTreeMap<BrokerId, usize> = takes.map(|broker| (broker.id, 0)).collect();
-        let mut partitions = Vec::new();
+struct Placed {
+    id: TopicPartition,
+    /// Its position in `Draft::topics`.
+    topic: usize,
+    replicas: Vec<BrokerId>,
+    bytes: u64,
+}
+
+struct TopicDraft {
+    name: Arc<str>,
+    /// Its positions in `Draft::partitions`.
+    partitions: Range<usize>,
+    replicas: Tally,
+}
+
+/// A count for each broker.
+#[derive(Default)]
+struct Tally(BTreeMap<BrokerId, u32>);
+
+/// The direction of a step.
+#[derive(Clone, Copy)]
+struct Route {
+    from: BrokerId,
+    to: BrokerId,
+}
+
+impl<'a> Draft<'a> {
+    fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Draft<'a> {
+        let mut loads: BTreeMap<_, _> = image.brokers().map(|broker| (broker.id, Load::default())).collect();
+        let takers =
+            loads.keys().copied().filter(|id| image.is_unfenced(*id) && !without.contains(id)).collect();
+        let (mut partitions, mut topics) = (Vec::new(), Vec::new());
         for topic in image.topics() {
+            let first = partitions.len();
             for partition in &topic.partitions {
-                let target: Vec<_> = partition.target().collect();
-                for id in &target {
-                    counts.entry(*id).and_modify(|count| *count += 1);
+                let id = TopicPartition { topic: topic.id, partition: partition.index };
+                let bytes = usage.bytes(id);
+                for broker in partition.target() {
+                    let load = loads.entry(broker).or_default();
+                    *load = Load { replicas: load.replicas + 1, bytes: load.bytes + bytes };
                 }
                 if !partition.is_reassigning() {
-                    let id = TopicPartition { topic: topic.id, partition: partition.index };
-                    partitions.push((id, target));
+                    partitions.push(Placed {
+                        id,
+                        topic: topics.len(),
+                        replicas: partition.replicas.clone(),
+                        bytes,
+                    });
                 }
             }
+            let replicas = Tally::count(topic.partitions.iter().flat_map(|partition| partition.target()));
+            topics.push(TopicDraft {
+                name: Arc::clone(&topic.name),
+                partitions: first..partitions.len(),
+                replicas,
+            });
         }
-        Plan { image, partitions, counts }
+        Draft { image, takers, partitions, topics, loads }
     }
 
+    /// Moves replicas off the brokers that leave, and off racks that hold more of their partition than necessary.
     fn vacate(&mut self, without: &BTreeSet<BrokerId>) {
         for at in 0..self.partitions.len() {
-            while let Some(slot) = self.partitions[at].1.iter().position(|id| without.contains(id)) {
-                let Some(taker) = self.taker(at, slot) else { break };
-                self.put(at, slot, taker);
-            }
-        }
-    }
-
-    /// The emptiest broker that holds nothing of the partition, on a rack that it is not on, if there is any.
-    fn taker(&self, at: usize, slot: usize) -> Option<BrokerId> {
-        let replicas = &self.partitions[at].1;
-        let free = self.counts.iter().filter(|(id, _)| !replicas.contains(id));
-        free.min_by_key(|(id, count)| (self.on_rack(replicas, slot, **id), **count)).map(|(id, _)| *id)
-    }
-
-    /// How many other replicas of the partition are on the rack of this broker.
-    fn on_rack(&self, replicas: &[BrokerId], slot: usize, broker: BrokerId) -> usize {
-        let rack = |id: BrokerId| self.image.broker(id).map(|broker| broker.rack.as_str());
-        let others = replicas.iter().enumerate().filter(|(other, _)| *other != slot);
-        others.filter(|(_, id)| rack(**id) == rack(broker)).count()
-    }
-
-    fn put(&mut self, at: usize, slot: usize, broker: BrokerId) {
-        let before = std::mem::replace(&mut self.partitions[at].1[slot], broker);
-        self.counts.entry(before).and_modify(|count| *count -= 1);
-        self.counts.entry(broker).and_modify(|count| *count += 1);
-    }
-
-    fn even_replicas(&mut self) {
-        for _ in 0..self.partitions.len() {
-            let Some((at, slot, taker)) = self.best_move() else { return };
-            self.put(at, slot, taker);
-        }
-    }
-
-    /// From the fullest broker to the emptiest, or from and to the next ones where no replica can go that way.
-    fn best_move(&self) -> Option<(usize, usize, BrokerId)> {
-        let mut by_count: Vec<_> = self.counts.iter().map(|(id, count)| (*count, *id)).collect();
-        by_count.sort_unstable();
-        for (most, giver) in by_count.iter().rev() {
-            for (least, taker) in &by_count {
-                if *most < least + 2 {
-                    break;
-                }
-                if let Some((at, slot)) = self.movable(*giver, *taker) {
-                    return Some((at, slot, *taker));
+            let mut holders = self.partitions[at].replicas.clone();
+            holders.sort_by_key(|id| !without.contains(id));
+            for from in holders {
+                let Placed { replicas, topic, .. } = &self.partitions[at];
+                let free = self.takers.iter().filter(|id| !replicas.contains(id));
+                let best = free.map(|to| Route { from, to: *to }).min_by_key(|route| {
+                    let of_topic = self.topics[*topic].replicas.of(route.to);
+                    (self.rack_cost(at, *route), of_topic, self.loads[&route.to].replicas)
+                });
+                if let Some(route) = best.filter(|it| without.contains(&from) || self.rack_cost(at, *it) < 0)
+                {
+                    self.shift(at, route);
                 }
             }
         }
-        None
     }
 
-    fn movable(&self, giver: BrokerId, taker: BrokerId) -> Option<(usize, usize)> {
-        self.partitions.iter().enumerate().find_map(|(at, (_, replicas))| {
-            let slot = replicas.iter().position(|id| *id == giver)?;
-            let is_free = !replicas.contains(&taker);
-            let is_as_safe = || self.on_rack(replicas, slot, taker) <= self.on_rack(replicas, slot, giver);
-            (is_free && is_as_safe()).then_some((at, slot))
+    /// Returns whether anything moved.
+    fn even_replicas(&mut self) -> bool {
+        let mut has_moved = false;
+        for topic in 0..self.topics.len() {
+            while let Some((at, route)) = self.step_of_topic(topic) {
+                self.shift(at, route);
+                has_moved = true;
+            }
+        }
+        while let Some((at, route)) = self.step_of_all() {
+            self.shift(at, route);
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    fn step_of_topic(&self, topic: usize) -> Option<(usize, Route)> {
+        let TopicDraft { partitions, replicas, .. } = &self.topics[topic];
+        self.find_route(
+            |id| replicas.of(id).into(),
+            |route| partitions.clone().find(|at| self.can_move(*at, route)),
+        )
+    }
+
+    fn step_of_all(&self) -> Option<(usize, Route)> {
+        let first = |route| self.movable(route).find(|at| self.is_surplus(*at, route));
+        self.find_route(|id| self.loads[&id].replicas.into(), first)
+    }
+
+    /// Exchanges large replicas for small ones, which keeps the counts. Returns whether anything moved.
+    fn even_bytes(&mut self) -> bool {
+        let mut has_moved = false;
+        while let Some(((large, small), route)) =
+            self.find_route(|id| self.loads[&id].bytes, |it| self.exchange(it))
+        {
+            self.shift(large, route);
+            self.shift(small, route.back());
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    /// The exchange that narrows the gap between two brokers most, if that is at least half of what it copies.
+    fn exchange(&self, route: Route) -> Option<(usize, usize)> {
+        let fuller = self.loads[&route.from].bytes;
+        let gap = fuller - self.loads[&route.to].bytes;
+        if gap < GAP_BYTES_MIN.max(fuller / 10) {
+            return None;
+        }
+        let bytes = |at: &usize| self.partitions[*at].bytes;
+        let returned = |topic: &TopicDraft| {
+            topic.partitions.clone().filter(|at| self.can_move(*at, route.back())).min_by_key(bytes)
+        };
+        let smallest: Vec<_> = self.topics.iter().map(returned).collect();
+        let surplus = smallest.iter().flatten().copied().filter(|at| self.is_surplus(*at, route.back()));
+        let smallest_surplus = surplus.min_by_key(bytes);
+        let pairs = self.movable(route).flat_map(|large| {
+            let of_other_topic = smallest_surplus.filter(|_| self.is_surplus(large, route));
+            [smallest[self.partitions[large].topic], of_other_topic]
+                .into_iter()
+                .flatten()
+                .map(move |it| (large, it))
+        });
+        let gains = pairs.filter_map(|(large, small)| {
+            let moved = bytes(&large).checked_sub(bytes(&small))?;
+            let gain = 2 * moved.min(gap.checked_sub(moved)?);
+            (gain > (bytes(&large) + bytes(&small)) / 2).then_some((gain, (large, small)))
+        });
+        gains.max().map(|(_, pair)| pair)
+    }
+
+    /// Changes preferred leaders among the replicas that partitions have. Returns whether any changed.
+    fn even_leaders(&mut self) -> bool {
+        let leaders = |partitions: &[Placed]| Tally::count(partitions.iter().map(|it| it.replicas[0]));
+        let (mut all, mut has_changed) = (leaders(&self.partitions), false);
+        for topic in &self.topics {
+            let partitions = &mut self.partitions[topic.partitions.clone()];
+            let mut own = leaders(partitions);
+            for Placed { replicas, .. } in partitions {
+                let able = (1..replicas.len()).filter(|slot| self.takers.contains(&replicas[*slot]));
+                let Some(slot) = able.min_by_key(|it| (own.of(replicas[*it]), all.of(replicas[*it]))) else {
+                    continue;
+                };
+                let (from, to) = (replicas[0], replicas[slot]);
+                let is_better = (own.of(from), all.of(from)) > (own.of(to) + 1, all.of(to) + 1);
+                if is_better || !self.takers.contains(&from) {
+                    replicas.swap(0, slot);
+                    own.shift(Route { from, to });
+                    all.shift(Route { from, to });
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    /// The first step between two brokers whose weights differ by two or more: from the heaviest to the lightest, if there is one.
+    fn find_route<T>(
+        &self,
+        weight: impl Fn(BrokerId) -> u64,
+        step: impl Fn(Route) -> Option<T>,
+    ) -> Option<(T, Route)> {
+        let mut sorted: Vec<_> =
+            self.takers.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
+        sorted.sort_unstable();
+        sorted.iter().rev().find_map(|(most, _, from)| {
+            let lighter = sorted.iter().take_while(|(least, ..)| least + 2 <= *most);
+            lighter
+                .map(|(.., to)| Route { from: *from, to: *to })
+                .find_map(|route| Some((step(route)?, route)))
         })
     }
 
-    /// Changes who is preferred among the replicas that a partition has.
-    fn even_leaders(&mut self) {
-        let mut led: BTreeMap<BrokerId, usize> = self.counts.keys().map(|id| (*id, 0)).collect();
-        for (_, replicas) in &self.partitions {
-            led.entry(replicas[0]).and_modify(|count| *count += 1);
-        }
-        for _ in 0..self.partitions.len() {
-            let better = (0..self.partitions.len()).find_map(|at| {
-                let replicas = &self.partitions[at].1;
-                let count = |id: &BrokerId| led.get(id).copied();
-                let slot = (1..replicas.len())
-                    .filter(|slot| led.contains_key(&replicas[*slot]))
-                    .min_by_key(|slot| count(&replicas[*slot]))?;
-                let has = count(&replicas[0]).unwrap_or(usize::MAX);
-                (has >= count(&replicas[slot])?.saturating_add(2)).then_some((at, slot))
-            });
-            let Some((at, slot)) = better else { return };
-            let replicas = &mut self.partitions[at].1;
-            led.entry(replicas[0]).and_modify(|count| *count -= 1);
-            led.entry(replicas[slot]).and_modify(|count| *count += 1);
-            replicas.swap(0, slot);
-        }
+    fn movable(&self, route: Route) -> impl Iterator<Item = usize> {
+        (0..self.partitions.len()).filter(move |at| self.can_move(*at, route))
     }
 
-    fn moves(self) -> Vec<Move> {
-        let image = self.image;
-        let moved = |(partition, to): (TopicPartition, Vec<BrokerId>)| {
-            let from = image.partition(partition)?.replicas.clone();
-            (from != to).then_some(Move { partition, from, to })
+    fn can_move(&self, at: usize, route: Route) -> bool {
+        let replicas = &self.partitions[at].replicas;
+        replicas.contains(&route.from) && !replicas.contains(&route.to) && self.rack_cost(at, route) <= 0
+    }
+
+    /// Whether the partition's topic is at least as even after the move.
+    fn is_surplus(&self, at: usize, route: Route) -> bool {
+        let replicas = &self.topics[self.partitions[at].topic].replicas;
+        replicas.of(route.from) > replicas.of(route.to)
+    }
+
+    /// With how many more of the partition's replicas the moved one shares a rack afterwards.
+    fn rack_cost(&self, at: usize, route: Route) -> i32 {
+        let rack = |id: BrokerId| self.image.broker(id).map(|broker| broker.rack.as_str());
+        let others = self.partitions[at].replicas.iter().filter(|id| **id != route.from).map(|id| rack(*id));
+        others.map(|other| i32::from(other == rack(route.to)) - i32::from(other == rack(route.from))).sum()
+    }
+
+    fn shift(&mut self, at: usize, route: Route) {
+        let Placed { replicas, topic, bytes, .. } = &mut self.partitions[at];
+        replicas.iter_mut().filter(|id| **id == route.from).for_each(|id| *id = route.to);
+        self.topics[*topic].replicas.shift(route);
+        let from = self.loads.entry(route.from).or_default();
+        *from = Load { replicas: from.replicas - 1, bytes: from.bytes - *bytes };
+        let to = self.loads.entry(route.to).or_default();
+        *to = Load { replicas: to.replicas + 1, bytes: to.bytes + *bytes };
+    }
+
+    fn moves(&self) -> Vec<Move> {
+        let moved = |placed: &Placed| {
+            let from = &self.image.partition(placed.id)?.replicas;
+            (*from != placed.replicas).then(|| Move {
+                partition: placed.id,
+                from: from.clone(),
+                to: placed.replicas.clone(),
+            })
         };
-        self.partitions.into_iter().filter_map(moved).collect()
+        self.partitions.iter().filter_map(moved).collect()
+    }
+
+    /// Internal topics shrink when a broker is removed, if all remaining brokers serve: see [`super::removal`].
+    fn stuck(&self, without: &BTreeSet<BrokerId>) -> Vec<Arc<str>> {
+        let can_shrink = !self.takers.is_empty() && self.takers.len() + without.len() == self.loads.len();
+        let is_left = |placed: &Placed| placed.replicas.iter().any(|id| without.contains(id));
+        let left = self.topics.iter().filter(|it| self.partitions[it.partitions.clone()].iter().any(is_left));
+        left.map(|topic| Arc::clone(&topic.name))
+            .filter(|name| !(can_shrink && is_internal_topic(name)))
+            .collect()
+    }
+}
+
+impl Tally {
+    fn count(brokers: impl Iterator<Item = BrokerId>) -> Tally {
+        let mut tally = Tally::default();
+        brokers.for_each(|broker| *tally.0.entry(broker).or_default() += 1);
+        tally
+    }
+
+    fn of(&self, broker: BrokerId) -> u32 {
+        self.0.get(&broker).copied().unwrap_or(0)
+    }
+
+    fn shift(&mut self, route: Route) {
+        *self.0.entry(route.from).or_default() -= 1;
+        *self.0.entry(route.to).or_default() += 1;
+    }
+}
+
+impl Route {
+    fn back(self) -> Route {
+        Route { from: self.to, to: self.from }
     }
 }

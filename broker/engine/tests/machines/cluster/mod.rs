@@ -1,6 +1,8 @@
 //! Brokers, leaders and in-sync replicas: what each change makes of a partition, and what holds after any of them.
 
 mod copies;
+mod membership;
+mod moving;
 mod recovery;
 mod relieved;
 mod rights;
@@ -11,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::controller::image::{Acl, BrokerState, Operation, Partition};
 use quire_engine::controller::rebalance;
+use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{
     AlterTopic, ChangeInSync, Controller, CreateTopic, Image, Reassign, Record, Refusal, RegisterBroker,
     Request, Response,
@@ -414,7 +417,7 @@ fn a_removed_broker_holds_nothing_and_does_not_come_back() {
     assert_eq!(refused, Err(Refusal::BrokerInUse { broker: BrokerId(2), replicas: 1 }));
     cluster.start(3);
     let without = BTreeSet::from([BrokerId(2)]);
-    let plan = rebalance::plan(cluster.image(), &without);
+    let plan = rebalance::plan(cluster.image(), &without, &Usage::default()).moves;
     assert_eq!(plan.len(), 1);
     assert!(plan[0].copies() && plan[0].to == ids(&[0, 1, 3]), "{plan:?}");
     cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(plan[0].to.clone()) }));
@@ -452,9 +455,9 @@ fn a_plan_evens_out_replicas_and_leaders_and_is_empty_then() {
     for name in ["a", "b"] {
         cluster.create(CreateTopic { partitions: 9, replicas: Some(2), ..one_partition(name) });
     }
-    assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new()), []);
+    assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves, []);
     cluster.start(3);
-    let plan = rebalance::plan(cluster.image(), &BTreeSet::new());
+    let plan = rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves;
     assert_eq!(plan.iter().filter(|m| m.copies()).count(), 9, "36 replicas, four brokers");
     for planned in plan {
         let (partition, replicas) = (planned.partition, Some(planned.to));
@@ -463,7 +466,7 @@ fn a_plan_evens_out_replicas_and_leaders_and_is_empty_then() {
             cluster.change_in_sync_all(partition);
         }
     }
-    assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new()), []);
+    assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves, []);
     assert_eq!(cluster.image().replica_counts().into_values().collect::<Vec<_>>(), [9; 4]);
     let mut preferred: BTreeMap<BrokerId, u32> = BTreeMap::new();
     for partition in cluster.image().topics().flat_map(|topic| &topic.partitions) {

@@ -1,0 +1,128 @@
+//! Rebuilds the replicas of lost brokers on other brokers.
+//!
+//! A broker is lost once it has been fenced for a configured time. Each of its replicas becomes an ordinary reassignment, so nothing
+//! is dropped before the new replica is in sync. A partition without a leader is never touched: the lost broker may have its only copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_protocol::{BrokerId, TopicPartition, limits};
+
+use super::Reassign;
+use super::image::{Image, Partition};
+use super::usage::Usage;
+use crate::Time;
+
+/// Since when each fenced broker has been fenced.
+#[derive(Debug, Default)]
+pub struct Absences {
+    /// By broker and broker epoch: a new registration starts the time again.
+    since: BTreeMap<(BrokerId, u64), Time>,
+}
+
+/// The next step of a rebuild.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The reassignments to start now.
+    pub start: Vec<Reassign>,
+    /// How many replicas of each lost broker cannot be rebuilt, by reason.
+    pub blocked: BTreeMap<(BrokerId, Obstacle), u32>,
+}
+
+/// Why a replica cannot be rebuilt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// The partition has no leader to copy from.
+    NoLeader,
+    /// Every serving broker has a replica of the partition already.
+    NoBroker,
+    /// No other broker reports enough space.
+    NoSpace,
+}
+
+/// A broker that can take replicas.
+struct Taker {
+    replicas: u32,
+    /// `None` if it did not report its disk.
+    spare_bytes: Option<u64>,
+}
+
+impl Absences {
+    /// Returns the fenced brokers, and for how long each has been fenced.
+    pub fn observe(&mut self, now: Time, image: &Image) -> BTreeMap<BrokerId, Duration> {
+        let fenced = image.brokers().filter(|broker| !broker.is_active()).map(|it| (it.id, it.epoch));
+        self.since = fenced.map(|key| (key, self.since.get(&key).copied().unwrap_or(now))).collect();
+        self.since.iter().map(|((broker, _), since)| (*broker, now.since(*since))).collect()
+    }
+}
+
+/// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are copied at once. Those with the fewest in-sync replicas go first.
+pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
+    let mut takers = takers(image, usage);
+    let copying = partitions(image).filter(|(_, it)| copying_to(image, it).next().is_some()).count();
+    let mut affected: Vec<_> =
+        partitions(image).filter(|(_, it)| it.target().any(|id| lost.contains(&id))).collect();
+    affected.sort_by_key(|(_, partition)| partition.in_sync.len());
+    let mut plan = Plan::default();
+    for (id, partition) in affected {
+        let mut target: Vec<_> = partition.target().collect();
+        for (slot, broker) in partition.target().enumerate().filter(|(_, id)| lost.contains(id)) {
+            let taken = match partition.leader {
+                Some(_) => take(image, &mut takers, &target, usage.bytes(id)),
+                None => Err(Obstacle::NoLeader),
+            };
+            match taken {
+                Ok(taker) => target[slot] = taker,
+                Err(obstacle) => *plan.blocked.entry((broker, obstacle)).or_default() += 1,
+            }
+        }
+        let is_changed = !partition.target().eq(target.iter().copied());
+        if is_changed && copying + plan.start.len() < limits::REBUILD_COPIES_MAX {
+            plan.start.push(Reassign { partition: id, replicas: Some(target) });
+        }
+    }
+    plan
+}
+
+fn partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, &Partition)> {
+    image.topics().flat_map(|topic| {
+        topic.partitions.iter().map(|it| (TopicPartition { topic: topic.id, partition: it.index }, &**it))
+    })
+}
+
+/// The brokers that are fetching a new replica of this partition.
+fn copying_to<'a>(image: &'a Image, partition: &'a Partition) -> impl Iterator<Item = BrokerId> + 'a {
+    let behind = partition.adding.iter().copied().filter(|id| !partition.in_sync.contains(id));
+    behind.filter(|id| partition.leader.is_some() && image.is_unfenced(*id))
+}
+
+/// The serving brokers, without the space that copies under way may still need.
+fn takers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Taker> {
+    let counts = image.replica_counts();
+    let taker = |broker: BrokerId| {
+        let arriving = partitions(image).filter(|(_, it)| copying_to(image, it).any(|id| id == broker));
+        let promised = arriving.map(|(id, _)| usage.bytes(id)).fold(0, u64::saturating_add);
+        let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
+        (broker, Taker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
+    };
+    image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(taker).collect()
+}
+
+/// Books a replica on the emptiest broker with space, on a rack without a live replica if there is one.
+fn take(
+    image: &Image,
+    takers: &mut BTreeMap<BrokerId, Taker>,
+    replicas: &[BrokerId],
+    bytes: u64,
+) -> Result<BrokerId, Obstacle> {
+    let rack = |id: BrokerId| image.broker(id).map(|broker| broker.rack.as_str());
+    let on_rack = |id| replicas.iter().filter(|it| image.is_active(**it) && rack(**it) == rack(id)).count();
+    let mut free = takers.iter_mut().filter(|(id, _)| !replicas.contains(id)).peekable();
+    free.peek().ok_or(Obstacle::NoBroker)?;
+    let fitting =
+        free.filter(|(_, it)| it.spare_bytes > Some(bytes) && it.replicas < limits::BROKER_PARTITIONS_MAX);
+    let (id, taker) = fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(Obstacle::NoSpace)?;
+    taker.replicas += 1;
+    taker.spare_bytes = taker.spare_bytes.map(|spare| spare - bytes);
+    Ok(*id)
+}

@@ -1,0 +1,109 @@
+//! Which nodes of the metadata log vote.
+//!
+//! The active controller changes one voter at a time, and only to a set in which a majority is alive. A learner replaces a voter that
+//! stays away, so that a cluster with spare brokers survives one loss after another. Voters spread over racks for the same reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_protocol::{BrokerId, limits};
+
+use super::image::{BrokerState, Image};
+use crate::Time;
+
+/// A node of a registered broker, as the leader of the log sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Node {
+    /// Its number.
+    pub id: u64,
+    /// Its broker.
+    pub broker: BrokerId,
+    /// Whether it leads, votes or only follows.
+    pub role: Role,
+    /// It answers the leader, and has nearly all of the log.
+    pub is_alive: bool,
+}
+
+/// A node's part in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The voter that is the active controller.
+    Leader,
+    /// Any other voter.
+    Voter,
+    /// It follows the log without a vote.
+    Learner,
+}
+
+/// Watches the voters during one leadership.
+#[derive(Debug)]
+pub struct Voters {
+    absence_max: Duration,
+    /// Since when each voter has been dead or drained.
+    away_since: BTreeMap<u64, Time>,
+}
+
+impl Voters {
+    /// Voters that are dead or drained for `absence_max` are replaced.
+    pub fn new(absence_max: Duration) -> Voters {
+        Voters { absence_max, away_since: BTreeMap::new() }
+    }
+
+    /// The next set of voters, if the present one must change.
+    pub fn next(&mut self, now: Time, image: &Image, nodes: &[Node]) -> Option<BTreeSet<u64>> {
+        let all = voters(nodes, None);
+        let followers = || all.iter().filter(|node| node.role == Role::Voter);
+        let since = |node: &Node| self.away_since.get(&node.id).copied().unwrap_or(now);
+        let away = followers().filter(|node| !is_available(image, node));
+        self.away_since = away.map(|node| (node.id, since(node))).collect();
+        if all.len() < limits::CONTROLLERS_MAX {
+            let added = successor(image, nodes, &all)?;
+            return with_majority(all, Some(added));
+        }
+        followers().find_map(|old| {
+            let staying = voters(nodes, Some(old.broker));
+            let new = successor(image, nodes, &staying)?;
+            let is_due = match self.away_since.get(&old.id) {
+                Some(since) => now.since(*since) >= self.absence_max,
+                None => {
+                    self.away_since.is_empty()
+                        && on_rack(image, &staying, &new) < on_rack(image, &staying, old)
+                }
+            };
+            is_due.then(|| with_majority(staying, Some(new)))?
+        })
+    }
+}
+
+/// The voters once a broker has left; a learner takes its place if one can. `None` if too few of them are alive to commit anything.
+pub fn without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Option<BTreeSet<u64>> {
+    let staying = voters(nodes, Some(leaving));
+    let new = successor(image, nodes, &staying);
+    with_majority(staying, new)
+}
+
+/// Whether a node can take on a vote, or the leadership.
+pub fn is_available(image: &Image, node: &Node) -> bool {
+    node.is_alive && image.broker(node.broker).is_some_and(|broker| broker.state != BrokerState::Draining)
+}
+
+fn voters(nodes: &[Node], except: Option<BrokerId>) -> Vec<Node> {
+    nodes.iter().copied().filter(|node| node.role != Role::Learner && Some(node.broker) != except).collect()
+}
+
+fn successor(image: &Image, nodes: &[Node], staying: &[Node]) -> Option<Node> {
+    let learners = nodes.iter().filter(|node| node.role == Role::Learner && is_available(image, node));
+    learners.min_by_key(|node| (on_rack(image, staying, node), node.broker)).copied()
+}
+
+/// How many of `others` share this node's rack.
+fn on_rack(image: &Image, others: &[Node], node: &Node) -> usize {
+    let rack = |node: &Node| image.broker(node.broker).map(|broker| broker.rack.as_str());
+    others.iter().filter(|other| rack(other) == rack(node)).count()
+}
+
+fn with_majority(mut voters: Vec<Node>, added: Option<Node>) -> Option<BTreeSet<u64>> {
+    voters.extend(added);
+    let alive = voters.iter().filter(|node| node.is_alive).count();
+    (2 * alive > voters.len()).then(|| voters.iter().map(|node| node.id).collect())
+}
