@@ -11,22 +11,24 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse,
-    LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest, TopicName,
+    DeleteTopicsRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
+    JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
+    TopicName,
 };
 
-use super::{Client, start, text};
+use super::records::{fetch, one};
+use super::{Client, name, start, text, until};
 use crate::support::TestBroker;
 
-const GROUP: &str = "billing";
+pub(super) const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
 
-fn group() -> GroupId {
+pub(super) fn group() -> GroupId {
     GroupId(text(GROUP))
 }
 
 /// Connects, and waits until the group's coordinator answers.
-async fn coordinator(broker: &TestBroker) -> Result<Client> {
+pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
     let mut client = Client::connect(broker).await?;
     loop {
         let found = client.ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
@@ -38,7 +40,7 @@ async fn coordinator(broker: &TestBroker) -> Result<Client> {
     }
 }
 
-fn join(member: &str) -> JoinGroupRequest {
+pub(super) fn join(member: &str) -> JoinGroupRequest {
     let protocol = JoinGroupRequestProtocol::default()
         .with_name(text("range"))
         .with_metadata(Bytes::from_static(b"what it subscribes to"));
@@ -108,7 +110,7 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
     Ok(())
 }
 
-fn commit(offset: i64) -> OffsetCommitRequest {
+pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
         .with_committed_metadata(Some(text("by a test")));
@@ -122,7 +124,7 @@ fn commit(offset: i64) -> OffsetCommitRequest {
 }
 
 /// The committed offset and its text; `topic` may be one that does not exist.
-async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
+pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
     let asked = OffsetFetchRequest::default();
     if version < 8 {
         let topic = OffsetFetchRequestTopic::default()
@@ -201,4 +203,39 @@ async fn the_first_version_of_commits_is_served() -> Result<()> {
     assert_eq!(answer[answer.len() - 2..], [0, 0], "no error");
     assert_eq!(committed(&mut client, 5, TOPIC).await?, (0, 7, "old".to_owned()));
     Ok(())
+}
+
+#[tokio::test]
+async fn a_topic_that_is_created_again_has_another_id_and_no_offsets() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    let id = client.create_topic(TOPIC, &[]).await?.topic_id;
+    for (version, epoch) in [(6, 1), (5, -1)] {
+        let mut asked = commit(5);
+        asked.topics[0].partitions[0].committed_leader_epoch = epoch;
+        client.ask(version, &asked).await?;
+        let all =
+            client.ask(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+        assert_eq!(all.topics[0].partitions[0].committed_leader_epoch, epoch);
+    }
+    client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name(TOPIC)])).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    assert_eq!(one(client.ask(13, &fetch(13, id, 0)).await?)?.error_code, 100);
+    assert_eq!(committed(&mut client, 5, TOPIC).await?.1, -1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn commits_are_taken_while_members_rejoin_and_not_while_the_leader_assigns() -> Result<()> {
+    let broker = start().await?;
+    let (mut first, mut second) = (coordinator(&broker).await?, Client::connect(&broker).await?);
+    first.create_topic(TOPIC, &[]).await?;
+    let joined = first.join(3).await?;
+    let asked =
+        commit(1).with_member_id(joined.member_id).with_generation_id_or_member_epoch(joined.generation_id);
+    let mut outcome =
+        async || first.ask(7, &asked).await.map(|answer| answer.topics[0].partitions[0].error_code);
+    assert_eq!(outcome().await?, 27);
+    second.send(3, &join("").with_rebalance_timeout_ms(60_000)).await?;
+    until("the commit is taken", async || Ok(outcome().await? == 0)).await
 }

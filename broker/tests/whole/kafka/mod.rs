@@ -1,6 +1,10 @@
 //! Kafka's protocol, spoken by hand: what clients of every age send, and what nobody should.
 
+mod cluster;
+mod configs;
+mod group_admin;
 mod groups;
+mod permissions;
 mod records;
 mod strangers;
 mod topics;
@@ -35,7 +39,9 @@ struct Client {
 impl Client {
     async fn connect(broker: &TestBroker) -> Result<Client> {
         let address = broker.broker.kafka_address().context("it listens for Kafka's clients")?;
-        Ok(Client { stream: TcpStream::connect(address).await?, correlation: 0 })
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Client { stream, correlation: 0 })
     }
 
     /// Sends a request and reads its answer.
@@ -118,6 +124,21 @@ impl Client {
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
+}
+
+fn name(name: &str) -> TopicName {
+    TopicName(text(name))
+}
+
+/// Asks until the answer is yes.
+async fn until(what: &str, mut is_so: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let asking = async {
+        while !is_so().await? {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    };
+    timeout(3 * PATIENCE, asking).await.with_context(|| format!("not in time: {what}"))?
 }
 
 fn metadata_of(name: &str, may_create: bool) -> MetadataRequest {

@@ -1,6 +1,6 @@
 //! Records in and out, and where they are.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -19,13 +19,20 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{AT_ONCE, Client, start, text};
+use super::{AT_ONCE, Client, name, start, text, until};
 
-const TOPIC: &str = "flights";
+pub(super) const TOPIC: &str = "flights";
 
 /// A batch with these values, the first of them at this time and each next one a millisecond later.
-fn batch(time: i64, values: &[&str]) -> Vec<u8> {
+pub(super) fn batch(time: i64, values: &[&str]) -> Vec<u8> {
     batch_with(Compression::None, time, values)
+}
+
+pub(super) fn numbered(producer: i64, epoch: u16, sequence: u32) -> Vec<u8> {
+    let mut batch = batch(1, &["a"]);
+    let producer = ProducerIdentity { id: ProducerId(producer as u64), epoch: ProducerEpoch(epoch) };
+    number(&mut batch, producer, Sequence(sequence));
+    batch
 }
 
 fn batch_with(compression: Compression, time: i64, values: &[&str]) -> Vec<u8> {
@@ -37,7 +44,7 @@ fn batch_with(compression: Compression, time: i64, values: &[&str]) -> Vec<u8> {
     builder.finish().expect("it can be compressed").to_vec()
 }
 
-fn produce(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> ProduceRequest {
+pub(super) fn produce(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> ProduceRequest {
     let data = PartitionProduceData::default().with_records(Some(batch.into()));
     let topic = TopicProduceData::default().with_partition_data(vec![data]);
     let topic = match version >= 13 {
@@ -47,7 +54,7 @@ fn produce(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> ProduceRequest 
     ProduceRequest::default().with_acks(acks).with_timeout_ms(10_000).with_topic_data(vec![topic])
 }
 
-fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
+pub(super) fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_partitions(vec![partition]);
     let topic = match version >= 13 {
@@ -58,17 +65,17 @@ fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
 }
 
 impl Client {
-    async fn produce(&mut self, batch: Vec<u8>) -> Result<PartitionProduceResponse> {
+    pub(super) async fn produce(&mut self, batch: Vec<u8>) -> Result<PartitionProduceResponse> {
         let answer = self.ask(9, &produce(9, Uuid::nil(), -1, batch)).await?;
         let mut topic = answer.responses.into_iter().next().context("the topic is answered")?;
         topic.partition_responses.pop().context("the partition is answered")
     }
 
-    async fn fetch(&mut self, offset: i64) -> Result<PartitionData> {
+    pub(super) async fn fetch(&mut self, offset: i64) -> Result<PartitionData> {
         one(self.ask(11, &fetch(11, Uuid::nil(), offset)).await?)
     }
 
-    async fn offset_of(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
+    pub(super) async fn offset_of(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
         let partition = ListOffsetsPartition::default().with_timestamp(time);
         let topic =
             ListOffsetsTopic::default().with_name(TopicName(text(TOPIC))).with_partitions(vec![partition]);
@@ -79,13 +86,13 @@ impl Client {
     }
 }
 
-fn one(answer: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
+pub(super) fn one(answer: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
     let mut topic = answer.responses.into_iter().next().context("the topic is answered")?;
     topic.partitions.pop().context("the partition is answered")
 }
 
 /// Every value, in order.
-fn values(data: &PartitionData) -> Result<Vec<String>> {
+pub(super) fn values(data: &PartitionData) -> Result<Vec<String>> {
     let mut records = data.records.clone().context("no data is an empty string, not null")?;
     let mut values = Vec::new();
     while !records.is_empty() {
@@ -175,12 +182,7 @@ async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
     client.create_topic(TOPIC, &[]).await?;
     let id = client.ask(4, &InitProducerIdRequest::default()).await?;
     assert_eq!((id.error_code, id.producer_epoch), (0, 0));
-    let numbered = |producer: i64, epoch: u16, sequence: u32| {
-        let mut batch = batch(1, &["a"]);
-        let producer = ProducerIdentity { id: ProducerId(producer as u64), epoch: ProducerEpoch(epoch) };
-        number(&mut batch, producer, Sequence(sequence));
-        batch
-    };
+
     let own = id.producer_id.0;
     for (epoch, sequence, offset, error) in [
         (0, 0, 0, 0),
@@ -198,6 +200,11 @@ async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
     // One that was silent for so long that it was forgotten goes on where it was.
     let answered = client.produce(numbered(own + 1000, 3, 700)).await?;
     assert_eq!((answered.error_code, answered.base_offset), (0, 3));
+    // Sequences go on at 0 after the largest.
+    for (sequence, offset) in [(i32::MAX as u32, 4), (0, 5), (i32::MAX as u32, 4), (1, 6)] {
+        let answered = client.produce(numbered(own + 2000, 0, sequence)).await?;
+        assert_eq!((answered.error_code, answered.base_offset), (0, offset), "sequence {sequence}");
+    }
     Ok(())
 }
 
@@ -221,6 +228,12 @@ async fn times_are_found_as_clients_expect() -> Result<()> {
     assert_eq!(found(&mut client, 5000).await?, (-1, -1), "nothing is so late, which is no error");
     assert_eq!(found(&mut client, -3).await?, (2, 1002), "the latest timestamp, not the last record");
     assert_eq!(client.offset_of(7, -1).await?.3, 1, "the leader epoch");
+    for time in [i64::MAX, 0, -5000, 1 << 40] {
+        assert_eq!(client.produce(batch(time, &["any time"])).await?.error_code, 0);
+    }
+    for sought in [5000, i64::MAX, -3] {
+        assert_eq!(found(&mut client, sought).await?, (5, i64::MAX));
+    }
     Ok(())
 }
 
@@ -233,7 +246,7 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
     let waits = fetch(11, Uuid::nil(), 0).with_max_wait_ms(20_000);
     consumer.send(11, &waits).await?;
     ensure!(
-        timeout(std::time::Duration::from_millis(100), consumer.stream.readable()).await.is_err(),
+        timeout(Duration::from_millis(100), consumer.stream.readable()).await.is_err(),
         "there is nothing"
     );
     producer.produce(batch(1, &["a"])).await?;
@@ -272,5 +285,115 @@ async fn limits_of_a_fetch_hold_but_for_its_first_batch() -> Result<()> {
     let partitions = &answer.responses[0].partitions;
     assert_eq!(partitions.len(), 2, "each that was asked for is answered");
     assert_eq!((values(&partitions[0])?.len(), values(&partitions[1])?.len()), (2, 0));
+    Ok(())
+}
+
+/// The second batch was appended to a topic that had just appeared, and the first one refused for good.
+#[tokio::test]
+async fn no_batch_overtakes_a_first_one_that_came_too_early() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    assert_eq!(client.produce(numbered(7, 0, 0)).await?.error_code, 3);
+    client.create_topic(TOPIC, &[]).await?;
+    for (producer, sequence, expected) in [(7, 1, (6, -1)), (8, 1, (0, 0)), (7, 0, (0, 1)), (7, 1, (0, 2))] {
+        let answered = client.produce(numbered(producer, 0, sequence)).await?;
+        assert_eq!((answered.error_code, answered.base_offset), expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn overlapping_requests_are_answered_in_order_and_each_batch_by_itself() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[("max.message.bytes", "4000000")]).await?;
+    let first = client.correlation + 1;
+    for round in 0..100 {
+        // One of them is longer than what is allocated on the word of its length.
+        let value = "v".repeat(if round == 50 { 1 << 20 } else { 1 });
+        let mut asked = produce(9, Uuid::nil(), -1, batch(1, &[&value]));
+        let batches = &mut asked.topic_data[0].partition_data;
+        batches.insert(0, batches[0].clone().with_index(9));
+        client.send(9, &asked).await?;
+    }
+    for round in 0..100 {
+        client.correlation = first + round;
+        let answer = client.read::<ProduceRequest>(9).await?;
+        let outcomes: Vec<_> = answer.responses[0]
+            .partition_responses
+            .iter()
+            .map(|one| (one.error_code, one.base_offset))
+            .collect();
+        assert_eq!(outcomes, [(3, -1), (0, round.into())]);
+    }
+    Ok(())
+}
+
+/// The fastest of many rounds counts, so that a busy machine does not.
+#[tokio::test]
+async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records() -> Result<()> {
+    let broker = start().await?;
+    let (mut consumer, mut producer) = (Client::connect(&broker).await?, Client::connect(&broker).await?);
+    producer.create_topic(TOPIC, &[]).await?;
+    let (mut fastest, two) = (Duration::MAX, 2 * batch(1, &["a"]).len() as i32);
+    for round in 0..20 {
+        consumer
+            .send(11, &fetch(11, Uuid::nil(), 2 * round).with_max_wait_ms(20_000).with_min_bytes(two))
+            .await?;
+        producer.produce(batch(1, &["a"])).await?;
+        producer.produce(batch(1, &["b"])).await?;
+        let began = Instant::now();
+        let answer = timeout(5 * AT_ONCE, consumer.read::<FetchRequest>(11)).await??;
+        fastest = fastest.min(began.elapsed());
+        assert_eq!(values(&one(answer)?)?, ["a", "b"]);
+    }
+    ensure!(fastest < Duration::from_millis(5), "{fastest:?}");
+    Ok(())
+}
+
+/// Older sarama and kafkajs stand still on a batch without records.
+#[tokio::test]
+async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    let settings =
+        [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("min.cleanable.dirty.ratio", "0")];
+    client.create_topic(TOPIC, &settings).await?;
+    // Each producer's last batch keeps its frame.
+    for producer in 1..=4 {
+        let mut builder = BatchBuilder::new(Compression::None);
+        let record =
+            Record { key: Some("key".into()), value: Some(vec![b'v'; 40_000].into()), ..Record::default() };
+        builder.push(&record, Timestamp(1))?;
+        let mut batch = builder.finish()?.to_vec();
+        number(
+            &mut batch,
+            ProducerIdentity { id: ProducerId(producer), epoch: ProducerEpoch(0) },
+            Sequence::ZERO,
+        );
+        client.produce(batch).await?;
+    }
+    until("it is compacted", async || Ok(values(&client.fetch(0).await?)?.len() < 4)).await?;
+    let data = one(client.ask(11, &fetch(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
+    let first = BatchHeader::parse(&data.records.unwrap_or_default())?;
+    assert!(first.record_count == 1 && first.base_offset.0 > 0, "{first:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_offsets_topic_is_closed_to_clients() -> Result<()> {
+    let broker = start().await?;
+    let mut client = super::groups::coordinator(&broker).await?;
+    for (topic, expected) in [
+        ("__debezium-heartbeat.orders", (0, 0)),
+        ("__strimzi_canary", (0, 0)),
+        ("__consumer_offsets", (17, 29)),
+    ] {
+        let id = client.ask(12, &super::metadata_of(topic, true)).await?.topics[0].topic_id;
+        let mut asked = produce(9, id, -1, batch(1, &["a"]));
+        asked.topic_data[0].name = name(topic);
+        let written = client.ask(9, &asked).await?.responses[0].partition_responses[0].error_code;
+        assert_eq!((written, one(client.ask(13, &fetch(13, id, 0)).await?)?.error_code), expected, "{topic}");
+    }
     Ok(())
 }

@@ -1,0 +1,181 @@
+//! Three brokers: addresses, chosen replicas, racks, and a change of leader.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    BrokerId, CreateTopicsRequest, FetchRequest, FindCoordinatorRequest, OffsetForLeaderEpochRequest,
+};
+use quire_broker::Broker;
+use quire_broker::config::FirstStart;
+use quire_protocol::rpc::control::{DrainBrokerRequest, request};
+use uuid::Uuid;
+
+use super::configs::{OF_TOPIC, grow};
+use super::groups::{GROUP, committed};
+use super::records::{TOPIC, batch, fetch, numbered, one, produce, values};
+use super::{Client, metadata_of, name, text, until};
+use crate::support::{RawClient, TestBroker};
+
+/// A standalone broker that two others joined, in racks `a`, `b` and `c`, and a client of each. The first leads the topic.
+async fn three() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
+    let (mut brokers, mut clients) = (Vec::<TestBroker>::new(), Vec::new());
+    for rack in ["a", "b", "c"] {
+        let first_start = match brokers.first() {
+            None => FirstStart::Alone,
+            Some(first) => FirstStart::Join {
+                at: first.broker.address().to_string().parse()?,
+                token: first.broker.join_token(Duration::from_secs(600)).await?,
+            },
+        };
+        let dir = tempfile::tempdir()?;
+        let builder = Broker::builder().data_dir(dir.path()).shards(1).rack(rack).first_start(first_start);
+        let broker = TestBroker { broker: builder.kafka(Some("127.0.0.1:0".parse()?)).start().await?, dir };
+        clients.push(Client::connect(&broker).await?);
+        brokers.push(broker);
+    }
+    until("all serve", async || Ok(clients[0].ask(12, &metadata_of(TOPIC, false)).await?.brokers.len() == 3))
+        .await?;
+    let replicas = CreatableReplicaAssignment::default().with_broker_ids([1, 2, 3].map(BrokerId).into());
+    let topic =
+        CreatableTopic::default().with_name(name(TOPIC)).with_num_partitions(-1).with_replication_factor(-1);
+    let created = clients[1]
+        .ask(7, &CreateTopicsRequest::default().with_topics(vec![topic.with_assignments(vec![replicas])]))
+        .await?
+        .topics
+        .remove(0);
+    assert_eq!(created.error_code, 0, "{:?}", created.error_message);
+    Ok((brokers, clients, created.topic_id))
+}
+
+fn port(broker: &TestBroker) -> i32 {
+    broker.broker.kafka_address().map_or(0, |address| address.port().into())
+}
+
+impl Client {
+    /// The error, and the epoch with its end.
+    pub(super) async fn end_of(&mut self, epoch: i32) -> Result<(i16, i32, i64)> {
+        let partition = OffsetForLeaderPartition::default().with_leader_epoch(epoch);
+        let topic = OffsetForLeaderTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
+        let answer = self.ask(2, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).await?;
+        let end = &answer.topics[0].partitions[0];
+        Ok((end.error_code, end.leader_epoch, end.end_offset))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_broker_leads_clients_to_the_others() -> Result<()> {
+    let (brokers, mut clients, id) = three().await?;
+    for (client, own) in clients.iter_mut().zip(1..) {
+        let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
+        assert!(answer.brokers.iter().map(|told| told.port).eq(brokers.iter().map(port)), "{answer:?}");
+        assert_eq!((answer.controller_id.0, answer.brokers[2].rack.as_deref()), (own, Some("c")));
+        assert_eq!(
+            answer.topics[0].partitions[0].replica_nodes,
+            [1, 2, 3].map(BrokerId),
+            "in the next answer of each"
+        );
+    }
+    for (chosen, error) in [(&[3, 1][..], 39), (&[3, 1, 9], 39), (&[3, 1, 2], 0)] {
+        let mut asked = grow(2);
+        let replicas = CreatePartitionsAssignment::default()
+            .with_broker_ids(chosen.iter().copied().map(BrokerId).collect());
+        asked.topics[0].assignments = Some(vec![replicas]);
+        assert_eq!(clients[2].ask(3, &asked).await?.results[0].error_code, error);
+    }
+    assert_eq!(clients[2].topic(TOPIC).await?.partitions[1].leader_id.0, 3);
+    clients[0].replace(&[]).await?;
+    assert!(
+        clients[0].settings(OF_TOPIC, 5).await?.contains(&"min.insync.replicas=2".to_owned()),
+        "inherited, and kept"
+    );
+
+    let found = clients[0].ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
+    let at = found.node_id.0 as usize - 1;
+    assert_eq!(found.port, port(&brokers[at]));
+    assert_eq!(
+        committed(&mut clients[(at + 1) % 3], 1, TOPIC).await?.0,
+        16,
+        "version 1 has the error in each partition"
+    );
+
+    assert_eq!(clients[0].produce(batch(1, &["a"])).await?.error_code, 0);
+    let from = |rack, offset| fetch(13, id, offset).with_rack_id(text(rack)).with_max_wait_ms(20_000);
+    for (at, rack, preferred, records) in
+        [(0, "c", 3, 0), (0, "a", -1, 1), (0, "far", -1, 1), (2, "c", -1, 1)]
+    {
+        let data = one(clients[at].ask(13, &from(rack, 0)).await?)?;
+        assert_eq!(
+            (data.error_code, data.preferred_read_replica.0, values(&data)?.len()),
+            (0, preferred, records),
+            "{rack}"
+        );
+    }
+    assert_eq!(one(clients[2].ask(13, &from("c", 5)).await?)?.error_code, 78);
+    assert_eq!(clients[2].offset_of(7, -1).await?.0, 6);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_follow_a_change_of_leader() -> Result<()> {
+    let (mut brokers, mut clients, id) = three().await?;
+    assert_eq!(clients[0].produce(numbered(7, 0, 0)).await?.error_code, 0);
+    clients[0].send(16, &fetch(16, id, 1).with_max_wait_ms(30_000)).await?;
+    let drain = request::Body::DrainBroker(DrainBrokerRequest { broker_id: 1, undo: false });
+    RawClient::connect(&brokers[0].broker).await?.rpc(drain).await?;
+    let polled = clients[0].read::<FetchRequest>(16).await?;
+    assert_eq!(polled.node_endpoints[0].port, port(&brokers[1]));
+    let data = one(polled)?;
+    assert_eq!(
+        (data.error_code, data.current_leader.leader_id.0, data.current_leader.leader_epoch),
+        (6, 2, 2)
+    );
+    let answer = clients[0].ask(10, &produce(10, id, -1, batch(1, &["a"]))).await?;
+    let refused = &answer.responses[0].partition_responses[0];
+    assert_eq!(
+        (refused.error_code, refused.current_leader.leader_id.0, answer.node_endpoints[0].port),
+        (6, 2, port(&brokers[1]))
+    );
+
+    let client = &mut clients[1];
+    until("it leads", async || Ok(client.offset_of(7, -1).await? == (0, 1, -1, 2))).await?;
+    for sequence in [0, 1] {
+        assert_eq!(client.produce(numbered(7, 0, sequence)).await?.base_offset, i64::from(sequence));
+    }
+    for (epoch, end) in [(0, (0, 0, 0)), (1, (0, 1, 1)), (2, (0, 2, 2)), (3, (0, -1, -1)), (-1, (0, -1, -1))]
+    {
+        assert_eq!(client.end_of(epoch).await?, end);
+    }
+    for (known, error) in [(1, 74), (2, 0), (3, 75)] {
+        let mut asked = fetch(13, id, 1);
+        asked.topics[0].partitions[0].current_leader_epoch = known;
+        let data = one(client.ask(13, &asked).await?)?;
+        assert_eq!((data.error_code, data.high_watermark), (error, 2));
+    }
+    assert_eq!(
+        client.fetch(1).await?.records.unwrap_or_default()[12..16],
+        2_i32.to_be_bytes(),
+        "the batch's leader epoch"
+    );
+    assert_eq!(client.topic(TOPIC).await?.partitions[0].leader_epoch, 2);
+
+    // With too few replicas nothing is committed, and nothing that is not committed is shown.
+    client.replace(&["min.insync.replicas=3".to_owned()]).await?;
+    brokers.remove(2).broker.shutdown().await;
+    until("it is missed", async || Ok(client.produce(numbered(7, 0, 1)).await?.error_code == 19)).await?;
+    let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
+    assert_eq!(
+        (answer.brokers.len(), &answer.topics[0].partitions[0].offline_replicas[..]),
+        (2, &[BrokerId(3)][..])
+    );
+    let answer = client.ask(9, &produce(9, id, 1, batch(9000, &["early"]))).await?;
+    assert_eq!(answer.responses[0].partition_responses[0].base_offset, 2);
+    assert_eq!((client.offset_of(7, -1).await?.1, client.offset_of(7, -3).await?), (2, (0, 0, 1, 1)));
+    assert_eq!((client.fetch(3).await?.error_code, client.fetch(4).await?.error_code), (0, 1));
+    Ok(())
+}

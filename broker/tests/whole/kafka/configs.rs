@@ -1,0 +1,183 @@
+//! Settings of topics and brokers, more partitions, and log directories.
+
+use anyhow::{Result, ensure};
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, CreatePartitionsRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
+    IncrementalAlterConfigsRequest, alter_configs_request as whole,
+    incremental_alter_configs_request as some,
+};
+use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
+
+use super::records::{TOPIC, batch};
+use super::{Client, metadata_of, name, start, text};
+use crate::support::RawClient;
+
+pub(super) const OF_TOPIC: (i8, &str) = (2, TOPIC);
+const OF_BROKER: (i8, &str) = (4, "1");
+
+pub(super) fn describe((kind, name): (i8, &str)) -> DescribeConfigsRequest {
+    let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+    DescribeConfigsRequest::default().with_resources(vec![resource.with_configuration_keys(None)])
+}
+
+pub(super) fn change(
+    (kind, name): (i8, &str),
+    operation: i8,
+    key: &str,
+    value: &str,
+) -> IncrementalAlterConfigsRequest {
+    let config = some::AlterableConfig::default()
+        .with_config_operation(operation)
+        .with_name(text(key))
+        .with_value(Some(text(value)));
+    let resource =
+        some::AlterConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])])
+}
+
+pub(super) fn grow(count: i32) -> CreatePartitionsRequest {
+    let topic =
+        CreatePartitionsTopic::default().with_name(name(TOPIC)).with_count(count).with_assignments(None);
+    CreatePartitionsRequest::default().with_topics(vec![topic])
+}
+
+impl Client {
+    /// `KEY=VALUE` of the settings from one source.
+    pub(super) async fn settings(&mut self, of: (i8, &str), source: i8) -> Result<Vec<String>> {
+        let result = self.ask(4, &describe(of)).await?.results.remove(0);
+        ensure!(result.error_code == 0, "{:?}", result.error_message);
+        let configs = result.configs.into_iter().filter(|config| config.config_source == source);
+        Ok(configs.map(|config| format!("{}={}", config.name, config.value.expect("never null"))).collect())
+    }
+
+    pub(super) async fn replace(&mut self, settings: &[String]) -> Result<()> {
+        let pairs = settings.iter().filter_map(|setting| setting.split_once('='));
+        let configs = pairs.map(|(key, value)| {
+            whole::AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)))
+        });
+        let resource =
+            whole::AlterConfigsResource::default().with_resource_type(2).with_resource_name(text(TOPIC));
+        let answer = self
+            .ask(
+                2,
+                &AlterConfigsRequest::default()
+                    .with_resources(vec![resource.with_configs(configs.collect())]),
+            )
+            .await?;
+        ensure!(answer.responses[0].error_code == 0, "{answer:?}");
+        Ok(())
+    }
+}
+
+/// Terraform's provider creates, reads, replaces and reads again, and compares the topic's own settings with its plan.
+#[tokio::test]
+async fn a_topic_shows_as_its_own_exactly_what_was_set() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
+    assert_eq!(
+        client.settings(OF_TOPIC, 1).await?,
+        ["flush.ms=1000", "retention.ms=604800000"],
+        "a default value too"
+    );
+    let others = client.settings(OF_TOPIC, 5).await?;
+    assert!(
+        others.contains(&"sync=always".to_owned())
+            && others.contains(&"compression.type=producer".to_owned())
+    );
+    client.replace(&others).await?;
+    assert_eq!(
+        client.settings(OF_TOPIC, 1).await?,
+        others,
+        "all can be sent back, and what is not named is reset"
+    );
+    // Kafka's way to say "never".
+    let never = ["delete.retention.ms", "max.compaction.lag.ms", "retention.ms", "segment.ms"]
+        .map(|key| format!("{key}={}", i64::MAX));
+    client.replace(&never).await?;
+    assert_eq!(client.settings(OF_TOPIC, 1).await?, never);
+    assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn single_settings_are_changed_or_only_checked() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    let mut before = String::new();
+    for (operation, key, value, error, after) in [
+        (2, "cleanup.policy", "compact", 0, "cleanup.policy=compact,delete"),
+        (3, "cleanup.policy", "delete", 0, "cleanup.policy=compact"),
+        (0, "preallocate", "true", 0, "cleanup.policy=compact preallocate=true"),
+        (1, "cleanup.policy", "", 0, "preallocate=true"),
+        (1, "preallocate", "", 0, ""),
+        (2, "retention.ms", "5", 40, ""),
+        (0, "flush.ms", "soon", 40, ""),
+        (0, "colour", "red", 40, ""),
+        (9, "sync", "always", 42, ""),
+    ] {
+        for (validate_only, expected) in [(true, before.as_str()), (false, after)] {
+            let answer = client
+                .ask(1, &change(OF_TOPIC, operation, key, value).with_validate_only(validate_only))
+                .await?;
+            assert_eq!(answer.responses[0].error_code, error, "{key}");
+            assert_eq!(client.settings(OF_TOPIC, 1).await?.join(" "), expected);
+        }
+        before = after.to_owned();
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn defaults_are_read_from_a_broker_and_changed_elsewhere() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    let set = [("partitions", "3"), ("retention.ms", "1h")]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into();
+    let asked = request::Body::TopicDefaults(TopicDefaultsRequest { set, unset: Vec::new() });
+    let answer = RawClient::connect(&broker.broker).await?.rpc(asked).await?;
+    ensure!(matches!(answer, response::Body::TopicDefaults(_)), "{answer:?}");
+    for of in [OF_BROKER, (4, "")] {
+        assert_eq!(client.settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
+    }
+    assert_eq!(client.ask(9, &metadata_of(TOPIC, true)).await?.topics[0].partitions.len(), 3);
+    assert!(client.settings(OF_TOPIC, 5).await?.contains(&"retention.ms=3600000".to_owned()));
+    for (key, hint) in [
+        ("auto.create.topics.enable", "kafka.auto_create_topics in quire.toml"),
+        ("log.retention.ms", "quire cluster defaults --set retention.ms="),
+    ] {
+        let refused = client.ask(1, &change(OF_BROKER, 0, key, "1")).await?.responses.remove(0);
+        assert!(refused.error_code == 40 && refused.error_message.is_some_and(|why| why.contains(hint)));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn partitions_are_added_and_shown_with_their_sizes() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    assert_eq!(client.ask(3, &grow(2)).await?.results[0].error_code, 3);
+    client.create_topic(TOPIC, &[]).await?;
+    for (asked, error) in [(grow(9).with_validate_only(true), 0), (grow(2), 0), (grow(2), 37), (grow(1), 37)]
+    {
+        assert_eq!(client.ask(3, &asked).await?.results[0].error_code, error, "{asked:?}");
+    }
+    client.produce(batch(1, &["a"])).await?;
+    for version in 1..=4 {
+        let dir = client
+            .ask(version, &DescribeLogDirsRequest::default().with_topics(None))
+            .await?
+            .results
+            .remove(0);
+        assert_eq!(
+            dir.topics[0].partitions.iter().map(|one| one.partition_size > 0).collect::<Vec<_>>(),
+            [true, false]
+        );
+        assert!(version < 4 || (0 < dir.usable_bytes && dir.usable_bytes < dir.total_bytes), "{dir:?}");
+    }
+    Ok(())
+}
