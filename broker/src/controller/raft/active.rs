@@ -125,11 +125,11 @@ impl RaftMetadata {
     }
 }
 
-/// Whether it leads partitions that others could lead, now or once they have caught up. Nobody takes over the rest, however long a
-/// broker that stops waits.
+/// Whether it leads partitions that a serving broker could lead, now or once it has caught up. When a whole cluster stops there is
+/// no such broker, and none of them waits.
 fn leads_for_others(image: &Image, broker: BrokerId) -> bool {
-    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-    partitions.any(|partition| partition.leader == Some(broker) && partition.replicas.len() > 1)
+    let led = image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader == Some(broker));
+    led.flat_map(|partition| &partition.replicas).any(|other| *other != broker && image.is_unfenced(*other))
 }
 
 /// How patient the active controller is with brokers.
@@ -292,12 +292,13 @@ async fn ask(node: Arc<Node>, about: About, request: Request) -> (About, bool) {
             None
         }
         Request::Reassign(asked) => {
-            tracing::info!(partition = %asked.partition, replicas = ?asked.replicas, "an internal topic gets more replicas");
+            let partition = node.image.borrow().partition_name(asked.partition);
+            tracing::info!(partition, replicas = ?asked.replicas, "an internal topic gets more replicas");
             None
         }
         _ => None,
     };
-    let deadline = Instant::now() + node.propose_time;
+    let deadline = Instant::now() + node.timing.propose;
     let attempt = node.propose_here(request, deadline).await;
     let is_made = matches!(attempt, Attempt::Made(..));
     // Without a majority it is tried again many times a second.

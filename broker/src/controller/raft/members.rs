@@ -1,122 +1,166 @@
-//! The set of nodes, as the active controller keeps it: nodes of brokers that are gone, or came back as another node,
-//! leave it, and learners that have caught up vote while there are fewer voters than there should be. Addresses follow the brokers'
-//! registrations.
+//! The active controller maintains the set of nodes. Nodes of brokers that were removed, or came back as another node, leave it.
+//! Addresses follow the brokers' registrations. The engine's [`voters`] chooses which nodes vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{ChangeMembers, RaftMetrics, ServerState};
+use openraft::async_runtime::Instant as _;
+use openraft::{ChangeMembers, RaftMetrics};
+use quire_engine::Time;
 use quire_engine::controller::Image;
+use quire_engine::controller::voters::{self, Role, Voters};
 use quire_protocol::limits;
-use tokio::time::Instant;
 
 use super::Node;
 use super::types::{Member, Types};
 
-/// Between two looks at the set.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// A learner this close behind the leader has caught up (entries).
+/// Between two checks of the set.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A node this close behind the leader has caught up (entries).
 const BEHIND_MAX: u64 = 64;
-
 /// A learner whose broker is registered with another node for so long is not about to take its place.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A change of the set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Change {
-    /// It votes from now on.
-    Promote(u64),
-    /// It votes no more, and is gone.
+pub(super) enum Change {
+    /// These nodes vote from now on; the others are learners.
+    Voters(BTreeSet<u64>),
+    /// Completes a change of voters that was interrupted. Until then both the old and the new voters need a majority.
+    Complete,
     RemoveVoter(u64),
-    /// It is gone.
     RemoveLearner(u64),
     /// Its broker registered with another address.
     Move(u64, Member),
 }
 
-/// Keeps the set in order for as long as this node is the active controller.
+/// The times that one leadership has observed.
+struct Observed {
+    voters: Voters,
+    /// Since when each learner has waited for its broker's registration.
+    joining: BTreeMap<u64, Time>,
+}
+
+/// Maintains the set whenever this node is the active controller.
 pub(super) async fn keep(node: Arc<Node>) {
-    let mut joining = BTreeMap::new();
+    let mut observed = None;
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if node.driver().deciding().is_none() {
-            joining.clear();
+            observed = None;
             continue;
         }
+        let observed = observed.get_or_insert_with(|| Observed {
+            voters: Voters::new(node.patience.session * limits::VOTER_ABSENCE_SESSIONS),
+            joining: BTreeMap::new(),
+        });
+        let _changing = node.changing_members.lock().await;
         let (metrics, image) = (node.metrics(), node.image.borrow().clone());
-        let Some(change) = due(&metrics, &image, &mut joining, Instant::now()) else { continue };
-        tracing::info!(?change, "changing the nodes of the metadata log");
+        // An earlier version removes brokers that still vote.
+        if image.is_removed(node.member.broker) {
+            node.resign().await;
+        } else if let Some(change) = observed.due(&node, &metrics, &image)
+            && let Err(error) = node.change_members(change).await
+        {
+            tracing::debug!(error, "the nodes of the metadata log were not changed");
+        }
+    }
+}
+
+impl Node {
+    /// Returns once the change is committed.
+    pub(super) async fn change_members(&self, change: Change) -> Result<(), String> {
         let (change, is_kept) = match change {
-            Change::Promote(node) => (ChangeMembers::AddVoterIds(BTreeSet::from([node])), true),
+            Change::Voters(nodes) => (ChangeMembers::ReplaceAllVoters(nodes), true),
+            Change::Complete => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
             Change::RemoveVoter(node) => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
             Change::RemoveLearner(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), false),
             Change::Move(node, member) => (ChangeMembers::SetNodes(BTreeMap::from([(node, member)])), true),
         };
-        // A leader that is one no longer is told so; whoever is then does it.
-        if let Err(error) = node.raft.change_membership(change, is_kept).await {
-            tracing::info!(%error, "the nodes of the metadata log were not changed");
+        let changed =
+            self.raft.change_membership(change, is_kept).await.map_err(|error| error.to_string())?;
+        if let Some(nodes) = changed.membership {
+            let broker = |node| nodes.get_node(&node).map(|member| member.broker.0);
+            let voters: BTreeSet<_> = nodes.voter_ids().filter_map(broker).collect();
+            let learners: BTreeSet<_> = nodes.learner_ids().filter_map(broker).collect();
+            tracing::info!(?voters, ?learners, "the brokers of the metadata quorum changed");
         }
+        Ok(())
+    }
+
+    /// The nodes of registered brokers. Only a leader has this view.
+    pub(super) fn nodes(&self, metrics: &RaftMetrics<Types>, image: &Image) -> Vec<voters::Node> {
+        let membership = metrics.membership_config.membership();
+        let is_alive = |id: &u64| {
+            let answered = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+            let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
+            Some(
+                answered.elapsed() < self.timing.election_max
+                    && matched.index + BEHIND_MAX >= metrics.last_log_index?,
+            )
+        };
+        let registered = membership.nodes().filter(|(id, it)| status(**id, it, image) == Status::Registered);
+        let nodes = registered.map(|(id, member)| {
+            let role = match membership.voter_ids().any(|voter| voter == *id) {
+                true if *id == self.id => Role::Leader,
+                true => Role::Voter,
+                false => Role::Learner,
+            };
+            voters::Node {
+                id: *id,
+                broker: member.broker,
+                role,
+                is_alive: *id == self.id || is_alive(id) == Some(true),
+            }
+        });
+        nodes.collect()
     }
 }
 
-/// The next change that the set needs, if it needs any and none is under way.
-fn due(
-    metrics: &RaftMetrics<Types>,
-    image: &Image,
-    joining: &mut BTreeMap<u64, Instant>,
-    now: Instant,
-) -> Option<Change> {
-    let membership = metrics.membership_config.membership();
-    if metrics.state != ServerState::Leader || membership.get_joint_config().len() > 1 {
-        return None;
-    }
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    for (node, member) in membership.nodes().filter(|(node, _)| **node != metrics.id) {
-        match standing(*node, member, image) {
-            Standing::Registered => drop(joining.remove(node)),
-            Standing::Removed if voters.contains(node) => return Some(Change::RemoveVoter(*node)),
-            Standing::Removed => return Some(Change::RemoveLearner(*node)),
-            // Only who was registered votes: another node has taken its place.
-            Standing::Another if voters.contains(node) => return Some(Change::RemoveVoter(*node)),
-            Standing::Another => {
-                let since = *joining.entry(*node).or_insert(now);
-                if now.duration_since(since) > JOIN_TIME_MAX {
-                    return Some(Change::RemoveLearner(*node));
+impl Observed {
+    /// The next change that the set needs.
+    fn due(&mut self, leader: &Node, metrics: &RaftMetrics<Types>, image: &Image) -> Option<Change> {
+        let (membership, now) = (metrics.membership_config.membership(), leader.now());
+        if membership.get_joint_config().len() > 1 {
+            return Some(Change::Complete);
+        }
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        self.joining.retain(|node, _| membership.get_node(node).is_some());
+        for (node, member) in membership.nodes().filter(|(node, _)| **node != leader.id) {
+            match status(*node, member, image) {
+                Status::Registered => drop(self.joining.remove(node)),
+                // Only registered nodes get a vote, so this one is not about to join.
+                _ if voters.contains(node) => return Some(Change::RemoveVoter(*node)),
+                Status::Removed => return Some(Change::RemoveLearner(*node)),
+                Status::Another => {
+                    if now.since(*self.joining.entry(*node).or_insert(now)) > JOIN_TIME_MAX {
+                        return Some(Change::RemoveLearner(*node));
+                    }
                 }
             }
         }
+        let moved = membership.nodes().find_map(|(node, member)| Some((*node, moved(*node, member, image)?)));
+        if let Some((node, member)) = moved {
+            return Some(Change::Move(node, member));
+        }
+        let next = self.voters.next(now, image, &leader.nodes(metrics, image));
+        // A founder leads before its broker is registered.
+        next.filter(|voters| voters.contains(&leader.id)).map(Change::Voters)
     }
-    let moved = membership.nodes().find_map(|(node, member)| Some((*node, moved(*node, member, image)?)));
-    if let Some((node, member)) = moved {
-        return Some(Change::Move(node, member));
-    }
-    if voters.len() >= limits::CONTROLLERS_MAX {
-        return None;
-    }
-    let last = metrics.last_log_index?;
-    let replication = metrics.replication.as_ref()?;
-    let may_vote = |learner: &u64| {
-        let matched = replication.get(learner).and_then(|matched| matched.as_ref());
-        let has_caught_up = matched.is_some_and(|matched| matched.index + BEHIND_MAX >= last);
-        let member = membership.get_node(learner);
-        has_caught_up
-            && member.is_some_and(|member| standing(*learner, member, image) == Standing::Registered)
-    };
-    membership.learner_ids().find(may_vote).map(Change::Promote)
 }
 
-/// The node with the address that its broker registered with, if it is known by another one. A broker that starts looks for the others
-/// where this set says.
+/// The node with the address that its broker registered with, if the set has another one. A broker that starts looks for the others
+/// at the addresses in this set.
 fn moved(node: u64, member: &Member, image: &Image) -> Option<Member> {
     let broker = image.broker(member.broker).filter(|broker| broker.node == node && broker.peer_port != 0)?;
     let now = Member { broker: broker.id, host: broker.peer_host.clone(), port: broker.peer_port };
     (now != *member).then_some(now)
 }
 
-/// What the image says of a node.
+/// A node according to the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum Status {
     /// It is the node that its broker registered with.
     Registered,
     /// Its broker has registered with another one, or not yet: it may be about to join.
@@ -125,10 +169,10 @@ enum Standing {
     Removed,
 }
 
-fn standing(node: u64, member: &Member, image: &Image) -> Standing {
+fn status(node: u64, member: &Member, image: &Image) -> Status {
     match image.broker(member.broker) {
-        Some(broker) if broker.node == node => Standing::Registered,
-        None if image.is_removed(member.broker) => Standing::Removed,
-        _ => Standing::Another,
+        Some(broker) if broker.node == node => Status::Registered,
+        None if image.is_removed(member.broker) => Status::Removed,
+        _ => Status::Another,
     }
 }

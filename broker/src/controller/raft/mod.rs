@@ -17,6 +17,7 @@ mod files;
 mod founding;
 mod journal;
 mod known;
+mod leaving;
 mod log_store;
 mod machine;
 mod members;
@@ -117,15 +118,24 @@ pub struct Timing {
     pub propose: Duration,
 }
 
-impl Default for Timing {
-    fn default() -> Timing {
+impl Timing {
+    /// For brokers whose round trips take at most so long. The engine gives up on a heartbeat when the next one is due, so all
+    /// times grow with the round trip.
+    pub fn for_round_trip(round_trip: Duration) -> Timing {
+        let factor = round_trip.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT).max(1.0);
         Timing {
-            heartbeat: limits::RAFT_HEARTBEAT_INTERVAL,
-            election_min: limits::RAFT_ELECTION_TIME_MIN,
-            election_max: limits::RAFT_ELECTION_TIME_MAX,
+            heartbeat: limits::RAFT_HEARTBEAT_INTERVAL.mul_f64(factor),
+            election_min: limits::RAFT_ELECTION_TIME_MIN.mul_f64(factor),
+            election_max: limits::RAFT_ELECTION_TIME_MAX.mul_f64(factor),
             snapshot_entries: limits::RAFT_SNAPSHOT_ENTRIES,
             propose: limits::PROPOSE_TIME_MAX,
         }
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing::for_round_trip(limits::ROUND_TRIP_MAX_DEFAULT)
     }
 }
 
@@ -249,7 +259,9 @@ struct Node {
     clock: Arc<dyn Clock>,
     heartbeats: mpsc::Sender<active::Judged>,
     member: Member,
-    propose_time: Duration,
+    timing: Timing,
+    /// Held while the set of nodes changes.
+    changing_members: tokio::sync::Mutex<()>,
     raft: Raft,
     driver: SharedDriver,
     journal: journal::JournalHandle,
@@ -290,7 +302,7 @@ impl RaftMetadata {
         let (image, applied) = (driver.image(), driver.applied());
         let driver = Arc::new(Mutex::new(driver));
         let machine = StateMachine::new(driver.clone(), files, opened.snapshot);
-        let network = network::Network::new(transport.clone(), seed);
+        let network = network::Network::new(transport.clone(), seed, timing.election_min);
         let raft = Raft::new(opened.id, Arc::new(config), network, opened.log, machine)
             .await
             .map_err(|error| RaftOpenError::Engine(error.to_string()))?;
@@ -300,7 +312,8 @@ impl RaftMetadata {
             clock,
             heartbeats,
             member,
-            propose_time: timing.propose,
+            timing,
+            changing_members: tokio::sync::Mutex::new(()),
             raft,
             driver,
             journal: opened.journal,
@@ -330,6 +343,21 @@ impl RaftMetadata {
         self.node.metrics().membership_config.voter_ids().count() < 2
     }
 
+    /// The times that this node works with.
+    pub fn timing(&self) -> Timing {
+        self.node.timing
+    }
+
+    /// Returns why the log failed, once it has. Never returns if it is closed in order.
+    pub async fn failed(&self) -> String {
+        let mut metrics = self.node.raft.metrics();
+        while self.node.failure().is_none() && metrics.changed().await.is_ok() {}
+        match self.node.failure().filter(|_| !*self.node.is_stopping.borrow()) {
+            Some(failure) => failure.to_string(),
+            None => std::future::pending().await,
+        }
+    }
+
     /// This node's number.
     pub fn node_id(&self) -> u64 {
         self.node.id
@@ -355,7 +383,7 @@ impl RaftMetadata {
         let metrics = self.node.metrics();
         let is_heard = || {
             let acked = metrics.last_quorum_acked.as_ref();
-            acked.is_some_and(|acked| acked.elapsed() < 2 * limits::RAFT_ELECTION_TIME_MAX)
+            acked.is_some_and(|acked| acked.elapsed() < 2 * self.node.timing.election_max)
         };
         metrics.current_leader.is_some_and(|leader| leader != self.node.id || is_heard())
     }
@@ -363,7 +391,7 @@ impl RaftMetadata {
     /// Hands the leadership to another voter, if this node has it and there is one. Returns once another leads, or
     /// `time` is up.
     pub async fn resign(&self, time: Duration) {
-        self.node.resign(time).await;
+        let _ = tokio::time::timeout(time, self.node.resign()).await;
     }
 
     /// Takes no more requests, and closes the log.
@@ -460,7 +488,7 @@ impl Node {
     }
 
     async fn propose(&self, request: Request) -> Result<Response, ProposeError> {
-        let deadline = Instant::now() + self.propose_time;
+        let deadline = Instant::now() + self.timing.propose;
         loop {
             if *self.is_stopping.borrow() {
                 return Err(ProposeError::Stopped);
@@ -469,7 +497,7 @@ impl Node {
                 return Err(ProposeError::Failed { what: failure.to_string() });
             }
             let attempt = match self.leader() {
-                Some((node, _)) if node == self.id => self.propose_here(request.clone(), deadline).await,
+                Some((node, _)) if node == self.id => self.decide(request.clone(), deadline).await,
                 Some((node, member)) => self.forward(node, &member, &request, deadline).await,
                 None => Attempt::NotMade("no controller is known".to_owned()),
             };
@@ -543,30 +571,6 @@ impl Node {
     async fn wait_applied(&self, applied: u64, deadline: Instant) {
         let mut here = self.applied.clone();
         let _ = tokio::time::timeout_at(deadline, here.wait_for(|here| *here >= applied)).await;
-    }
-
-    async fn resign(&self, time: Duration) {
-        let metrics = self.metrics();
-        if metrics.state != ServerState::Leader {
-            return;
-        }
-        let replication = metrics.replication.unwrap_or_default();
-        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != self.id);
-        let Some(heir) = others.max_by_key(|voter| replication.get(voter).copied().flatten()) else { return };
-        tracing::info!(heir, "handing over the metadata log's leadership");
-        if !matches!(tokio::time::timeout(time, self.raft.trigger().transfer_leader(heir)).await, Ok(Ok(())))
-        {
-            return;
-        }
-        let mut metrics = self.raft.metrics();
-        let handed_over = async {
-            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
-                if metrics.changed().await.is_err() {
-                    break;
-                }
-            }
-        };
-        let _ = tokio::time::timeout(time, handed_over).await;
     }
 }
 

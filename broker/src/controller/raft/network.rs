@@ -51,6 +51,8 @@ pub(super) struct Network {
     transport: Arc<dyn Transport>,
     /// Tells transfers of snapshots apart.
     transfers: Arc<AtomicU64>,
+    /// How long an append may take. The engine suggests less than a heartbeat interval, which a slow sync alone can exceed.
+    append_time: Duration,
 }
 
 /// A way to one node.
@@ -65,8 +67,8 @@ type CallError = RPCError<Types>;
 type TransferAnswer = openraft::raft::TransferLeaderResponse<Types>;
 
 impl Network {
-    pub(super) fn new(transport: Arc<dyn Transport>, seed: u64) -> Network {
-        Network { transport, transfers: Arc::new(AtomicU64::new(seed)) }
+    pub(super) fn new(transport: Arc<dyn Transport>, seed: u64, append_time: Duration) -> Network {
+        Network { transport, transfers: Arc::new(AtomicU64::new(seed)), append_time }
     }
 }
 
@@ -115,7 +117,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, CallError> {
         let body = wire::request::Body::Append(convert::from_append(&request));
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call(body, option.soft_ttl().max(self.network.append_time)).await? {
             wire::response::Body::Append(response) => Ok(convert::to_append_response(response)),
             _ => Err(unexpected()),
         }

@@ -94,8 +94,8 @@ impl Node {
         request: form::ProposeRequest,
     ) -> Result<form::ProposeResponse, Unserved> {
         let request = Request::decode(&request.request)?;
-        let deadline = Instant::now() + self.propose_time;
-        Ok(write_proposed(self.propose_here(request, deadline).await))
+        let deadline = Instant::now() + self.timing.propose;
+        Ok(write_proposed(self.decide(request, deadline).await))
     }
 
     /// Puts a snapshot together; with its last piece it is installed. Gives the vote that this node holds to.
@@ -190,7 +190,7 @@ impl RaftMetadata {
     /// If nobody there admits it in time.
     pub async fn join(&self, seeds: &[Member], time: Duration) -> Result<(), ProposeError> {
         let deadline = Instant::now() + time;
-        let mut last = "nobody was asked".to_owned();
+        let mut last = "no broker was asked".to_owned();
         while Instant::now() < deadline {
             for seed in seeds {
                 match self.node.ask_to_join(seed).await {

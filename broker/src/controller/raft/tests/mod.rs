@@ -2,6 +2,7 @@
 
 mod anew;
 mod cluster;
+mod members;
 mod mesh;
 mod storage;
 

@@ -1,0 +1,112 @@
+//! A broker gives up its part in the quorum before it is drained or removed.
+//!
+//! Brokers close their connections to a removed broker. So it first hands over the leadership, then loses its vote in a committed
+//! change, and only then is its removal decided.
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quire_engine::controller::voters::{self, Role};
+use quire_engine::controller::{Refusal, Request, removal};
+use quire_protocol::{BrokerId, ErrorCode};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::members::Change;
+use super::{Attempt, Node, ProposeError, RETRY_INTERVAL};
+
+impl Node {
+    /// One attempt to decide a broker's request on this node.
+    pub(super) async fn decide(&self, request: Request, deadline: Instant) -> Attempt {
+        let is_active = self.driver().deciding().is_some();
+        match request {
+            Request::RemoveBroker { broker } if is_active => {
+                let removed = timeout_at(deadline, self.remove(broker, deadline)).await;
+                removed.unwrap_or_else(|_| Attempt::unknown("the quorum did not commit it in time"))
+            }
+            Request::RemoveBroker { .. } => Attempt::NotMade("no controller is active".to_owned()),
+            Request::DrainBroker { broker, .. } if broker == self.member.broker && self.heir().is_some() => {
+                self.hand_over().await
+            }
+            request => self.propose_here(request, deadline).await,
+        }
+    }
+
+    /// Hands the leadership to another voter, if this node has it and one is alive. Waits for one election at most.
+    pub(super) async fn resign(&self) {
+        let Some(heir) = self.heir() else { return };
+        tracing::info!(to = heir.broker.0, "handing over the controller's role");
+        let mut metrics = self.raft.metrics();
+        let handed_over = async {
+            self.raft.trigger().transfer_leader(heir.id).await.ok()?;
+            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
+                metrics.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let _ = timeout(self.timing.election_max, handed_over).await;
+    }
+
+    async fn remove(&self, broker: BrokerId, deadline: Instant) -> Attempt {
+        // Held until the removal is applied, or the broker would get its vote back.
+        let _changing = self.changing_members.lock().await;
+        let image = self.image.borrow().clone();
+        if image.is_removed(broker) {
+            return self.propose_here(Request::RemoveBroker { broker }, deadline).await;
+        }
+        if let Err(refusal) = removal::check(&image, broker) {
+            return Attempt::Failed(refusal.into());
+        }
+        match self.step_down(broker).await {
+            Ok(()) => self.propose_here(Request::RemoveBroker { broker }, deadline).await,
+            Err(attempt) => attempt,
+        }
+    }
+
+    /// Returns `Ok` once the broker neither leads nor votes.
+    async fn step_down(&self, broker: BrokerId) -> Result<(), Attempt> {
+        // A new leader has no answers from some live nodes yet.
+        let answered_by = Instant::now() + 2 * self.timing.election_max;
+        loop {
+            let (metrics, image) = (self.metrics(), self.image.borrow().clone());
+            let membership = metrics.membership_config.membership();
+            let is_settled = membership.get_joint_config().len() == 1
+                && metrics.membership_config == metrics.committed_membership_config;
+            if metrics.state != ServerState::Leader || !is_settled {
+                return Err(Attempt::NotMade("the metadata quorum is changing".to_owned()));
+            }
+            let nodes = self.nodes(&metrics, &image);
+            if !nodes.iter().any(|node| node.broker == broker && node.role != Role::Learner) {
+                return Ok(());
+            }
+            match voters::without(&image, &nodes, broker) {
+                Some(_) if broker == self.member.broker => return Err(self.hand_over().await),
+                Some(voters) => {
+                    return self.change_members(Change::Voters(voters)).await.map_err(Attempt::NotMade);
+                }
+                None if Instant::now() < answered_by => sleep(RETRY_INTERVAL).await,
+                None => return Err(Attempt::Failed(needed_for_quorum(broker))),
+            }
+        }
+    }
+
+    /// The next attempt goes to the new controller.
+    async fn hand_over(&self) -> Attempt {
+        self.resign().await;
+        Attempt::NotMade("no other broker has taken over as controller yet".to_owned())
+    }
+
+    /// The live voter that has most of the log; a drained one only if there is no other.
+    fn heir(&self) -> Option<voters::Node> {
+        let (metrics, image) = (self.metrics(), self.image.borrow().clone());
+        let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
+        let others =
+            self.nodes(&metrics, &image).into_iter().filter(|it| it.role == Role::Voter && it.is_alive);
+        others.max_by_key(|it| (voters::is_available(&image, it), replication.get(&it.id).copied().flatten()))
+    }
+}
+
+fn needed_for_quorum(broker: BrokerId) -> ProposeError {
+    let sentence = format!(
+        "without broker {broker} too few voters are alive for a quorum: first start or remove the brokers that are down"
+    );
+    Refusal::Elsewhere { code: ErrorCode::NotPossible, sentence }.into()
+}
