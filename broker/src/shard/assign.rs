@@ -21,9 +21,10 @@ use tokio::sync::{oneshot, watch};
 use super::Store;
 use super::assignment::Assignment;
 use super::event::Event;
-use super::handle::{Held, Partitions, Shared};
+use super::handle::Shared;
 use super::missing;
-use super::pool::{WayIn, shard_of};
+use super::partitions::{Held, Partitions};
+use super::router::{WayIn, shard_of};
 use crate::clock::Clock;
 use crate::metadata_log::{Metadata, ProposeError};
 

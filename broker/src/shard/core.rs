@@ -6,20 +6,19 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, Truncated};
-use quire_engine::replication::Progress;
+use quire_engine::replication::{Progress, Proposal};
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::{BrokerId, Offset, limits};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
     AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, Retained,
     RetentionClocks, Want,
 };
 
 use super::assignment::Assignment;
-use super::flush::Task;
 use super::handle::{PartitionState, Shared, damaged_here};
 use super::health::Trouble;
-use super::partition::Wanted;
 use super::producers;
+use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
 use crate::metrics::ShardMetrics;
@@ -75,6 +74,27 @@ pub(super) struct Core {
     /// When `sync = interval` wants the next sync; `None` if all that was appended is covered by one.
     sync_due: Option<Time>,
     is_used: bool,
+}
+
+/// What a partition wants of others than its log.
+#[derive(Debug)]
+pub(super) enum Wanted {
+    /// Ask its leader to send what it has.
+    Follow {
+        leader: BrokerId,
+        leader_epoch: LeaderEpoch,
+        broker_epoch: u64,
+        last_epoch: Option<LeaderEpoch>,
+        end: Offset,
+    },
+    /// Tell its leader that nothing more is wanted.
+    Unfollow { leader: BrokerId, slot: u32 },
+    /// Ask the controller for other in-sync replicas.
+    Propose(Proposal),
+    /// Tell the controller that this replica can not be trusted.
+    Distrust,
+    /// Tell the controller that the leader's replica can not be trusted.
+    DistrustLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
 /// What a log lacks.

@@ -4,40 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_engine::replication::{Membership, Progress, Proposal};
-use quire_protocol::batch::BatchHeader;
 use quire_protocol::replicate::{Follow, LeaderMessage};
-use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::assignment::Assignment;
-use super::flush::TaskDone;
 use super::handle::Shared;
 use super::link::{Downlink, Uplink};
-use super::reply::Reply;
-use super::scrubbing::ScrubDone;
-use crate::error::RequestError;
-
-/// One batch to be appended.
-#[derive(Debug)]
-pub struct ProduceRequest {
-    /// The batch's header, parsed from it and checked.
-    pub header: BatchHeader,
-    /// The whole batch.
-    pub batch: Vec<u8>,
-    /// The leadership that its stream was opened in.
-    pub leader_epoch: LeaderEpoch,
-    /// When it is answered. All requests of one stream have the same.
-    pub acks: Acks,
-    /// The batch's share of the broker's produce memory, returned when it is answered.
-    pub permit: OwnedSemaphorePermit,
-    /// Where it is answered. `acks = none` is answered only by a failure.
-    pub reply: Reply,
-}
-
-/// The answer to one produce request.
-pub type ProduceReply = Result<Ack, RequestError>;
+use super::request::{ProduceRequest, Request};
+use super::task::{ScrubDone, TaskDone};
 
 /// What a shard takes from its queues.
 #[derive(Debug)]
@@ -138,6 +114,16 @@ pub enum Event {
         /// Where it is answered.
         done: oneshot::Sender<Closed>,
     },
+}
+
+impl From<Request> for Event {
+    fn from(request: Request) -> Event {
+        match request {
+            Request::Produce(partition, request) => Event::Produce(partition, request),
+            Request::Trim { partition, to } => Event::Trim { partition, to },
+            Request::Damaged { partition, what } => Event::Damaged { partition, what },
+        }
+    }
 }
 
 /// How far a follower is with one slot.

@@ -5,157 +5,20 @@
 //! own loop as an event.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::{JoinHandle, Thread};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
-use quire_engine::producer::ProducerStates;
 use quire_protocol::{TopicPartition, limits};
-use quire_storage::disk::Disk;
-use quire_storage::{
-    CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, RecoveryReport, prove_room,
-    remove_log,
-};
+use quire_storage::JobKind;
 
 use super::event::Event;
 use super::health::DiskHealth;
-use super::producers;
-use super::scrubbing::ScrubStep;
+use super::router::Direct;
+use super::task::{ScrubStep, Task, TaskDone};
 use crate::metrics::ShardMetrics;
 use crate::threads;
-
-/// Something slow that a shard wants done.
-#[derive(Debug)]
-pub enum Task {
-    /// Open a log, and recover it if needed; create it unless it is known to be there.
-    Open {
-        /// The file system.
-        disk: Arc<dyn Disk>,
-        /// The log's directory.
-        dir: PathBuf,
-        /// Whose log it is.
-        partition: TopicPartition,
-        /// Whether it is known to be there.
-        is_held: bool,
-        /// How it is kept.
-        options: LogOptions,
-        /// Those of the same log before a write or sync of it failed, which read this one then.
-        readers: Option<LogReader>,
-    },
-    /// Remove what is left of a log of which nothing can be read, and create a new one.
-    Replace {
-        /// The file system.
-        disk: Arc<dyn Disk>,
-        /// The log's directory.
-        dir: PathBuf,
-        /// Whose log it is.
-        partition: TopicPartition,
-        /// How it is kept.
-        options: LogOptions,
-        /// As in [`Task::Open`].
-        readers: Option<LogReader>,
-    },
-    /// A log's own file job.
-    Job(Job),
-    /// Sync a log and mark it clean.
-    Close(Box<Log>),
-}
-
-/// A log that was opened.
-#[derive(Debug)]
-pub struct OpenedLog {
-    /// The log.
-    pub log: Log,
-    /// What was found.
-    pub report: RecoveryReport,
-    /// What it tells of its producers.
-    pub producers: ProducerStates,
-}
-
-/// A task's result.
-#[derive(Debug)]
-pub enum TaskDone {
-    /// See [`Task::Open`].
-    Opened(Box<Result<OpenedLog, OpenError>>),
-    /// See [`Task::Job`].
-    Job(JobDone),
-    /// See [`Task::Close`].
-    Closed(Result<(), CloseError>),
-}
-
-impl Task {
-    /// Does it, however long that takes, and counts it.
-    pub(super) fn perform(self, metrics: &ShardMetrics) -> TaskDone {
-        let is_sync = matches!(&self, Task::Job(job) if job.kind() == JobKind::Sync);
-        let began = Instant::now();
-        let done = self.run();
-        if is_sync {
-            metrics.syncs.increment(1);
-            metrics.sync_seconds.record(began.elapsed());
-        }
-        done
-    }
-
-    /// Does it, however long that takes.
-    pub fn run(self) -> TaskDone {
-        match self {
-            Task::Open { disk, dir, partition, is_held, options, readers } => {
-                let open = |()| match (&readers, is_held) {
-                    (Some(_), _) => Log::open_failed(disk.clone(), &dir, partition, options),
-                    (None, true) => Log::open_existing(disk.clone(), &dir, partition, options),
-                    (None, false) => Log::open(disk.clone(), &dir, partition, options),
-                };
-                // A log that failed for a lack of space would fail again.
-                let room = readers.as_ref().map_or(Ok(()), |_| prove_room(&*disk, &dir));
-                let opened = room
-                    .map_err(|source| OpenError::Io {
-                        operation: "looking for space",
-                        path: dir.clone(),
-                        source,
-                    })
-                    .and_then(open);
-                opened_log(opened, readers.as_ref())
-            }
-            Task::Replace { disk, dir, partition, options, readers } => opened_log(
-                remove_log(&*disk, &dir)
-                    .map_err(|source| OpenError::Io { operation: "removing", path: dir.clone(), source })
-                    .and_then(|()| Log::open(disk, &dir, partition, options)),
-                readers.as_ref(),
-            ),
-            Task::Job(job) => TaskDone::Job(job.run()),
-            Task::Close(log) => TaskDone::Closed(log.close()),
-        }
-    }
-}
-
-fn opened_log(opened: Result<(Log, RecoveryReport), OpenError>, readers: Option<&LogReader>) -> TaskDone {
-    TaskDone::Opened(Box::new(opened.map(|(mut log, report)| {
-        if let Some(readers) = readers {
-            log.serve(readers);
-        }
-        let producers = producers::load(&log);
-        OpenedLog { log, report, producers }
-    })))
-}
-
-/// The way into a shard that never waits for room. What may be under way is bounded by what a shard owns: two file
-/// jobs for each partition.
-#[derive(Debug, Clone)]
-pub(crate) struct Direct {
-    pub(super) events: Sender<Event>,
-    pub(super) shard: Thread,
-}
-
-impl Direct {
-    /// Delivers an event and wakes the shard. Lost if the shard has ended, which it does only when nothing is awaited.
-    pub(crate) fn send(&self, event: Event) {
-        if self.events.send(event).is_ok() {
-            self.shard.unpark();
-        }
-    }
-}
 
 struct Submitted {
     partition: TopicPartition,
@@ -220,7 +83,7 @@ impl Flushers {
         let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, Direct)>();
         let scrub = move || {
             while let Ok((step, back)) = submitted.recv() {
-                back.send(step.run());
+                back.send(Event::Scrubbed(step.run()));
             }
         };
         started.push(threads::spawn("scrubber".to_owned(), scrub)?);

@@ -19,11 +19,10 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Completed, Residency};
 
 use super::assignment::Assignment;
-use super::core::Core;
+use super::core::{Core, Wanted};
 use super::event::Fetched;
-use super::flush::Task;
 use super::pace::Pace;
-use super::partition::Wanted;
+use super::task::Task;
 use crate::clock::Now;
 
 /// A partition that another broker leads.

@@ -1,27 +1,24 @@
 //! What others hold of a partition: cheap, shared, and never in the way of the shard that owns it.
 
-use std::collections::HashMap;
 use std::fmt;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use quire_engine::controller::Image;
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::assignment::Assignment;
-use super::event::{Event, ProduceRequest};
-use super::health::DiskHealth;
-use super::pool::Router;
-use super::scrubbing::is_damage;
+use super::request::{ProduceRequest, Request};
 use crate::error::RequestError;
-use crate::metadata_log::Metadata;
 
+/// What a disk answers that can not read a block.
+const EIO: i32 = 5;
 /// After so long a partition is told again to delete records.
 const TRIM_AGAIN: Duration = Duration::from_secs(1);
 
@@ -130,7 +127,7 @@ pub struct Shared {
     topic: Option<Arc<str>>,
     /// Its log is known to be on disk, since before this start.
     pub(super) is_held: bool,
-    queue: mpsc::Sender<Event>,
+    queue: mpsc::Sender<Request>,
     /// As the shard has it.
     assignment: ArcSwap<Assignment>,
     /// As the shard was last told; ahead of what it has.
@@ -190,7 +187,7 @@ impl PartitionHandle {
 
     /// Woken when the high watermark or the log start moved, or the partition is closed.
     pub fn changes(&self) -> watch::Receiver<Watermarks> {
-        self.0.watermarks.subscribe()
+        self.0.changes()
     }
 
     /// Hands a batch to the shard; waits while the shard's queue is full. The answer comes through
@@ -199,8 +196,8 @@ impl PartitionHandle {
     /// # Errors
     /// If the shard has ended: the broker is shutting down.
     pub async fn produce(&self, request: ProduceRequest) -> Result<(), ProduceRefused> {
-        let event = Event::Produce(self.0.id, request);
-        self.0.queue.send(event).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
+        let request = Request::Produce(self.0.id, request);
+        self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
     }
 
     /// Deletes committed records before `to`, where a batch begins. Returns the log start once they are gone.
@@ -210,8 +207,8 @@ impl PartitionHandle {
     pub async fn trim(&self, to: Offset) -> Result<Offset, RequestError> {
         let mut changes = self.changes();
         loop {
-            let event = Event::Trim { partition: self.0.id, to };
-            self.0.queue.send(event).await.map_err(|_| RequestError::shutting_down())?;
+            let request = Request::Trim { partition: self.0.id, to };
+            self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
             let is_over = |watermarks: &Watermarks| watermarks.is_closed || watermarks.log_start >= to;
             match timeout(TRIM_AGAIN, changes.wait_for(is_over)).await {
                 Ok(Ok(watermarks)) if !watermarks.is_closed => return Ok(watermarks.log_start),
@@ -238,7 +235,7 @@ impl PartitionHandle {
                 other => other.to_string(),
             };
             // A shard that has ended takes no more records anyway.
-            let _ = self.0.queue.send(Event::Damaged { partition: self.0.id, what }).await;
+            let _ = self.0.queue.send(Request::Damaged { partition: self.0.id, what }).await;
         }
         if is_replicated { damaged_here() } else { error.into() }
     }
@@ -265,7 +262,7 @@ impl Shared {
     pub fn new(
         id: TopicPartition,
         is_held: bool,
-        queue: mpsc::Sender<Event>,
+        queue: mpsc::Sender<Request>,
         assignment: Arc<Assignment>,
         config: Arc<TopicConfig>,
     ) -> Shared {
@@ -335,6 +332,11 @@ impl Shared {
     /// What the partition can do at the moment.
     pub fn state(&self) -> Arc<PartitionState> {
         self.state.load_full()
+    }
+
+    /// See [`PartitionHandle::changes`].
+    pub(super) fn changes(&self) -> watch::Receiver<Watermarks> {
+        self.watermarks.subscribe()
     }
 
     /// From here on the partition is found.
@@ -407,220 +409,6 @@ impl Shared {
     }
 }
 
-/// The partitions that this broker holds, found without a lock.
-#[derive(Debug, Clone)]
-pub struct Partitions {
-    held: Arc<ArcSwap<Held>>,
-    assigner: Arc<watch::Sender<Watch>>,
-    metadata: Arc<dyn Metadata>,
-    broker: BrokerId,
-    /// The shards' queues, to tell how full they are.
-    queues: Arc<[mpsc::Sender<Event>]>,
-    router: Router,
-    health: Arc<DiskHealth>,
-}
-
-/// The held partitions; replaced whole when some come or go.
-pub(super) type Held = HashMap<TopicPartition, Arc<Shared>>;
-
-/// Wakes whoever waits for a partition to be held.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Watch {
-    #[default]
-    Following,
-    /// Nothing will be held any more that is not held now.
-    Ended,
-}
-
-impl Partitions {
-    pub(super) fn new(
-        metadata: Arc<dyn Metadata>,
-        broker: BrokerId,
-        queues: Arc<[mpsc::Sender<Event>]>,
-        router: Router,
-        health: Arc<DiskHealth>,
-    ) -> Partitions {
-        Partitions {
-            held: Arc::default(),
-            assigner: Arc::default(),
-            metadata,
-            broker,
-            queues,
-            router,
-            health,
-        }
-    }
-
-    /// Whether the broker can write.
-    pub(crate) fn health(&self) -> &Arc<DiskHealth> {
-        &self.health
-    }
-
-    /// The way to the shards for what must never wait.
-    pub(crate) fn router(&self) -> &Router {
-        &self.router
-    }
-
-    /// Requests that wait for a shard.
-    pub fn queued(&self) -> usize {
-        self.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
-    }
-
-    pub(super) fn held(&self) -> Arc<Held> {
-        self.held.load_full()
-    }
-
-    pub(super) fn replace(&self, held: Held) {
-        self.held.store(Arc::new(held));
-        self.assigner.send_modify(|_| {});
-    }
-
-    pub(super) fn end_assignment(&self) {
-        self.assigner.send_replace(Watch::Ended);
-    }
-
-    /// Finds a partition that this broker leads.
-    ///
-    /// # Errors
-    /// If it does not exist, is led by another broker, is still being opened, or its log could not be opened.
-    pub fn find(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
-        let handle = self.find_replica(id)?;
-        let standing = handle.standing();
-        if standing.is_leading {
-            return Ok(handle);
-        }
-        Err(not_leader(standing.leader))
-    }
-
-    /// Finds a partition that this broker holds a replica of.
-    ///
-    /// # Errors
-    /// If it does not exist, is held by other brokers, is still being opened, or its log could not be opened.
-    pub fn find_replica(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
-        match self.held.load().get(&id) {
-            Some(shared) if shared.reader.get().is_some() => Ok(PartitionHandle(shared.clone())),
-            Some(shared) => Err(shared.state().error().unwrap_or_else(opening)),
-            None => Err(self.why_not_held(id)),
-        }
-    }
-
-    /// The state of every partition that this broker replicates, open or not.
-    pub(crate) fn states(&self) -> Vec<Arc<PartitionState>> {
-        self.held.load().values().map(|shared| shared.state()).collect()
-    }
-
-    /// The partitions whose log can not be trusted to have all that was acknowledged, as far as they were opened.
-    pub(crate) fn suspects(&self) -> Vec<TopicPartition> {
-        self.held.load().values().filter(|shared| shared.is_suspect()).map(|shared| shared.id).collect()
-    }
-
-    /// Every partition whose log is open.
-    pub fn all(&self) -> Vec<PartitionHandle> {
-        let held = self.held.load();
-        held.values().filter(|shared| shared.reader.get().is_some()).cloned().map(PartitionHandle).collect()
-    }
-
-    /// Waits until every partition of the topic that this broker replicates was opened, or could not be.
-    pub async fn opened(&self, topic: TopicId) {
-        let image = self.metadata.image();
-        for partition in image.topic(topic).iter().flat_map(|topic| &topic.partitions) {
-            if partition.replicas.contains(&self.broker) {
-                self.settled(TopicPartition { topic, partition: partition.index }).await;
-            }
-        }
-    }
-
-    /// Waits until every partition of the topic that this broker replicates was opened and is known to be held, or could not
-    /// be opened.
-    pub async fn opened_and_held(&self, topic: TopicId) {
-        self.opened(topic).await;
-        let is_open = |id| self.held.load().get(&id).is_some_and(|shared| shared.reader.get().is_some());
-        let is_settled = |image: &Arc<Image>| {
-            let Some(topic) = image.topic(topic) else { return true };
-            let mut held =
-                topic.partitions.iter().filter(|partition| partition.replicas.contains(&self.broker));
-            topic.is_all_held(self.broker)
-                || !held
-                    .all(|partition| is_open(TopicPartition { topic: topic.id, partition: partition.index }))
-        };
-        // An error is the end of the metadata.
-        let _ = self.metadata.changes().wait_for(is_settled).await;
-    }
-
-    /// Waits until a partition's log was opened, or could not be for now; whether it is open, and so on disk.
-    pub(super) async fn was_opened(&self, id: TopicPartition) -> bool {
-        let Some(shared) = self.held.load().get(&id).cloned() else { return false };
-        let mut changes = shared.watermarks.subscribe();
-        while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
-        shared.is_open()
-    }
-
-    /// Waits until a partition's log is open, and so on disk; whether that came.
-    pub(super) async fn is_on_disk(&self, id: TopicPartition) -> bool {
-        let Some(shared) = self.held.load().get(&id).cloned() else { return false };
-        let mut changes = shared.watermarks.subscribe();
-        loop {
-            if shared.reader.get().is_some() {
-                return true;
-            }
-            if *shared.state() == PartitionState::Closed || changes.changed().await.is_err() {
-                return false;
-            }
-        }
-    }
-
-    /// Waits until every partition that this broker replicates was opened, or could not be.
-    pub async fn all_opened(&self) {
-        let image = self.metadata.image();
-        for topic in image.topics() {
-            self.opened(topic.id).await;
-        }
-    }
-
-    /// Waits until a partition that is to be held here is open; `None` if it is not to be, or could not be opened.
-    pub(crate) async fn opened_replica(&self, id: TopicPartition) -> Option<PartitionHandle> {
-        self.settled(id).await;
-        self.find_replica(id).ok()
-    }
-
-    /// Waits until a partition is held and is not being opened any more, or is not to be held.
-    async fn settled(&self, id: TopicPartition) {
-        let mut image = self.metadata.changes();
-        let mut assigner = self.assigner.subscribe();
-        let shared = loop {
-            let is_ended = *assigner.borrow_and_update() == Watch::Ended;
-            if let Some(shared) = self.held.load().get(&id) {
-                break shared.clone();
-            }
-            if is_ended || image.borrow_and_update().partition(id).is_none() {
-                return;
-            }
-            tokio::select! {
-                changed = assigner.changed() => if changed.is_err() { return },
-                changed = image.changed() => if changed.is_err() { return },
-            }
-        };
-        let mut changes = shared.watermarks.subscribe();
-        while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
-    }
-
-    fn why_not_held(&self, id: TopicPartition) -> RequestError {
-        let image = self.metadata.image();
-        let Some(topic) = image.topic(id.topic) else {
-            return RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic));
-        };
-        match topic.partition(id.partition) {
-            None => {
-                let (name, last) = (&topic.name, topic.partitions.len().saturating_sub(1));
-                let message = format!("topic \"{name}\" has partitions 0 to {last}, not {}", id.partition);
-                RequestError::new(ErrorCode::UnknownPartition, message)
-            }
-            Some(partition) if partition.replicas.contains(&self.broker) => opening(),
-            Some(partition) => not_leader(partition.leader),
-        }
-    }
-}
-
 /// What is told of a partition that another broker leads, or none: nothing of what was asked was done.
 pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
     let message = match leader {
@@ -635,6 +423,16 @@ pub(super) fn damaged_here() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
 }
 
-fn opening() -> RequestError {
-    RequestError::new(ErrorCode::Unavailable, "the partition's log is being opened")
+/// Whether the disk does not have what was written. That it can not be read may pass, as a lack of descriptors or of memory
+/// does: the only replica is not given up for it.
+pub(super) fn is_damage(error: &ReadError, is_replicated: bool) -> bool {
+    match error {
+        ReadError::Corrupt { .. } => true,
+        ReadError::Io { source, .. } => {
+            let is_unreadable =
+                source.kind() == io::ErrorKind::UnexpectedEof || source.raw_os_error() == Some(EIO);
+            is_unreadable && is_replicated
+        }
+        ReadError::OutOfRange { .. } | ReadError::NotResident => false,
+    }
 }

@@ -27,13 +27,13 @@ use quire_storage::{AppendContext, AppendError, AppendErrorKind, Completed, NewB
 use tokio::sync::mpsc;
 
 use super::assignment::Assignment;
-use super::core::Core;
-use super::event::{Outcome, ProduceReply, ProduceRequest, SlotProgress};
-use super::flush::Task;
+use super::core::{Core, Wanted};
+use super::event::{Outcome, SlotProgress};
 use super::handle::Standing;
 use super::link::{Downlink, FollowAnswered};
-use super::partition::Wanted;
-use super::reply::Reply;
+use super::reply::{ProduceReply, Reply};
+use super::request::ProduceRequest;
+use super::task::Task;
 use super::waiters::{Answer, Safe, Waiters};
 use crate::clock::Now;
 use crate::error::RequestError;

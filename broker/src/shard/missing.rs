@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::handle::{Partitions, Shared};
+use super::handle::Shared;
+use super::partitions::Partitions;
 
 /// How many topics a line names.
 const NAMED_MAX: usize = 5;

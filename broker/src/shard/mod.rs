@@ -4,11 +4,12 @@
 //! waits for the disk to the flushers, and sends the answers whose turn has come. Many producers on one partition thus
 //! share a write and a sync without any timer, and nothing a shard owns needs a lock.
 //!
-//! `event` lists what can happen, `run` picks the next events, [`Shard`] applies them. `partition` is one partition,
-//! `core` its log, `leading` and `following` the parts that this broker can play in it, `waiters` its unanswered batches;
-//! `replication` is what goes to and comes from other brokers, `link` where it is left for them, `flush` the threads that
-//! wait for the disk, `scrubbing` what they read again to find damage, `health` whether the broker can write. `handle` is what everybody else sees; `assign` follows the metadata, of which `assignment` is what
-//! a partition has to know; `pool` starts and stops it all.
+//! - From outside: `partitions` finds a partition's `handle`, which sends a `request` and gets a `reply`.
+//! - The loop: `event` lists what can happen, `router` delivers events, `run` picks the next ones, [`Shard`] applies them.
+//! - One `partition`: `core` is its log, `leading` and `following` are its roles, `waiters` its unanswered batches.
+//! - Other brokers: `replication` is what goes to them and comes from them, `link` where it is left for them.
+//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` is whether the broker can write.
+//! - `assign` follows the metadata, of which a partition needs its `assignment`. `pool` starts and stops it all.
 
 mod assign;
 mod assignment;
@@ -24,12 +25,16 @@ mod link;
 mod missing;
 mod pace;
 mod partition;
+mod partitions;
 mod pool;
 mod producers;
 mod replication;
 mod reply;
+mod request;
+mod router;
 mod run;
 mod scrubbing;
+mod task;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -57,17 +62,19 @@ use crate::clock::Now;
 pub use assign::is_over;
 pub use assignment::Assignment;
 pub use core::Limits;
-pub use event::{Closed, Event, Fetched, Outcome, Outgoing, ProduceReply, ProduceRequest, SlotProgress};
-pub use flush::{OpenedLog, Task, TaskDone};
+pub use event::{Closed, Event, Fetched, Outcome, Outgoing, SlotProgress};
 pub(crate) use handle::not_leader;
-pub use handle::{PartitionHandle, PartitionState, Partitions, Shared, Standing, Watermarks};
+pub use handle::{PartitionHandle, PartitionState, Shared, Standing, Watermarks};
 pub(crate) use health::DiskHealth;
 pub use health::{SlowDisk, Trouble};
 pub use link::{Downlink, FollowAnswered, ForFollower, Uplink};
-pub(crate) use pool::Router;
+pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
-pub use reply::{Collected, OnceReply, Reply};
-pub use scrubbing::{ScrubDone, ScrubOptions, ScrubStep};
+pub use reply::{Collected, OnceReply, ProduceReply, Reply};
+pub use request::ProduceRequest;
+pub(crate) use router::Router;
+pub use scrubbing::ScrubOptions;
+pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
 
 /// Where a broker's partitions lie.
 #[derive(Debug, Clone)]

@@ -12,22 +12,21 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::producer::ProducerStates;
-use quire_engine::replication::Proposal;
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError};
 
 use super::assignment::Assignment;
-use super::core::{Core, Limits, log_options};
-use super::event::{Fetched, Outcome, ProduceRequest, SlotProgress};
-use super::flush::Task;
+use super::core::{Core, Limits, Wanted, log_options};
+use super::event::{Fetched, Outcome, SlotProgress};
 use super::following::Following;
-use super::handle::{PartitionState, Shared, Standing, not_leader};
+use super::handle::{PartitionState, Shared, Standing, is_damage, not_leader};
 use super::health::Trouble;
 use super::leading::{Leading, Unanswered};
 use super::link::Downlink;
-use super::scrubbing::is_damage;
+use super::request::ProduceRequest;
+use super::task::Task;
 use crate::clock::Now;
 use crate::error::{RequestError, describe_damage};
 use crate::metrics::ShardMetrics;
@@ -69,27 +68,6 @@ enum Role {
     Following(Box<Following>),
     /// Nobody leads, as far as is known here: nothing is taken, and what is committed can be read.
     Idle,
-}
-
-/// What a partition wants of others than its log.
-#[derive(Debug)]
-pub(super) enum Wanted {
-    /// Ask its leader to send what it has.
-    Follow {
-        leader: BrokerId,
-        leader_epoch: LeaderEpoch,
-        broker_epoch: u64,
-        last_epoch: Option<LeaderEpoch>,
-        end: Offset,
-    },
-    /// Tell its leader that nothing more is wanted.
-    Unfollow { leader: BrokerId, slot: u32 },
-    /// Ask the controller for other in-sync replicas.
-    Propose(Proposal),
-    /// Tell the controller that this replica can not be trusted.
-    Distrust,
-    /// Tell the controller that the leader's replica can not be trusted.
-    DistrustLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
 /// Why nothing can be appended to a log that knows of a later leadership than the metadata does. After a crash the metadata

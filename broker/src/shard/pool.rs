@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, TopicPartition, limits};
+use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::assign::Assigner;
 use super::core::Limits;
 use super::event::{Closed, Event, Outgoing};
-use super::flush::{Direct, FlusherQueue, Flushers};
-use super::handle::Partitions;
+use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
+use super::partitions::Partitions;
+use super::router::{Direct, Router, WayIn};
 use super::run::{self, Exits, Inbox};
 use super::scrubbing::ScrubOptions;
 use super::{Shard, Store};
@@ -74,15 +75,6 @@ pub struct Shards {
 struct ShardThread {
     way_in: WayIn,
     thread: JoinHandle<()>,
-}
-
-/// How events reach one shard.
-#[derive(Debug, Clone)]
-pub(super) struct WayIn {
-    /// For handlers: bounded, waits for room.
-    pub(super) requests: mpsc::Sender<Event>,
-    /// For control: never waits.
-    pub(super) direct: Direct,
 }
 
 impl Shards {
@@ -158,39 +150,6 @@ impl Shards {
         }
         total
     }
-}
-
-/// The way to the shards that never waits.
-#[derive(Debug, Clone)]
-pub(crate) struct Router(Arc<[Direct]>);
-
-impl Router {
-    /// How many shards there are.
-    pub(crate) fn shards(&self) -> usize {
-        self.0.len()
-    }
-
-    /// The number of the shard that owns a partition.
-    pub(crate) fn shard_of(&self, id: TopicPartition) -> usize {
-        shard_of(id, self.0.len())
-    }
-
-    /// Delivers an event to a shard.
-    pub(crate) fn send(&self, shard: usize, event: Event) {
-        self.0[shard].send(event);
-    }
-
-    /// Delivers an event to the shard that owns a partition.
-    pub(crate) fn send_to(&self, id: TopicPartition, event: Event) {
-        self.send(self.shard_of(id), event);
-    }
-}
-
-/// Which shard owns a partition: neighbours go to different ones.
-pub(super) fn shard_of(id: TopicPartition, shards: usize) -> usize {
-    let topic =
-        id.topic.0.iter().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte)));
-    topic.wrapping_add(id.partition.0 as usize) % shards
 }
 
 fn start_shard(

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition, limits};
 
+use super::core::Wanted;
 use super::event::{Event, Fetched, Outgoing};
 use super::link::Uplink;
-use super::partition::{Partition, Wanted};
+use super::partition::Partition;
 use super::{Shard, Slot};
 use crate::clock::Now;
 

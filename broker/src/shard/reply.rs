@@ -3,11 +3,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quire_protocol::stream::Ack;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
-use super::event::ProduceReply;
 use crate::error::RequestError;
+
+/// The answer to one produce request.
+pub type ProduceReply = Result<Ack, RequestError>;
 
 /// Where one batch is answered.
 #[derive(Debug)]

@@ -11,13 +11,16 @@ use tokio::sync::mpsc;
 
 use super::Shard;
 use super::event::{Event, Outgoing};
-use super::flush::{Direct, FlusherQueue, Task};
+use super::flush::FlusherQueue;
 use super::health::DiskHealth;
+use super::request::Request;
+use super::router::Direct;
+use super::task::Task;
 use crate::clock::{Clock, Now};
 
 /// The two ways in. Handlers wait for room in `requests`; `direct` is what must never wait.
 pub(super) struct Inbox {
-    pub(super) requests: mpsc::Receiver<Event>,
+    pub(super) requests: mpsc::Receiver<Request>,
     pub(super) direct: Receiver<Event>,
 }
 
@@ -26,7 +29,7 @@ impl Inbox {
     fn gather(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
         while events.len() < limits::SHARD_ROUND_EVENTS {
             match self.requests.poll_recv(context) {
-                Poll::Ready(Some(event)) => events.push(event),
+                Poll::Ready(Some(request)) => events.push(request.into()),
                 // Whoever sends next wakes this thread. All senders gone: only direct events can come.
                 Poll::Pending | Poll::Ready(None) => break,
             }
@@ -154,8 +157,8 @@ impl LoneSyncs {
 /// Answers what came too late to be taken.
 fn refuse_rest(mut shard: Shard, mut inbox: Inbox, now: Now) {
     inbox.requests.close();
-    while let Ok(event) = inbox.requests.try_recv() {
-        shard.apply(now, event, &mut Vec::new());
+    while let Ok(request) = inbox.requests.try_recv() {
+        shard.apply(now, request.into(), &mut Vec::new());
     }
 }
 

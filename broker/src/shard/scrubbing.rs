@@ -4,23 +4,19 @@
 //! A step is a value that is run by a thread of its own, for all shards together, so that nothing that somebody waits for
 //! stands behind it: no more than one piece is read at a time. What it finds comes back as an event.
 
-use std::io;
 use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
-use quire_storage::{LogReader, ReadError, Scrub, Scrubbed};
+use quire_storage::{Scrub, Scrubbed};
 
-use super::event::Event;
+use super::handle::is_damage;
+use super::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// Bytes read by one step: what it takes from a disk is over in a few milliseconds.
-const STEP_BYTES: u64 = 1024 * 1024;
 /// Before every other partition.
 const FIRST: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(0) };
-/// What a disk answers that can not read a block.
-const EIO: i32 = 5;
 /// The time between two steps at least: a step that finds little to read costs something too.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(5);
 
@@ -43,29 +39,6 @@ pub(super) struct Scrubbing {
     at: Option<(TopicPartition, Scrub)>,
     /// When the next step is due; none while one is under way.
     due: Option<Time>,
-}
-
-/// A piece of a log that is to be read.
-#[derive(Debug)]
-pub struct ScrubStep {
-    partition: TopicPartition,
-    reader: LogReader,
-    scrub: Scrub,
-}
-
-/// What came of a step.
-#[derive(Debug)]
-pub struct ScrubDone {
-    pub(super) partition: TopicPartition,
-    pub(super) result: Result<Scrubbed, ReadError>,
-}
-
-impl ScrubStep {
-    /// Does it, however long that takes.
-    pub fn run(self) -> Event {
-        let result = self.reader.scrub(self.scrub, STEP_BYTES);
-        Event::Scrubbed(ScrubDone { partition: self.partition, result })
-    }
 }
 
 impl Scrubbing {
@@ -115,8 +88,7 @@ impl Shard {
         self.scrubbing = Scrubbing::start(now.time, options);
     }
 
-    /// The piece of a log that is to be read next, if it is time for one; [`ScrubStep::run`] gives the event that tells what
-    /// came of it.
+    /// The piece of a log that is to be read next, if it is time for one.
     pub fn take_scrub(&mut self, now: Now) -> Option<ScrubStep> {
         let scrubbing = self.scrubbing.as_mut()?;
         scrubbing.due.filter(|due| *due <= now.time)?;
@@ -143,7 +115,7 @@ impl Shard {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {
             Ok(Scrubbed { bytes, rest }) => (*bytes, *rest),
-            Err(_) => (STEP_BYTES, None),
+            Err(_) => (SCRUB_STEP_BYTES, None),
         };
         self.metrics.scrubbed_bytes.increment(if result.is_ok() { bytes } else { 0 });
         if let Some(scrubbing) = &mut self.scrubbing {
@@ -158,19 +130,5 @@ impl Shard {
         self.metrics.scrub_damage.increment(1);
         partition.damaged(now, format!("found by reading it again: {error}"));
         self.touch(id);
-    }
-}
-
-/// Whether the disk does not have what was written. That it can not be read may pass, as a lack of descriptors or of memory
-/// does: the only replica is not given up for it.
-pub(super) fn is_damage(error: &ReadError, is_replicated: bool) -> bool {
-    match error {
-        ReadError::Corrupt { .. } => true,
-        ReadError::Io { source, .. } => {
-            let is_unreadable =
-                source.kind() == io::ErrorKind::UnexpectedEof || source.raw_os_error() == Some(EIO);
-            is_unreadable && is_replicated
-        }
-        ReadError::OutOfRange { .. } | ReadError::NotResident => false,
     }
 }

@@ -10,8 +10,7 @@ use quire_protocol::Offset;
 use quire_protocol::stream::{Ack, Acks};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::event::ProduceReply;
-use super::reply::Reply;
+use super::reply::{ProduceReply, Reply};
 use crate::error::RequestError;
 
 /// Where one batch is answered, and what is returned when it is.

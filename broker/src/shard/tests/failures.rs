@@ -397,7 +397,9 @@ async fn a_handle_tells_the_shard_of_damage_before_the_client() {
         what: "the checksum differs".to_owned(),
     };
     assert_eq!(handle.read_failed(error).await.code, ErrorCode::CorruptLog);
-    let Ok(Event::Damaged { partition, what }) = events.try_recv() else { panic!("the shard is told") };
+    let Ok(Event::Damaged { partition, what }) = events.try_recv().map(Event::from) else {
+        panic!("the shard is told")
+    };
     assert_eq!(partition, PARTITION);
     assert_eq!(what, "offset 7 can not be read; 0.log, byte 64: the checksum differs");
 }

@@ -50,7 +50,7 @@ struct Rig {
     shared: Arc<Shared>,
     budget: Arc<Semaphore>,
     /// Keeps the queue of the handles open; nothing is sent through it.
-    _queue: mpsc::Receiver<Event>,
+    _queue: mpsc::Receiver<request::Request>,
 }
 
 /// A produce stream's end.

@@ -10,7 +10,7 @@ impl Rig {
     fn scrub_step(&mut self) -> bool {
         let Some(step) = self.shard.take_scrub(self.now) else { return false };
         assert!(self.shard.take_scrub(self.now).is_none(), "one piece at a time");
-        self.apply(step.run());
+        self.apply(Event::Scrubbed(step.run()));
         true
     }
 

@@ -14,8 +14,9 @@ use quire_storage::{AppendContext, NewBatch, Want, remove_log};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::super::flush::{Direct, Flushers};
+use super::super::flush::Flushers;
 use super::super::health::DiskHealth;
+use super::super::router::Direct;
 use super::*;
 use crate::clock::SystemClock;
 use crate::controller::raft::{

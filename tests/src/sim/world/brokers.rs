@@ -191,7 +191,7 @@ impl World {
     }
 
     pub(super) fn scrubbed(&mut self, id: BrokerId, step: ScrubStep) -> Result<(), Violation> {
-        let event = step.run();
+        let event = Event::Scrubbed(step.run());
         self.tell(id, |running, effects| {
             running.events.push(event);
             effects.push(Effect::Round);

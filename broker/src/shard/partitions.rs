@@ -1,0 +1,234 @@
+//! Finding the partitions that this broker holds, and waiting until they are open.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use quire_engine::controller::Image;
+use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
+use tokio::sync::{mpsc, watch};
+
+use super::handle::{PartitionHandle, PartitionState, Shared, not_leader};
+use super::health::DiskHealth;
+use super::request::Request;
+use super::router::Router;
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+
+/// The partitions that this broker holds, found without a lock.
+#[derive(Debug, Clone)]
+pub struct Partitions {
+    held: Arc<ArcSwap<Held>>,
+    assigner: Arc<watch::Sender<Watch>>,
+    metadata: Arc<dyn Metadata>,
+    broker: BrokerId,
+    /// The shards' queues, to tell how full they are.
+    queues: Arc<[mpsc::Sender<Request>]>,
+    router: Router,
+    health: Arc<DiskHealth>,
+}
+
+/// The held partitions; replaced whole when some come or go.
+pub(super) type Held = HashMap<TopicPartition, Arc<Shared>>;
+
+/// Wakes whoever waits for a partition to be held.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Watch {
+    #[default]
+    Following,
+    /// Nothing will be held any more that is not held now.
+    Ended,
+}
+
+impl Partitions {
+    pub(super) fn new(
+        metadata: Arc<dyn Metadata>,
+        broker: BrokerId,
+        queues: Arc<[mpsc::Sender<Request>]>,
+        router: Router,
+        health: Arc<DiskHealth>,
+    ) -> Partitions {
+        Partitions {
+            held: Arc::default(),
+            assigner: Arc::default(),
+            metadata,
+            broker,
+            queues,
+            router,
+            health,
+        }
+    }
+
+    /// Whether the broker can write.
+    pub(crate) fn health(&self) -> &Arc<DiskHealth> {
+        &self.health
+    }
+
+    /// The way to the shards for what must never wait.
+    pub(crate) fn router(&self) -> &Router {
+        &self.router
+    }
+
+    /// Requests that wait for a shard.
+    pub fn queued(&self) -> usize {
+        self.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
+    }
+
+    pub(super) fn held(&self) -> Arc<Held> {
+        self.held.load_full()
+    }
+
+    pub(super) fn replace(&self, held: Held) {
+        self.held.store(Arc::new(held));
+        self.assigner.send_modify(|_| {});
+    }
+
+    pub(super) fn end_assignment(&self) {
+        self.assigner.send_replace(Watch::Ended);
+    }
+
+    /// Finds a partition that this broker leads.
+    ///
+    /// # Errors
+    /// If it does not exist, is led by another broker, is still being opened, or its log could not be opened.
+    pub fn find(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
+        let handle = self.find_replica(id)?;
+        let standing = handle.standing();
+        if standing.is_leading {
+            return Ok(handle);
+        }
+        Err(not_leader(standing.leader))
+    }
+
+    /// Finds a partition that this broker holds a replica of.
+    ///
+    /// # Errors
+    /// If it does not exist, is held by other brokers, is still being opened, or its log could not be opened.
+    pub fn find_replica(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
+        match self.held.load().get(&id) {
+            Some(shared) if shared.is_open() => Ok(PartitionHandle::of(shared.clone())),
+            Some(shared) => Err(shared.state().error().unwrap_or_else(opening)),
+            None => Err(self.why_not_held(id)),
+        }
+    }
+
+    /// The state of every partition that this broker replicates, open or not.
+    pub(crate) fn states(&self) -> Vec<Arc<PartitionState>> {
+        self.held.load().values().map(|shared| shared.state()).collect()
+    }
+
+    /// The partitions whose log can not be trusted to have all that was acknowledged, as far as they were opened.
+    pub(crate) fn suspects(&self) -> Vec<TopicPartition> {
+        self.held.load().values().filter(|shared| shared.is_suspect()).map(|shared| shared.id).collect()
+    }
+
+    /// Every partition whose log is open.
+    pub fn all(&self) -> Vec<PartitionHandle> {
+        let held = self.held.load();
+        held.values().filter(|shared| shared.is_open()).cloned().map(PartitionHandle::of).collect()
+    }
+
+    /// Waits until every partition of the topic that this broker replicates was opened, or could not be.
+    pub async fn opened(&self, topic: TopicId) {
+        let image = self.metadata.image();
+        for partition in image.topic(topic).iter().flat_map(|topic| &topic.partitions) {
+            if partition.replicas.contains(&self.broker) {
+                self.settled(TopicPartition { topic, partition: partition.index }).await;
+            }
+        }
+    }
+
+    /// Waits until every partition of the topic that this broker replicates was opened and is known to be held, or could not
+    /// be opened.
+    pub async fn opened_and_held(&self, topic: TopicId) {
+        self.opened(topic).await;
+        let is_open = |id| self.held.load().get(&id).is_some_and(|shared| shared.is_open());
+        let is_settled = |image: &Arc<Image>| {
+            let Some(topic) = image.topic(topic) else { return true };
+            let mut held =
+                topic.partitions.iter().filter(|partition| partition.replicas.contains(&self.broker));
+            topic.is_all_held(self.broker)
+                || !held
+                    .all(|partition| is_open(TopicPartition { topic: topic.id, partition: partition.index }))
+        };
+        // An error is the end of the metadata.
+        let _ = self.metadata.changes().wait_for(is_settled).await;
+    }
+
+    /// Waits until a partition's log was opened, or could not be for now; whether it is open, and so on disk.
+    pub(super) async fn was_opened(&self, id: TopicPartition) -> bool {
+        let Some(shared) = self.held.load().get(&id).cloned() else { return false };
+        let mut changes = shared.changes();
+        while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
+        shared.is_open()
+    }
+
+    /// Waits until a partition's log is open, and so on disk; whether that came.
+    pub(super) async fn is_on_disk(&self, id: TopicPartition) -> bool {
+        let Some(shared) = self.held.load().get(&id).cloned() else { return false };
+        let mut changes = shared.changes();
+        loop {
+            if shared.is_open() {
+                return true;
+            }
+            if *shared.state() == PartitionState::Closed || changes.changed().await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    /// Waits until every partition that this broker replicates was opened, or could not be.
+    pub async fn all_opened(&self) {
+        let image = self.metadata.image();
+        for topic in image.topics() {
+            self.opened(topic.id).await;
+        }
+    }
+
+    /// Waits until a partition that is to be held here is open; `None` if it is not to be, or could not be opened.
+    pub(crate) async fn opened_replica(&self, id: TopicPartition) -> Option<PartitionHandle> {
+        self.settled(id).await;
+        self.find_replica(id).ok()
+    }
+
+    /// Waits until a partition is held and is not being opened any more, or is not to be held.
+    async fn settled(&self, id: TopicPartition) {
+        let mut image = self.metadata.changes();
+        let mut assigner = self.assigner.subscribe();
+        let shared = loop {
+            let is_ended = *assigner.borrow_and_update() == Watch::Ended;
+            if let Some(shared) = self.held.load().get(&id) {
+                break shared.clone();
+            }
+            if is_ended || image.borrow_and_update().partition(id).is_none() {
+                return;
+            }
+            tokio::select! {
+                changed = assigner.changed() => if changed.is_err() { return },
+                changed = image.changed() => if changed.is_err() { return },
+            }
+        };
+        let mut changes = shared.changes();
+        while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
+    }
+
+    fn why_not_held(&self, id: TopicPartition) -> RequestError {
+        let image = self.metadata.image();
+        let Some(topic) = image.topic(id.topic) else {
+            return RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic));
+        };
+        match topic.partition(id.partition) {
+            None => {
+                let (name, last) = (&topic.name, topic.partitions.len().saturating_sub(1));
+                let message = format!("topic \"{name}\" has partitions 0 to {last}, not {}", id.partition);
+                RequestError::new(ErrorCode::UnknownPartition, message)
+            }
+            Some(partition) if partition.replicas.contains(&self.broker) => opening(),
+            Some(partition) => not_leader(partition.leader),
+        }
+    }
+}
+
+fn opening() -> RequestError {
+    RequestError::new(ErrorCode::Unavailable, "the partition's log is being opened")
+}

@@ -1,0 +1,33 @@
+//! What the holder of a partition's handle can ask of its shard.
+
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::stream::Acks;
+use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::reply::Reply;
+
+/// A request in a shard's bounded queue. The shard applies it as the event of the same name.
+#[derive(Debug)]
+pub enum Request {
+    Produce(TopicPartition, ProduceRequest),
+    Trim { partition: TopicPartition, to: Offset },
+    Damaged { partition: TopicPartition, what: String },
+}
+
+/// One batch to be appended.
+#[derive(Debug)]
+pub struct ProduceRequest {
+    /// The batch's header, parsed from it and checked.
+    pub header: BatchHeader,
+    /// The whole batch.
+    pub batch: Vec<u8>,
+    /// The leadership that its stream was opened in.
+    pub leader_epoch: LeaderEpoch,
+    /// When it is answered. All requests of one stream have the same.
+    pub acks: Acks,
+    /// The batch's share of the broker's produce memory, returned when it is answered.
+    pub permit: OwnedSemaphorePermit,
+    /// Where it is answered. `acks = none` is answered only by a failure.
+    pub reply: Reply,
+}
