@@ -18,6 +18,8 @@ use std::sync::Arc;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 
 use super::capacity;
+pub use super::subscriber::Subscriber;
+use super::subscriber::{Members, subscribed};
 use super::topics::{Partitions, Topics};
 
 /// How partitions are assigned to members.
@@ -51,19 +53,6 @@ impl Assignor {
     }
 }
 
-/// What an assignor needs to know of a member.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subscriber {
-    /// Determines the order of members: the instance id, if there is one, so that a member that comes back keeps its place.
-    pub order: Arc<str>,
-    /// Its rack, if it has one.
-    pub rack: Option<Arc<str>>,
-    /// The topics that it subscribes to. Topics that do not exist have no partitions.
-    pub topics: BTreeSet<TopicId>,
-    /// Most partitions of one broker that it can read at once.
-    pub reads_max: usize,
-}
-
 /// Assigns the partitions of the subscribed topics: all of them, if the subscribers can read so many. The result contains every
 /// subscriber.
 ///
@@ -89,9 +78,6 @@ pub fn assign(
     }
     members.into_iter().map(|(id, _)| id.clone()).zip(given).collect()
 }
-
-/// Members in the order in which partitions are assigned to them.
-pub(super) type Members<'a> = [(&'a Arc<str>, &'a Subscriber)];
 
 /// The partitions that are to be assigned.
 #[derive(Clone, Copy)]
@@ -135,11 +121,6 @@ fn round_robin(members: &Members<'_>, offer: Offer<'_>) -> Vec<Partitions> {
         }
     }
     given
-}
-
-/// The topics that at least one member subscribes to.
-pub(super) fn subscribed(members: &Members<'_>) -> BTreeSet<TopicId> {
-    members.iter().flat_map(|(_, subscriber)| subscriber.topics.iter().copied()).collect()
 }
 
 fn takers(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item = usize> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::assignment::{Members, subscribed};
+use super::subscriber::{Members, subscribed};
 use super::topics::{Partitions, Topics};
 use crate::mutant::{self, Mutant};
 

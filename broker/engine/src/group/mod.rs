@@ -15,6 +15,7 @@
 //! pending changes are therefore one state. If an append fails, or the leadership ends, the state is dropped and read from the
 //! log again.
 
+mod asker;
 pub mod assignment;
 mod capacity;
 pub mod classic;
@@ -28,6 +29,7 @@ mod refusal;
 pub mod request;
 mod sessions;
 mod state;
+mod subscriber;
 pub mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
 
+pub use super::asker::Asker;
 use super::assignment::Assignor;
 use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
@@ -81,19 +82,6 @@ pub struct Heartbeat {
     /// The revision of the last answer that it applied. `owned` gives up only partitions that were requested up to that revision.
     /// Without it, heartbeats must arrive in order.
     pub seen: Option<u32>,
-}
-
-/// The member that sends a request.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Asker {
-    /// Its id.
-    pub member: Arc<str>,
-    /// Its epoch; of a classic member the generation that was last reported to it.
-    pub epoch: Generation,
-    /// The principal that sends the request.
-    pub principal: Arc<str>,
-    /// The instance id of a classic member, if it has one. If another member has it by now, the request is refused as such.
-    pub instance: Option<Arc<str>>,
 }
 
 /// Offsets to be committed. Each one is accepted or refused separately.

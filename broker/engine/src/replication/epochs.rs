@@ -3,9 +3,24 @@
 //! A leader epoch and an offset identify a record for ever, so two logs that know the same leadership are the same up to
 //! where it ended in the one in which it ended first.
 
-use quire_protocol::{LeaderEpoch, Offset};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
-use super::message::Follow;
+/// A broker's request to follow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Follow {
+    /// The broker.
+    pub follower: BrokerId,
+    /// Its registration.
+    pub broker_epoch: u64,
+    /// The leadership that it believes in.
+    pub leader_epoch: LeaderEpoch,
+    /// The last leadership that its log knows; none if it has no record.
+    pub last_epoch: Option<LeaderEpoch>,
+    /// Its log end offset.
+    pub end: Offset,
+    /// The last leadership not after that one that the leader's own log knows, and where it ended there.
+    pub known: Option<EpochEnd>,
+}
 
 /// Where a leadership ended in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
 use super::action::{FollowAnswer, FollowRefusal, LeaderAction, Proposal, ResignReason};
-use super::epochs::{Comparison, compare};
+use super::epochs::{Comparison, Follow, compare};
 use super::in_sync::Peer;
 use super::membership::Membership;
-use super::message::{Follow, LeaderInput, ProposalOutcome};
+use super::message::{LeaderInput, ProposalOutcome};
 use super::progress::{CommitRule, Progress, committed_end};
 use crate::Time;
 use crate::machine::Reactive;

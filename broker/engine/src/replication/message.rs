@@ -3,7 +3,7 @@
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
-use super::epochs::EpochEnd;
+use super::epochs::{EpochEnd, Follow};
 use super::membership::Membership;
 use super::progress::Progress;
 
@@ -58,23 +58,6 @@ pub enum LeaderInput {
     },
     /// Its deadline has come.
     TimePassed,
-}
-
-/// A broker's request to follow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Follow {
-    /// The broker.
-    pub follower: BrokerId,
-    /// Its registration.
-    pub broker_epoch: u64,
-    /// The leadership that it believes in.
-    pub leader_epoch: LeaderEpoch,
-    /// The last leadership that its log knows; none if it has no record.
-    pub last_epoch: Option<LeaderEpoch>,
-    /// Its log end offset.
-    pub end: Offset,
-    /// The last leadership not after that one that the leader's own log knows, and where it ended there.
-    pub known: Option<EpochEnd>,
 }
 
 /// What became of a proposal to change the in-sync replicas.

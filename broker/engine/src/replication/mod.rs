@@ -21,9 +21,9 @@ pub mod message;
 pub mod progress;
 
 pub use action::{FollowAnswer, FollowRefusal, FollowerAction, LeaderAction, Proposal, ResignReason};
-pub use epochs::EpochEnd;
+pub use epochs::{EpochEnd, Follow};
 pub use follower::{Follower, FollowerStart};
 pub use leader::{Leader, LeaderStart};
 pub use membership::{Membership, Replica};
-pub use message::{Follow, FollowerInput, LeaderInput, ProposalOutcome};
+pub use message::{FollowerInput, LeaderInput, ProposalOutcome};
 pub use progress::Progress;

@@ -32,9 +32,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::limits;
 
+use super::asker::Asker;
 use super::coordinator::{Now, RequestId};
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
-use super::request::Asker;
 use super::{Change, GroupRefusal, Groups, Overdue};
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quire_protocol::limits;
 
 use crate::group::GroupRefusal;
+use crate::group::asker::Asker;
 use crate::group::records::{Generation, MemberProtocol};
-use crate::group::request::Asker;
 
 /// A request of a classic member.
 #[derive(Debug, Clone, PartialEq, Eq)]
