@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use quire_engine::group::records::DecodeError;
+use quire_engine::coordination::KeyValue;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::stream::Acks;
@@ -13,9 +13,6 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest};
-
-/// A key and what it stands for; `None` takes it away.
-pub(super) type Entry = (Bytes, Option<Bytes>);
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 1024 * 1024;
@@ -27,8 +24,8 @@ pub(super) enum LogError {
     #[error(transparent)]
     Disk(#[from] ReadError),
     /// They are intact, and not what a coordinator of this version writes.
-    #[error(transparent)]
-    Records(#[from] DecodeError),
+    #[error("the batch at offset {0} cannot be decoded")]
+    Batch(Offset),
 }
 
 /// Reads everything below `below`, in order, and hands it over piece by piece; stops if nobody takes it any more. Blocks
@@ -39,7 +36,7 @@ pub(super) enum LogError {
 pub(super) fn read_all(
     partition: &PartitionHandle,
     below: Offset,
-    take: &mpsc::Sender<Vec<Entry>>,
+    take: &mpsc::Sender<Vec<KeyValue>>,
 ) -> Result<(), LogError> {
     let reader = partition.reader();
     let mut next = reader.log_start();
@@ -71,14 +68,14 @@ pub(super) fn read_all(
 
 /// Takes a frame off the front of those from an offset on. They were checked when they were read: what does not parse now is
 /// intact, and another version's.
-fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<Entry>) -> Result<(), DecodeError> {
-    let frame = FrameHeader::parse(frames).map_err(|_| DecodeError::Batch(from))?;
+fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> Result<(), LogError> {
+    let frame = FrameHeader::parse(frames).map_err(|_| LogError::Batch(from))?;
     let at = frame.base_offset;
     frames.advance(HEADER_LEN);
     let batch = frames.split_to(frame.batch_len as usize);
-    let header = BatchHeader::parse(&batch).map_err(|_| DecodeError::Batch(at))?;
-    for record in Records::open(&header, &batch).map_err(|_| DecodeError::Batch(at))? {
-        let record = record.map_err(|_| DecodeError::Batch(at))?;
+    let header = BatchHeader::parse(&batch).map_err(|_| LogError::Batch(at))?;
+    for record in Records::open(&header, &batch).map_err(|_| LogError::Batch(at))? {
+        let record = record.map_err(|_| LogError::Batch(at))?;
         entries.push((record.key.unwrap_or_default(), record.value));
     }
     Ok(())
@@ -108,7 +105,7 @@ impl Appender {
     ///
     /// # Errors
     /// If they are too many for one batch, or the shard has ended: nothing was appended.
-    pub(super) async fn append(&self, now: Timestamp, entries: &[Entry]) -> Result<(), RequestError> {
+    pub(super) async fn append(&self, now: Timestamp, entries: &[KeyValue]) -> Result<(), RequestError> {
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in entries {
             let record = Record { key: Some(key.clone()), value: value.clone(), ..Record::default() };

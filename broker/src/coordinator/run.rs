@@ -1,4 +1,4 @@
-//! The loop beside one partition of the internal topic: what happens goes into the machine, what it wants is done.
+//! The loop beside one partition of the internal topic: it reports events to the driver, and carries out its commands.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -6,28 +6,30 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quire_engine::SplitMix64;
-use quire_engine::group::coordinator::{Action, Coordinator, Input, Load, Now, RequestId, Serial};
-use quire_engine::group::records::{DecodeError, MARK_KEY};
+use quire_engine::coordination::{self, Command, Driver, KeyValue, Load, Now, RequestId, Serial};
+use quire_engine::group::coordinator::{Coordinator, Input, Notice};
 use quire_engine::group::{Forgotten, GroupRefusal, GroupSettings, Response, Topics};
-use quire_protocol::{ErrorCode, LeaderEpoch, OFFSETS_TOPIC, TopicPartition, limits};
+use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition, limits};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Ask;
 use super::departures::{Departure, Departures};
-use super::log::{self, Appender, Entry, LogError};
+use super::log::{self, Appender, LogError};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
-use crate::shard::{PartitionHandle, Partitions, ProduceReply};
+use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
 /// Pieces of the log that wait to be taken in.
 const PIECES_AHEAD: usize = 4;
 /// Before the log is read again that could not be read.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+type Event = coordination::Event<Coordinator>;
+
 /// One partition's coordinator.
 pub(super) struct Runner {
     id: TopicPartition,
-    machine: Coordinator,
+    driver: Driver<Coordinator>,
     clock: SystemClock,
     random: SplitMix64,
     asks: mpsc::Receiver<Ask>,
@@ -36,7 +38,7 @@ pub(super) struct Runner {
     answers: HashMap<RequestId, oneshot::Sender<Result<Response, GroupRefusal>>>,
     asked: u64,
     appending: Option<Appending>,
-    loading: Option<mpsc::Receiver<Read>>,
+    loading: Option<mpsc::Receiver<Event>>,
     departures: Arc<Mutex<Departures>>,
 }
 
@@ -45,25 +47,6 @@ struct Appending {
     appender: Appender,
     replies: mpsc::Receiver<ProduceReply>,
     serials: VecDeque<Serial>,
-}
-
-/// What reading the log gives.
-enum Read {
-    Piece(Load, Vec<Entry>),
-    /// Something is in it that no coordinator of this version wrote.
-    Unreadable(Load, DecodeError),
-    End(Load),
-}
-
-/// What happened.
-enum Happened {
-    Asked(Ask),
-    Topics,
-    Standing,
-    Replied(Option<ProduceReply>),
-    Read(Option<Read>),
-    TimePassed,
-    Ended,
 }
 
 impl Runner {
@@ -77,7 +60,7 @@ impl Runner {
     ) -> Runner {
         Runner {
             id,
-            machine: Coordinator::new(settings),
+            driver: Driver::new(Coordinator::new(settings)),
             clock,
             random: SplitMix64::new(RandomState::new().hash_one(id.partition.0)),
             asks,
@@ -98,46 +81,12 @@ impl Runner {
         };
         let mut changes = handle.changes();
         let topics = self.topics.borrow_and_update().clone();
-        self.tell(&handle, Input::Topics(topics)).await;
-        self.follow_standing(&handle).await;
-        loop {
-            let happened = self.next(&mut changes).await;
-            match happened {
-                Happened::Asked(ask) => {
-                    self.asked += 1;
-                    let id = RequestId(self.asked);
-                    self.answers.insert(id, ask.answer);
-                    self.tell(&handle, Input::Asked { id, request: ask.request }).await;
-                }
-                Happened::Topics => {
-                    let topics = self.topics.borrow_and_update().clone();
-                    self.tell(&handle, Input::Topics(topics)).await;
-                }
-                Happened::Standing => {
-                    if changes.borrow_and_update().is_closed {
-                        break;
-                    }
-                    self.follow_standing(&handle).await;
-                }
-                Happened::Replied(reply) => self.replied(&handle, reply).await,
-                Happened::Read(Some(Read::Piece(load, records))) => {
-                    self.tell(&handle, Input::Loaded { load, records }).await;
-                }
-                Happened::Read(Some(Read::Unreadable(load, error))) => {
-                    self.loading = None;
-                    self.tell(&handle, Input::Unreadable { load, error }).await;
-                }
-                Happened::Read(Some(Read::End(load))) => {
-                    self.loading = None;
-                    self.tell(&handle, Input::LoadEnd(load)).await;
-                }
-                // The leadership it was for is over: the standing will say so.
-                Happened::Read(None) => self.loading = None,
-                Happened::TimePassed => self.tell(&handle, Input::TimePassed).await,
-                Happened::Ended => break,
-            }
+        self.report(&handle, Event::Input(Input::Topics(topics))).await;
+        self.report(&handle, Event::Partition(handle.leadership())).await;
+        while let Some(event) = self.next(&handle, &mut changes).await {
+            self.report(&handle, event).await;
         }
-        self.tell(&handle, Input::Follows).await;
+        self.report(&handle, Event::Partition(None)).await;
     }
 
     /// The partition, once its log is open. Whoever asks meanwhile is told so.
@@ -154,101 +103,97 @@ impl Runner {
         }
     }
 
-    async fn next(&mut self, changes: &mut watch::Receiver<crate::shard::Watermarks>) -> Happened {
-        let deadline = self.machine.deadline().map(|deadline| deadline.since(self.clock.now().time));
+    /// The next event; `None` once the partition is closed or the broker stops.
+    async fn next(
+        &mut self,
+        handle: &PartitionHandle,
+        changes: &mut watch::Receiver<Watermarks>,
+    ) -> Option<Event> {
+        let deadline = self.driver.machine().deadline().map(|deadline| deadline.since(self.clock.now().time));
         tokio::select! {
-            ask = self.asks.recv() => ask.map_or(Happened::Ended, Happened::Asked),
-            changed = self.topics.changed() => changed.map_or(Happened::Ended, |()| Happened::Topics),
-            changed = changes.changed() => changed.map_or(Happened::Ended, |()| Happened::Standing),
-            reply = reply_to(&mut self.appending) => Happened::Replied(reply),
-            read = read_by(&mut self.loading) => Happened::Read(read),
-            () = sleep(deadline) => Happened::TimePassed,
-        }
-    }
-
-    async fn follow_standing(&mut self, handle: &PartitionHandle) {
-        let standing = handle.standing();
-        if !standing.is_leading {
-            return self.tell(handle, Input::Follows).await;
-        }
-        self.tell(handle, Input::Leads(standing.leader_epoch)).await;
-        self.tell(handle, Input::Replicas { are_enough: standing.has_enough_replicas }).await;
-    }
-
-    async fn replied(&mut self, handle: &PartitionHandle, reply: Option<ProduceReply>) {
-        let Some(appending) = &mut self.appending else { return };
-        let Some(serial) = appending.serials.pop_front() else { return };
-        match reply {
-            Some(Ok(_)) => self.tell(handle, Input::Committed(serial)).await,
-            Some(Err(error)) => {
-                tracing::info!(partition = %handle, %error, "a change of a group was not appended, or its outcome is unknown");
-                let input = match error.code {
-                    // These are said before anything is appended.
-                    code @ (ErrorCode::NotEnoughReplicas | ErrorCode::DiskFull) => {
-                        Input::Refused { serial, code }
-                    }
-                    _ => Input::Failed(serial),
-                };
-                self.tell(handle, input).await;
+            ask = self.asks.recv() => ask.map(|ask| self.asked(ask)),
+            changed = self.topics.changed() => {
+                changed.ok()?;
+                Some(Event::Input(Input::Topics(self.topics.borrow_and_update().clone())))
             }
-            None => self.tell(handle, Input::Failed(serial)).await,
+            changed = changes.changed() => {
+                let is_open = changed.is_ok() && !changes.borrow_and_update().is_closed;
+                is_open.then(|| Event::Partition(handle.leadership()))
+            }
+            Some(event) = appended(handle, &mut self.appending) => Some(event),
+            Some(event) = async { self.loading.as_mut()?.recv().await } => Some(event),
+            () = sleep(deadline) => Some(Event::Input(Input::TimePassed)),
         }
     }
 
-    async fn tell(&mut self, handle: &PartitionHandle, input: Input) {
+    fn asked(&mut self, ask: Ask) -> Event {
+        self.asked += 1;
+        let id = RequestId(self.asked);
+        self.answers.insert(id, ask.answer);
+        Event::Input(Input::Asked { id, request: ask.request })
+    }
+
+    /// Reports an event to the driver, and carries out its commands.
+    async fn report(&mut self, handle: &PartitionHandle, event: Event) {
         let now = self.clock.now();
         let has_older_brokers = !self.clock.is_compared_by_all();
         let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
-        let mut actions = Vec::new();
-        let had_failed = self.machine.failure().is_some();
-        self.machine.handle(now, input, &mut self.random, &mut actions);
-        for action in actions {
-            match action {
-                Action::Load(load) => self.load(handle, load),
-                Action::Append { leader_epoch, serial, records } => {
-                    if let Err(error) = self.append(handle, leader_epoch, serial, &records).await {
-                        // What it leads to is wanted before whatever else was.
-                        let refused = Input::Refused { serial, code: error.code };
-                        return Box::pin(self.tell(handle, refused)).await;
+        let had_failed = self.driver.machine().failure().is_some();
+        let mut next = Some(event);
+        while let Some(event) = next.take() {
+            for command in self.driver.handle(now, event, &mut self.random) {
+                match command {
+                    // No append may enter the log behind one that was refused.
+                    Command::Append { .. } if next.is_some() => {}
+                    Command::Append { leader_epoch, serial, records } => {
+                        if let Err(error) = self.append(handle, leader_epoch, serial, &records).await {
+                            next = Some(Event::Input(Input::Refused { serial, code: error.code }));
+                        }
                     }
-                }
-                Action::Confirm { leader_epoch, serial } => {
-                    let mark = [(MARK_KEY.into(), None)];
-                    if let Err(error) = self.append(handle, leader_epoch, serial, &mark).await {
-                        let refused = Input::Refused { serial, code: error.code };
-                        return Box::pin(self.tell(handle, refused)).await;
+                    Command::Drain(load) => {
+                        let replies = self.appending.take().map(|appending| appending.replies);
+                        tokio::spawn(drain(handle.clone(), load, replies, self.replace_loading()));
                     }
-                }
-                Action::Removed { group, member, why } => {
-                    tracing::info!(%group, %member, ?why, "a member was removed from its group");
-                    let departure = Departure { member, why, at: Instant::now() };
-                    self.departures.lock().expect("nobody panics while holding it").add(group, departure);
-                }
-                Action::Unassigned { group, partitions } => {
-                    tracing::warn!(
-                        %group, partitions,
-                        "partitions of a group are unassigned: its members can read no more partitions of one broker; start \
-                         more members"
-                    );
-                }
-                Action::Forgotten(Forgotten { group, unused_since, offsets }) => {
-                    let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
-                    tracing::warn!(
-                        %group, offsets, unused_for_days = days,
-                        "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups, and \
-                         this one was unused for longest",
-                        OFFSETS_TOPIC
-                    );
-                }
-                Action::Answer { id, result } => {
-                    if let Some(answer) = self.answers.remove(&id) {
-                        let _ = answer.send(result);
+                    Command::Read(load, end) => {
+                        tokio::spawn(read_log(handle.clone(), load, end, self.replace_loading()));
                     }
+                    Command::Answer(id, result) => {
+                        if let Some(answer) = self.answers.remove(&id) {
+                            let _ = answer.send(result);
+                        }
+                    }
+                    Command::Notice(notice) => self.note(now, notice),
                 }
             }
         }
-        if let Some(failure) = self.machine.failure().filter(|_| !had_failed) {
+        if let Some(failure) = self.driver.machine().failure().filter(|_| !had_failed) {
             tracing::error!(partition = %handle, %failure, "the groups of this partition cannot be read");
+        }
+    }
+
+    fn note(&self, now: Now, notice: Notice) {
+        match notice {
+            Notice::Removed { group, member, why } => {
+                tracing::info!(%group, %member, ?why, "a member was removed from its group");
+                let departure = Departure { member, why, at: Instant::now() };
+                self.departures.lock().expect("nobody panics while holding it").add(group, departure);
+            }
+            Notice::Unassigned { group, partitions } => {
+                tracing::warn!(
+                    %group, partitions,
+                    "partitions of a group are unassigned: its members can read no more partitions of one broker; start \
+                     more members"
+                );
+            }
+            Notice::Forgotten(Forgotten { group, unused_since, offsets }) => {
+                let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
+                tracing::warn!(
+                    %group, offsets, unused_for_days = days,
+                    "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups, and \
+                     this one was unused for longest",
+                    OFFSETS_TOPIC
+                );
+            }
         }
     }
 
@@ -257,7 +202,7 @@ impl Runner {
         handle: &PartitionHandle,
         leader_epoch: LeaderEpoch,
         serial: Serial,
-        records: &[Entry],
+        records: &[KeyValue],
     ) -> Result<(), RequestError> {
         let appending = self.appending.get_or_insert_with(|| {
             let (appender, replies) = Appender::new(handle.clone(), leader_epoch, limits::GROUP_APPENDS_MAX);
@@ -273,27 +218,22 @@ impl Runner {
         appended
     }
 
-    /// Reads the log beside this loop, once nothing of what was handed out before can enter it any more.
-    fn load(&mut self, handle: &PartitionHandle, load: Load) {
-        let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-        self.loading = Some(read);
-        let earlier = self.appending.take();
-        tokio::spawn(read_log(handle.clone(), load, earlier, pieces));
+    /// Where the next task that drains or reads reports. An earlier one ends when it has something to report.
+    fn replace_loading(&mut self) -> mpsc::Sender<Event> {
+        let (events, loading) = mpsc::channel(PIECES_AHEAD);
+        self.loading = Some(loading);
+        events
     }
 }
 
-async fn reply_to(appending: &mut Option<Appending>) -> Option<ProduceReply> {
-    match appending {
-        Some(appending) => appending.replies.recv().await,
-        None => std::future::pending().await,
+/// The outcome of the oldest append; `None` if there is no stream.
+async fn appended(handle: &PartitionHandle, appending: &mut Option<Appending>) -> Option<Event> {
+    let appending = appending.as_mut()?;
+    let reply = appending.replies.recv().await?;
+    if let Err(error) = &reply {
+        tracing::info!(partition = %handle, %error, "a change of a group was not appended, or its outcome is unknown");
     }
-}
-
-async fn read_by(loading: &mut Option<mpsc::Receiver<Read>>) -> Option<Read> {
-    match loading {
-        Some(loading) => loading.recv().await,
-        None => std::future::pending().await,
-    }
+    Some(Event::Appended(appending.serials.pop_front()?, reply.map(drop).map_err(|error| error.code)))
 }
 
 async fn sleep(time: Option<Duration>) {
@@ -303,32 +243,21 @@ async fn sleep(time: Option<Duration>) {
     }
 }
 
-/// Everything that the log holds now, once it is committed. Ends without an end if the leadership is over first.
-async fn read_log(
+/// Waits for the end of a closed stream. Each batch holds a sender until it is answered, or dropped behind one that was refused.
+async fn drain(
     handle: PartitionHandle,
     load: Load,
-    earlier: Option<Appending>,
-    pieces: mpsc::Sender<Read>,
+    replies: Option<mpsc::Receiver<ProduceReply>>,
+    events: mpsc::Sender<Event>,
 ) {
-    if let Some(Appending { appender, mut replies, .. }) = earlier {
-        // Each batch holds its sender until it is answered, or dropped behind one that was refused.
-        drop(appender);
+    if let Some(mut replies) = replies {
         while replies.recv().await.is_some() {}
     }
-    let mut changes = handle.changes();
-    let end = handle.reader().end_offset();
-    loop {
-        let standing = handle.standing();
-        if !standing.is_leading || standing.leader_epoch != load.leader_epoch || changes.borrow().is_closed {
-            return;
-        }
-        if standing.is_settled && handle.reader().high_watermark() >= end {
-            break;
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+    let _ = events.send(Event::Drained(load, handle.reader().end_offset())).await;
+}
+
+/// Reads everything below `end`. Gives up if the log cannot be read and the leadership is over.
+async fn read_log(handle: PartitionHandle, load: Load, end: Offset, pieces: mpsc::Sender<Event>) {
     loop {
         let (raw, mut taken) = mpsc::channel(1);
         let reading = {
@@ -336,8 +265,8 @@ async fn read_log(
             tokio::task::spawn_blocking(move || log::read_all(&handle, end, &raw))
         };
         let mut is_wanted = true;
-        while let Some(entries) = taken.recv().await {
-            is_wanted = pieces.send(Read::Piece(load, entries)).await.is_ok();
+        while let Some(records) = taken.recv().await {
+            is_wanted = pieces.send(Event::Input(Input::Loaded { load, records })).await.is_ok();
             if !is_wanted {
                 break;
             }
@@ -345,11 +274,11 @@ async fn read_log(
         drop(taken);
         match reading.await {
             Ok(Ok(())) if is_wanted => {
-                let _ = pieces.send(Read::End(load)).await;
+                let _ = pieces.send(Event::Input(Input::LoadEnd(load))).await;
                 return;
             }
-            Ok(Err(LogError::Records(error))) if is_wanted => {
-                let _ = pieces.send(Read::Unreadable(load, error)).await;
+            Ok(Err(LogError::Batch(at))) if is_wanted => {
+                let _ = pieces.send(Event::Input(Input::Unreadable { load, at })).await;
                 return;
             }
             Ok(Err(LogError::Disk(error))) if is_wanted => {

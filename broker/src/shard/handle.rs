@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use quire_engine::coordination::Leadership;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError};
@@ -173,6 +174,13 @@ impl PartitionHandle {
     /// What this broker does for the partition.
     pub fn standing(&self) -> Standing {
         **self.0.standing.load()
+    }
+
+    /// The partition as a coordinator needs it, if this broker leads.
+    pub fn leadership(&self) -> Option<Leadership> {
+        let Standing { is_leading, leader_epoch, is_settled, has_enough_replicas, .. } = self.standing();
+        let committed = is_settled.then(|| self.reader().high_watermark());
+        is_leading.then_some(Leadership { leader_epoch, has_enough_replicas, committed })
     }
 
     /// The topic's settings.

@@ -20,8 +20,8 @@ use quire_broker::simulation::{
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
 use quire_engine::controller::{ChangeInSync, Image, RegisterBroker, Request, Response};
+use quire_engine::coordination::RequestId;
 use quire_engine::group::Topics;
-use quire_engine::group::coordinator::RequestId;
 use quire_engine::replication::Progress;
 use quire_engine::wall_clock::WallClock;
 use quire_engine::{SplitMix64, Time};

@@ -1,17 +1,19 @@
-//! The coordinator beside one replica of the internal topic, without its task: what it decides is real, and so are the log
-//! that it reads and the appends that it is answered by. See `coordinator::run` of the broker.
+//! The coordinator beside one replica of the internal topic, without its task: machine, driver and log are the
+//! product's. See `coordinator::run` of the broker.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quire_broker::simulation::{Now, PartitionHandle, ProduceReply, ProduceRequest, Standing};
-use quire_engine::group::coordinator::{self, Action, Coordinator, Input, Load, RequestId, Serial};
-use quire_engine::group::records::{KeyValue, MARK_KEY};
+use quire_broker::simulation::{Now, PartitionHandle, ProduceReply, ProduceRequest};
+use quire_engine::coordination::{
+    self, Command, Driver, Event, KeyValue, Leadership, Load, RequestId, Serial,
+};
+use quire_engine::group::coordinator::{Coordinator, Input, Notice};
 use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response, Topics};
 use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::stream::Acks;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
+use quire_protocol::{LeaderEpoch, Offset, limits};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::ledger::{rebuilt, records};
@@ -38,12 +40,12 @@ pub enum Want {
 #[derive(Debug)]
 pub struct Desk {
     settings: GroupSettings,
-    machine: Coordinator,
+    driver: Driver<Coordinator>,
     random: SplitMix64,
     asks: Vec<(RequestId, Request)>,
     appending: Option<Appending>,
     loading: Option<Loading>,
-    standing: Option<Standing>,
+    leadership: Option<Leadership>,
     wants: Vec<Want>,
 }
 
@@ -56,25 +58,24 @@ struct Appending {
     serials: VecDeque<Serial>,
 }
 
-/// The log is being read, once nothing handed out before can enter it any more, and all that it holds is committed.
+/// The command of a load that is under way.
 #[derive(Debug)]
-struct Loading {
-    load: Load,
-    earlier: Option<mpsc::Receiver<ProduceReply>>,
-    end: Option<Offset>,
+enum Loading {
+    Draining(Load, Option<mpsc::Receiver<ProduceReply>>),
+    Reading(Load, Offset),
 }
 
 impl Desk {
     /// Of a replica that does not lead.
     pub fn new(settings: GroupSettings, seed: u64) -> Desk {
         Desk {
-            machine: Coordinator::new(settings.clone()),
+            driver: Driver::new(Coordinator::new(settings.clone())),
             settings,
             random: SplitMix64::new(seed),
             asks: Vec::new(),
             appending: None,
             loading: None,
-            standing: None,
+            leadership: None,
             wants: Vec::new(),
         }
     }
@@ -85,14 +86,18 @@ impl Desk {
     }
 
     /// Whether something happened that it is to be told.
-    pub fn is_stirred(&self, standing: Standing) -> bool {
+    pub fn is_stirred(&self, leadership: Option<Leadership>) -> bool {
         let has_replies = self.appending.as_ref().is_some_and(|appending| !appending.replies.is_empty());
-        has_replies || !self.asks.is_empty() || self.loading.is_some() || self.standing != Some(standing)
+        has_replies || !self.asks.is_empty() || self.loading.is_some() || self.leadership != leadership
     }
 
     /// When it is to be told that time has passed; at once while it reads.
     pub fn deadline(&self, now: Time) -> Option<Time> {
-        if self.loading.is_some() { Some(now) } else { self.machine.deadline() }
+        if matches!(self.loading, Some(Loading::Reading(..))) {
+            Some(now)
+        } else {
+            self.driver.machine().deadline()
+        }
     }
 
     /// Takes in whatever happened, as it finds it: what it is asked may be taken before the news, or after.
@@ -100,7 +105,7 @@ impl Desk {
         self.tell(now, Input::Topics(Arc::clone(topics)));
         let hears_late = self.random.next_u64().is_multiple_of(2);
         if !hears_late {
-            self.follow_standing(now, handle);
+            self.follow_partition(now, handle);
         }
         for (id, request) in std::mem::take(&mut self.asks) {
             self.tell(now, Input::Asked { id, request });
@@ -109,11 +114,12 @@ impl Desk {
             && let Ok(reply) = appending.replies.try_recv()
         {
             let Some(serial) = appending.serials.pop_front() else { continue };
-            self.tell(now, replied(serial, reply));
+            self.report(now, Event::Appended(serial, reply.map(drop).map_err(|error| error.code)));
         }
         if hears_late {
-            self.follow_standing(now, handle);
+            self.follow_partition(now, handle);
         }
+        self.drain(now, handle);
         self.read(now, handle, topics);
         self.tell(now, Input::TimePassed);
         std::mem::take(&mut self.wants)
@@ -121,47 +127,40 @@ impl Desk {
 
     /// The partition is held here no more: whoever waits is told so.
     pub fn end(&mut self, now: Now) -> Vec<Want> {
-        self.tell(now, Input::Follows);
+        self.report(now, Event::Partition(None));
         std::mem::take(&mut self.wants)
     }
 
-    fn follow_standing(&mut self, now: Now, handle: &PartitionHandle) {
-        let standing = handle.standing();
-        if self.standing.replace(standing) == Some(standing) {
-            return;
-        }
-        if !standing.is_leading {
-            return self.tell(now, Input::Follows);
-        }
-        self.tell(now, Input::Leads(standing.leader_epoch));
-        self.tell(now, Input::Replicas { are_enough: standing.has_enough_replicas });
+    fn follow_partition(&mut self, now: Now, handle: &PartitionHandle) {
+        self.leadership = handle.leadership();
+        self.report(now, Event::Partition(self.leadership));
     }
 
     fn tell(&mut self, now: Now, input: Input) {
-        let mut actions = Vec::new();
+        self.report(now, Event::Input(input));
+    }
+
+    fn report(&mut self, now: Now, event: Event<Coordinator>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
-        let present = coordinator::Now { time, wall, is_trusted, has_older_brokers: false };
-        let deciding = self.machine.deciding();
-        self.machine.handle(present, input, &mut self.random, &mut actions);
-        for action in actions {
-            match action {
-                Action::Load(load) => {
-                    let earlier = self.appending.take().map(|appending| appending.replies);
-                    self.loading = Some(Loading { load, earlier, end: None });
+        let present = coordination::Now { time, wall, is_trusted, has_older_brokers: false };
+        let deciding = self.driver.machine().deciding();
+        for command in self.driver.handle(present, event, &mut self.random) {
+            match command {
+                Command::Append { leader_epoch, serial, records } => {
+                    self.append(now, leader_epoch, serial, &records)
                 }
-                Action::Append { leader_epoch, serial, records } => {
-                    self.append(now, leader_epoch, serial, &records);
+                Command::Drain(load) => {
+                    let replies = self.appending.take().map(|appending| appending.replies);
+                    self.loading = Some(Loading::Draining(load, replies));
                 }
-                Action::Confirm { leader_epoch, serial } => {
-                    self.append(now, leader_epoch, serial, &[(MARK_KEY.into(), None)]);
-                }
-                Action::Removed { .. } => self.wants.push(Want::Removed),
-                // They are for the log.
-                Action::Unassigned { .. } | Action::Forgotten(_) => {}
-                Action::Answer { id, result } => self.wants.push(Want::Answer(id, result)),
+                Command::Read(load, end) => self.loading = Some(Loading::Reading(load, end)),
+                Command::Answer(id, result) => self.wants.push(Want::Answer(id, result)),
+                Command::Notice(Notice::Removed { .. }) => self.wants.push(Want::Removed),
+                Command::Notice(Notice::Unassigned { .. } | Notice::Forgotten(_)) => {}
             }
         }
-        if let Some(leader_epoch) = self.machine.deciding().filter(|epoch| Some(*epoch) != deciding) {
+        if let Some(leader_epoch) = self.driver.machine().deciding().filter(|epoch| Some(*epoch) != deciding)
+        {
             self.wants.push(Want::Loaded(leader_epoch));
         }
     }
@@ -189,25 +188,23 @@ impl Desk {
         }));
     }
 
-    /// Reads the log if that is wanted, and can be done by now.
-    fn read(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) {
-        let Some(loading) = &mut self.loading else { return };
-        while let Some(earlier) = &mut loading.earlier {
-            match earlier.try_recv() {
-                Ok(_) => {}
-                Err(mpsc::error::TryRecvError::Empty) => return,
-                Err(mpsc::error::TryRecvError::Disconnected) => loading.earlier = None,
-            }
+    fn drain(&mut self, now: Now, handle: &PartitionHandle) {
+        let Some(Loading::Draining(load, replies)) = &self.loading else { return };
+        if replies.as_ref().is_none_or(mpsc::Receiver::is_closed) {
+            let drained = Event::Drained(*load, handle.reader().end_offset());
+            self.loading = None;
+            self.report(now, drained);
         }
-        let (standing, load) = (handle.standing(), loading.load);
-        if !standing.is_leading || standing.leader_epoch != load.leader_epoch {
+    }
+
+    fn read(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) {
+        let Some(Loading::Reading(load, end)) = self.loading else { return };
+        let Some(leadership) = self.leadership.filter(|led| led.leader_epoch == load.leader_epoch) else {
             self.loading = None;
             return;
-        }
-        let end = *loading.end.get_or_insert(handle.reader().end_offset());
-        let is_committed = standing.is_settled && handle.reader().high_watermark() >= end;
+        };
         // Reading takes its time.
-        if !is_committed || self.random.next_u64().is_multiple_of(2) {
+        if self.random.next_u64().is_multiple_of(2) {
             return;
         }
         match records(handle, handle.reader().log_start(), end) {
@@ -220,23 +217,12 @@ impl Desk {
                 self.tell(now, Input::LoadEnd(load));
                 // Unless it had to bring something in line at once.
                 let has_decided = self.wants.iter().any(|want| matches!(want, Want::Append(_)));
-                let is_told = self.machine.deciding().is_some() && standing.has_enough_replicas;
-                if is_told && !has_decided && expected.as_ref() != Ok(self.machine.groups()) {
+                let is_told = self.driver.machine().deciding().is_some() && leadership.has_enough_replicas;
+                if is_told && !has_decided && expected.as_ref() != Ok(self.driver.machine().groups()) {
                     self.wants.push(Want::Differs);
                 }
             }
             Err(error) => self.wants.push(Want::Damaged(error.to_string())),
         }
-    }
-}
-
-fn replied(serial: Serial, reply: ProduceReply) -> Input {
-    match reply {
-        Ok(_) => Input::Committed(serial),
-        // These are said before anything is appended.
-        Err(error) => match error.code {
-            code @ (ErrorCode::NotEnoughReplicas | ErrorCode::DiskFull) => Input::Refused { serial, code },
-            _ => Input::Failed(serial),
-        },
     }
 }

@@ -13,13 +13,7 @@
 //! While too few replicas are in sync for a commit, all requests are refused at once, and no session ends. Afterwards every
 //! member has a whole session.
 //!
-//! Its owner guarantees:
-//! - An append enters the log only while this node leads in the leader epoch of the append, and after all earlier ones. If one
-//!   does not enter the log, no later one does before the next `Load`.
-//! - `Confirm` is answered as committed only if no other node had committed anything in a later leader epoch at the time of the
-//!   action.
-//! - `Load` reads the committed log, after everything that the log contained at the time of the action is committed. An earlier
-//!   append is part of that, or never enters the log.
+//! It relies on the guarantees of [`coordination`].
 //!
 //! Some requests of classic members are answered by later events. When this node stops deciding, it refuses them.
 //!
@@ -30,7 +24,7 @@ mod classic;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quire_protocol::{ErrorCode, LeaderEpoch, Timestamp, TopicId, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, TopicId, limits};
 
 use super::classic::Rounds;
 use super::description::{GroupDescription, MemberState};
@@ -39,113 +33,20 @@ use super::request::Request;
 use super::sessions::Sessions;
 use super::topics::{Added, Additions};
 use super::{Forgotten, GroupRefusal, GroupSettings, Groups, Overdue, Response, Topics};
+use crate::coordination::{self, Coordinating, Load, Now, RequestId, Serial};
 use crate::machine::Replicated;
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 
-/// Identifies a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
+/// An event for the coordinator of groups.
+pub type Input = coordination::Input<Request, Arc<Topics>>;
+/// What it wants done.
+pub type Action = coordination::Action<Result<Response, GroupRefusal>, Notice>;
 
-/// Numbers the appends and confirmations of one coordinator, from 1 on. No number is used twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Serial(pub u64);
-
-/// The present, on both clocks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
-    /// For sessions.
-    pub time: Time,
-    /// For what is stored.
-    pub wall: Timestamp,
-    /// Whether offsets that are old by the wall clock may be deleted.
-    pub is_trusted: bool,
-    /// Whether some broker of the cluster cannot read records of classic groups: then no group becomes one.
-    pub has_older_brokers: bool,
-}
-
-/// An event.
+/// What people may want to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input {
-    /// This node leads the partition. Repeated or late events have no effect.
-    Leads(LeaderEpoch),
-    /// The next records of the log, in answer to [`Action::Load`].
-    Loaded {
-        /// The load that it belongs to.
-        load: Load,
-        /// In the order of the log.
-        records: Vec<KeyValue>,
-    },
-    /// The log contains something else than records. An answer to [`Action::Load`].
-    Unreadable {
-        /// The load that found it.
-        load: Load,
-        /// What.
-        error: DecodeError,
-    },
-    /// The log has no more records.
-    LoadEnd(Load),
-    /// This node does not lead the partition any more.
-    Follows,
-    /// A request.
-    Asked {
-        /// Identifies it in the answer.
-        id: RequestId,
-        /// The request.
-        request: Request,
-    },
-    /// An append is committed, or the leadership is confirmed.
-    Committed(Serial),
-    /// The outcome of an append is unknown, or the leadership could not be confirmed.
-    Failed(Serial),
-    /// An append was refused: none of its records is in the log, or ever will be.
-    Refused {
-        /// Which one.
-        serial: Serial,
-        /// Why.
-        code: ErrorCode,
-    },
-    /// Whether enough replicas are in sync for a commit. Assumed until the first such event. Cheap to repeat.
-    Replicas {
-        /// Whether they are enough.
-        are_enough: bool,
-    },
-    /// The topics of the cluster. Cheap to repeat.
-    Topics(Arc<Topics>),
-    /// The deadline has come.
-    TimePassed,
-}
-
-/// What the owner has to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
-    /// Read the partition from its start, as the module describes.
-    Load(Load),
-    /// Append these records to the partition, in one batch.
-    Append {
-        /// The leader epoch in which they were decided.
-        leader_epoch: LeaderEpoch,
-        /// Identifies the append.
-        serial: Serial,
-        /// Never empty.
-        records: Vec<KeyValue>,
-    },
-    /// Confirm that this node still leads, for example by committing a record with [`MARK_KEY`]. The answer is
-    /// [`Input::Committed`] or [`Input::Failed`].
-    Confirm {
-        /// The leadership.
-        leader_epoch: LeaderEpoch,
-        /// Identifies it like an append.
-        serial: Serial,
-    },
-    /// Answer a request.
-    Answer {
-        /// Which one.
-        id: RequestId,
-        /// With what.
-        result: Result<Response, GroupRefusal>,
-    },
-    /// A member was removed. For the log only.
+pub enum Notice {
+    /// A member was removed.
     Removed {
         /// The group.
         group: Arc<str>,
@@ -154,24 +55,15 @@ pub enum Action {
         /// Which deadline it missed.
         why: Overdue,
     },
-    /// Partitions of a group stay unassigned, because its members can read no more. For the log only.
+    /// Partitions of a group stay unassigned, because its members can read no more.
     Unassigned {
         /// The group.
         group: Arc<str>,
         /// How many.
         partitions: usize,
     },
-    /// A group without members was removed with its offsets, to make room for others. For the log only.
+    /// A group without members was removed with its offsets, to make room for others.
     Forgotten(Forgotten),
-}
-
-/// Identifies one reading of the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Load {
-    /// The leader epoch that it is for.
-    pub leader_epoch: LeaderEpoch,
-    /// The last append before it. No append up to this one enters the log after the reading started.
-    pub after: Serial,
 }
 
 /// This node's role for the partition.
@@ -288,45 +180,6 @@ impl Coordinator {
             return None;
         }
         self.sessions.deadline().into_iter().chain(self.rounds.deadline()).chain(self.expires_at).min()
-    }
-
-    /// Handles an event, and appends the resulting actions to `actions`.
-    pub fn handle(&mut self, now: Now, input: Input, random: &mut dyn Random, actions: &mut Vec<Action>) {
-        match input {
-            Input::Leads(leader_epoch) => self.lead(leader_epoch, actions),
-            Input::Loaded { load, records } => self.loaded(load, &records),
-            Input::Unreadable { load, error } => {
-                if self.role == Role::Loads(load) {
-                    self.fail(error);
-                }
-            }
-            Input::LoadEnd(load) => {
-                if self.role == Role::Loads(load) {
-                    self.role = Role::Loaded(load.leader_epoch);
-                    self.begin(now, actions);
-                }
-            }
-            Input::Follows => {
-                self.role = Role::Follows;
-                self.has_enough_replicas = true;
-                self.forget(actions);
-            }
-            Input::Asked { id, request } => self.ask(now, id, request, random, actions),
-            Input::Committed(serial) => self.committed(serial, actions),
-            Input::Failed(serial) => self.failed(serial, actions),
-            Input::Refused { serial, code } => self.refused(serial, code, actions),
-            Input::Replicas { are_enough } => self.follow_replicas(now, are_enough, actions),
-            Input::Topics(topics) => self.follow_topics(now, topics, actions),
-            Input::TimePassed => {}
-        }
-        self.expire(now, actions);
-        self.flush(actions);
-        for group in std::mem::take(&mut self.assigned) {
-            let partitions = self.groups.unassigned(&group);
-            if partitions > 0 {
-                actions.push(Action::Unassigned { group, partitions });
-            }
-        }
     }
 
     fn lead(&mut self, leader_epoch: LeaderEpoch, actions: &mut Vec<Action>) {
@@ -506,7 +359,7 @@ impl Coordinator {
     fn make_room(&mut self, now: Now, used: &Arc<str>, actions: &mut Vec<Action>) {
         while let Some((forgotten, records)) = self.groups.make_room(now.wall, used) {
             self.decided(now, &records);
-            actions.push(Action::Forgotten(forgotten));
+            actions.push(Action::Notice(Notice::Forgotten(forgotten)));
         }
     }
 
@@ -618,7 +471,8 @@ impl Coordinator {
             let records = self.groups.remove_overdue(now.wall, &group, members.keys());
             assert!(!records.is_empty(), "a member that is watched is there");
             self.decided(now, &records);
-            let removed = |(member, why)| Action::Removed { group: group.clone(), member, why };
+            let removed =
+                |(member, why)| Action::Notice(Notice::Removed { group: group.clone(), member, why });
             actions.extend(members.into_iter().map(removed));
         }
         self.expire_classic(now, actions);
@@ -648,6 +502,53 @@ impl Coordinator {
             Role::Fails(error) => GroupRefusal::Unreadable(error.clone()),
             _ if !self.has_enough_replicas => SHORT_OF_REPLICAS,
             Role::Loads(_) | Role::Loaded(_) | Role::Decides(_) => GroupRefusal::Loading,
+        }
+    }
+}
+
+impl Coordinating for Coordinator {
+    type Request = Request;
+    type Answer = Result<Response, GroupRefusal>;
+    type Topics = Arc<Topics>;
+    type Notice = Notice;
+
+    const MARK_KEY: &'static [u8] = MARK_KEY;
+
+    fn handle(&mut self, now: Now, input: Input, random: &mut dyn Random, actions: &mut Vec<Action>) {
+        match input {
+            Input::Leads(leader_epoch) => self.lead(leader_epoch, actions),
+            Input::Loaded { load, records } => self.loaded(load, &records),
+            Input::Unreadable { load, at } => {
+                if self.role == Role::Loads(load) {
+                    self.fail(DecodeError::Batch(at));
+                }
+            }
+            Input::LoadEnd(load) => {
+                if self.role == Role::Loads(load) {
+                    self.role = Role::Loaded(load.leader_epoch);
+                    self.begin(now, actions);
+                }
+            }
+            Input::Follows => {
+                self.role = Role::Follows;
+                self.has_enough_replicas = true;
+                self.forget(actions);
+            }
+            Input::Asked { id, request } => self.ask(now, id, request, random, actions),
+            Input::Committed(serial) => self.committed(serial, actions),
+            Input::Failed(serial) => self.failed(serial, actions),
+            Input::Refused { serial, code } => self.refused(serial, code, actions),
+            Input::Replicas { are_enough } => self.follow_replicas(now, are_enough, actions),
+            Input::Topics(topics) => self.follow_topics(now, topics, actions),
+            Input::TimePassed => {}
+        }
+        self.expire(now, actions);
+        self.flush(actions);
+        for group in std::mem::take(&mut self.assigned) {
+            let partitions = self.groups.unassigned(&group);
+            if partitions > 0 {
+                actions.push(Action::Notice(Notice::Unassigned { group, partitions }));
+            }
         }
     }
 }

@@ -26,6 +26,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, To
 
 use super::assignment::Assignor;
 use super::topics::Partitions;
+pub use crate::coordination::KeyValue;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 
 const VERSION: u8 = 1;
@@ -33,9 +34,6 @@ const VERSION: u8 = 1;
 const CLASSIC_VERSION: u8 = 2;
 /// Of a member that says whose it is.
 const MEMBER_VERSION: u8 = 2;
-
-/// A record as it is stored: its key, and its value unless it is a tombstone.
-pub type KeyValue = (Bytes, Option<Bytes>);
 
 /// The key of a record that says nothing, and has no value. Whoever gets one committed still leads.
 pub const MARK_KEY: &[u8] = &[VERSION, 0];

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_broker::simulation::{Event, Now};
 use quire_engine::Time;
-use quire_engine::group::coordinator::RequestId;
+use quire_engine::coordination::RequestId;
 use quire_engine::group::{GroupRefusal, GroupSettings, Request, Topics};
 use quire_protocol::{OFFSETS_TOPIC, TopicPartition};
 
@@ -44,7 +44,7 @@ impl Running {
         is_over
             || own.any(|(id, _)| {
                 let handle = self.partition(*id).expect("it is open");
-                self.desks.get(id).is_none_or(|desk| desk.is_stirred(handle.standing()))
+                self.desks.get(id).is_none_or(|desk| desk.is_stirred(handle.leadership()))
             })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::group::coordinator::RequestId;
+use quire_engine::coordination::RequestId;
 use quire_engine::group::request::{Asker, Commit, CommitOutcome, FetchOffsets, OffsetToCommit};
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics};
 use quire_engine::machine::Replicated;

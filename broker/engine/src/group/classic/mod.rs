@@ -33,9 +33,9 @@ use bytes::Bytes;
 use quire_protocol::limits;
 
 use super::asker::Asker;
-use super::coordinator::{Now, RequestId};
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
 use super::{Change, GroupRefusal, Groups, Overdue};
+use crate::coordination::{Now, RequestId};
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quire_protocol::limits;
 
 use crate::Time;
+use crate::coordination::RequestId;
 use crate::group::Overdue;
-use crate::group::coordinator::RequestId;
 use crate::group::records::{ClassicMember, Phase};
 
 /// A request that a later event answers.

@@ -8,7 +8,7 @@ use quire_protocol::limits;
 
 use super::request::{ClassicBeat, ClassicResponse, LeaveGroup, Leaver, SyncGroup, Synced};
 use super::{Turn, owned};
-use crate::group::coordinator::RequestId;
+use crate::coordination::RequestId;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
 use crate::group::{GroupRefusal, heartbeat};
 

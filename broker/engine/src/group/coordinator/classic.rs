@@ -3,7 +3,7 @@
 use std::slice;
 use std::sync::Arc;
 
-use super::{Action, Coordinator, Now, RequestId, Waiting};
+use super::{Action, Coordinator, Notice, Now, RequestId, Waiting};
 use crate::group::classic::Outcome;
 use crate::group::classic::request::ClassicRequest;
 use crate::group::description::GroupDescription;
@@ -45,7 +45,9 @@ impl Coordinator {
             self.waiting.push_back(Waiting { id, after, has_changed: !records.is_empty(), result });
         }
         let removed = removed.into_iter().map(|(member, why)| (group.clone(), member, why));
-        actions.extend(removed.map(|(group, member, why)| Action::Removed { group, member, why }));
+        actions.extend(
+            removed.map(|(group, member, why)| Action::Notice(Notice::Removed { group, member, why })),
+        );
     }
 
     /// Every classic member gets a whole session, and groups without an assignment rejoin.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quire_engine::group::coordinator::{Action, Coordinator, Input, Now, RequestId};
+use quire_engine::coordination::{Coordinating, Now, RequestId};
+use quire_engine::group::coordinator::{Action, Coordinator, Input};
 use quire_engine::group::records;
 use quire_engine::group::request::CommitOutcome;
 use quire_engine::group::{
@@ -43,7 +44,7 @@ fn nothing_is_told_before_it_is_committed() {
     let answers = desk.commit_one();
     assert!(matches!(answers[..], [(id, Ok(Response::Groups(_)))] if id == list), "{answers:?}");
     let all = topics(&[("a", 2)]);
-    assert_eq!(desk.rebuilt(all), *desk.coordinator.groups());
+    assert_eq!(desk.rebuilt(all), *desk.coordinator().groups());
 }
 
 #[test]
@@ -134,8 +135,8 @@ fn a_node_that_does_not_lead_or_has_not_loaded_says_so() {
     assert_eq!(why.code(), ErrorCode::CorruptLog, "it does not decide on half a log");
     let [Action::Load(fourth)] = give(Input::Leads(LeaderEpoch(6)))[..] else { panic!("it loads") };
     let error = records::DecodeError::Batch(Offset(7));
-    assert_eq!(give(Input::Unreadable { load: third, error: error.clone() }), [], "of another load");
-    assert_eq!(give(Input::Unreadable { load: fourth, error: error.clone() }), []);
+    assert_eq!(give(Input::Unreadable { load: third, at: Offset(7) }), [], "of another load");
+    assert_eq!(give(Input::Unreadable { load: fourth, at: Offset(7) }), []);
     assert_eq!(give(Input::LoadEnd(fourth)), []);
     assert_eq!(give(list()), refused(GroupRefusal::Unreadable(error)));
 }
@@ -156,7 +157,7 @@ fn while_too_few_replicas_are_in_sync_nothing_is_decided() {
     assert_eq!(short().code(), ErrorCode::NotEnoughReplicas);
     assert!(short().code().is_retriable());
     desk.give(Input::Topics(topics(&[("a", 2), ("b", 1)])));
-    assert_eq!(desk.coordinator.deadline(), None, "nobody is taken for gone meanwhile");
+    assert_eq!(desk.coordinator().deadline(), None, "nobody is taken for gone meanwhile");
     desk.wait(10 * limits::GROUP_SESSION_DEFAULT);
     assert_eq!((desk.held.len(), desk.removed.len()), (held, 0), "and nothing is handed out");
     assert_eq!(desk.commit_one(), [], "what was under way is committed in the end");
@@ -184,7 +185,7 @@ fn what_the_log_refuses_is_known_not_to_be_made() {
     let not_made = || Err(GroupRefusal::NotAppended { code });
     let answers = desk.give(Input::Refused { serial: refused, code });
     assert_eq!(answers, [(puts[1], not_made()), (puts[2], not_made()), (read, not_made())]);
-    assert_eq!(desk.coordinator.waiting(), 0);
+    assert_eq!(desk.coordinator().waiting(), 0);
 }
 
 #[test]
@@ -262,7 +263,7 @@ fn a_hundred_members_share_a_thousand_partitions() {
     }
     let joined = started.elapsed();
     let mut rounds = 0;
-    while !desk.coordinator.groups().is_stable(GROUP) {
+    while !desk.coordinator().groups().is_stable(GROUP) {
         rounds += 1;
         assert!(rounds < 10, "it settles");
         for (id, (epoch, owned)) in &mut has {
@@ -276,5 +277,5 @@ fn a_hundred_members_share_a_thousand_partitions() {
         started.elapsed() - joined
     );
     assert!(has.values().all(|(_, owned)| owned.len() == 10));
-    assert_eq!(desk.rebuilt(all), *desk.coordinator.groups());
+    assert_eq!(desk.rebuilt(all), *desk.coordinator().groups());
 }

@@ -1,12 +1,13 @@
 //! A coordinator on a log that commits whatever it is handed, and short ways to ask it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_engine::group::coordinator::{Action, Coordinator, Input, Load, Now, RequestId, Serial};
-use quire_engine::group::records::KeyValue;
+use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, RequestId, Serial};
+use quire_engine::group::coordinator::{Coordinator, Input, Notice};
+use quire_engine::group::records::{KeyValue, MARK_KEY};
 use quire_engine::group::request::{
     Asker, Commit, CommitOutcome, FetchOffsets, HeartbeatAnswer, OffsetToCommit,
 };
@@ -86,7 +87,7 @@ pub type Answered = (u64, Result<Response, GroupRefusal>);
 
 /// A coordinator in charge, its log, and its clocks.
 pub struct Desk {
-    pub coordinator: Coordinator,
+    driver: Driver<Coordinator>,
     pub log: Vec<KeyValue>,
     pub now: Now,
     pub random: SplitMix64,
@@ -116,7 +117,7 @@ impl Desk {
             has_older_brokers: false,
         };
         let mut desk = Desk {
-            coordinator: Coordinator::new(settings),
+            driver: Driver::new(Coordinator::new(settings)),
             log: Vec::new(),
             now,
             random: SplitMix64::new(1),
@@ -136,56 +137,61 @@ impl Desk {
     /// Leads in a new leader epoch, and loads.
     pub fn lead(&mut self) {
         self.epoch += 1;
-        self.give(Input::Leads(LeaderEpoch(self.epoch)));
-        assert_eq!(self.coordinator.deciding(), Some(LeaderEpoch(self.epoch)));
+        self.report(leads(self.epoch, true));
+        assert_eq!(self.coordinator().deciding(), Some(LeaderEpoch(self.epoch)));
     }
 
     /// Gives an input, and does what is wanted; answers are returned.
     pub fn give(&mut self, input: Input) -> Vec<Answered> {
+        self.report(Event::Input(input))
+    }
+
+    fn report(&mut self, event: Event<Coordinator>) -> Vec<Answered> {
         let mut answers = Vec::new();
-        let mut inputs = vec![input];
-        while !inputs.is_empty() {
-            let mut actions = Vec::new();
-            self.coordinator.handle(self.now, inputs.remove(0), &mut self.random, &mut actions);
-            for action in actions {
-                match action {
-                    Action::Load(load) => inputs.extend(self.load(load)),
-                    Action::Append { leader_epoch, serial, records } => {
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            for command in self.driver.handle(self.now, event, &mut self.random) {
+                match command {
+                    Command::Drain(load) => {
+                        self.held.clear();
+                        events.push_back(Event::Drained(load, Offset(self.log.len() as u64)));
+                    }
+                    Command::Read(load, _) => {
+                        let read = [Input::Loaded { load, records: self.log.clone() }, Input::LoadEnd(load)];
+                        events.extend(read.map(Event::Input));
+                    }
+                    Command::Append { leader_epoch, serial, records } => {
                         assert_eq!(leader_epoch, LeaderEpoch(self.epoch));
                         if self.holds {
-                            self.held.push((serial, records));
+                            self.held.push((serial, unmarked(records)));
                         } else {
-                            self.log.extend(records);
-                            inputs.push(Input::Committed(serial));
+                            self.log.extend(unmarked(records));
+                            events.push_back(Event::Appended(serial, Ok(())));
                         }
                     }
-                    Action::Confirm { serial, .. } => {
-                        if self.holds {
-                            self.held.push((serial, Vec::new()));
-                        } else {
-                            inputs.push(Input::Committed(serial));
-                        }
+                    Command::Answer(id, result) => answers.push((id.0, result)),
+                    Command::Notice(Notice::Unassigned { partitions, .. }) => {
+                        self.unassigned.push(partitions)
                     }
-                    Action::Answer { id, result } => answers.push((id.0, result)),
-                    Action::Unassigned { partitions, .. } => self.unassigned.push(partitions),
-                    Action::Forgotten(forgotten) => self.forgotten.push(forgotten.group),
-                    Action::Removed { member, why, .. } => self.removed.push(format!("{member} {why:?}")),
+                    Command::Notice(Notice::Forgotten(forgotten)) => self.forgotten.push(forgotten.group),
+                    Command::Notice(Notice::Removed { member, why, .. }) => {
+                        self.removed.push(format!("{member} {why:?}"))
+                    }
                 }
             }
         }
         answers
     }
 
-    fn load(&mut self, load: Load) -> [Input; 2] {
-        self.held.clear();
-        [Input::Loaded { load, records: self.log.clone() }, Input::LoadEnd(load)]
+    pub fn coordinator(&self) -> &Coordinator {
+        self.driver.machine()
     }
 
     /// Commits what was held back, one append.
     pub fn commit_one(&mut self) -> Vec<Answered> {
         let (serial, records) = self.held.remove(0);
         self.log.extend(records);
-        self.give(Input::Committed(serial))
+        self.report(Event::Appended(serial, Ok(())))
     }
 
     /// Asks, and returns the number of the request and what was answered at once.
@@ -262,6 +268,21 @@ impl Desk {
     pub fn rebuilt(&self, topics: Arc<Topics>) -> Groups {
         rebuild(&self.log, topics)
     }
+}
+
+/// The node leads a log that holds committed records only.
+pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<Coordinator> {
+    Event::Partition(Some(Leadership {
+        leader_epoch: LeaderEpoch(epoch),
+        has_enough_replicas,
+        committed: Some(Offset::MAX),
+    }))
+}
+
+/// Without the records that only confirm a leadership.
+pub fn unmarked(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
+    records.retain(|(key, _)| key != MARK_KEY);
+    records
 }
 
 /// The groups of a log.

@@ -54,7 +54,7 @@ fn the_second_member_takes_over_what_the_first_has_given_up() {
     let late = vec![offset(partition("a", 3), 9), offset(partition("a", 1), 9)];
     let outcomes = desk.commits("m1", 2, late).expect("its epoch is current");
     assert_eq!(outcomes, [CommitOutcome::NotOwned, CommitOutcome::Taken]);
-    assert!(desk.coordinator.groups().is_stable(GROUP));
+    assert!(desk.coordinator().groups().is_stable(GROUP));
 }
 
 /// Members draw ids at random, so that a heartbeat that was under way for long is one of a request that timed out.
@@ -160,7 +160,7 @@ fn a_silent_member_is_removed_after_its_session() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
     desk.joins(Heartbeat { session: Some(Duration::from_secs(4)), ..join("m1", &["a"]) });
     desk.joins(join("m2", &["a"]));
-    assert_eq!(desk.coordinator.deadline(), Some(desk.now.time + Duration::from_secs(4)));
+    assert_eq!(desk.coordinator().deadline(), Some(desk.now.time + Duration::from_secs(4)));
     desk.wait(Duration::from_millis(3999));
     assert_eq!(desk.removed.len(), 0);
     desk.wait(Duration::from_millis(1));
@@ -417,7 +417,7 @@ fn no_name_has_control_characters() {
         let refused = desk.ask(request).expect_err("no group has the name");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
-    assert_eq!(desk.coordinator.groups().ids().count(), 0, "none of them came to be");
+    assert_eq!(desk.coordinator().groups().ids().count(), 0, "none of them came to be");
     desk.joins(Heartbeat { group: "caf\u{e9}: it's".into(), ..join("m1", &["a"]) });
 }
 

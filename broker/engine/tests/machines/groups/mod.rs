@@ -5,6 +5,7 @@ mod classic;
 mod client;
 mod coordinator;
 mod desk;
+mod driver;
 mod log;
 mod members;
 mod offsets;

@@ -250,7 +250,7 @@ fn one_group_too_many_takes_the_place_of_the_longest_unused() {
     let forgotten: Vec<_> = desk.forgotten.iter().map(|group| &**group).collect();
     assert_eq!(forgotten, ["job-2", "job-3", "job-4"], "job-1 was used since, and member has a member");
     let all = topics(&[("a", 1)]);
-    assert!(desk.rebuilt(all.clone()) == *desk.coordinator.groups());
+    assert!(desk.rebuilt(all.clone()) == *desk.coordinator().groups());
     desk.lead();
     desk.ask(commit_in("another", vec![offset(zero, 1)])).expect("nobody is refused");
     assert_eq!(
@@ -258,7 +258,7 @@ fn one_group_too_many_takes_the_place_of_the_longest_unused() {
         Some("job-5"),
         "it is in the log who was used when"
     );
-    assert_eq!(desk.coordinator.groups().ids().count(), limits::GROUPS_MAX);
+    assert_eq!(desk.coordinator().groups().ids().count(), limits::GROUPS_MAX);
 }
 
 #[test]
@@ -278,14 +278,14 @@ fn groups_without_members_make_room_for_bytes_as_well() {
         };
         assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::Taken)]);
     }
-    let kept: Vec<_> = desk.coordinator.groups().ids().map(|id| id.to_string()).collect();
+    let kept: Vec<_> = desk.coordinator().groups().ids().map(|id| id.to_string()).collect();
     assert_eq!(kept, ["job-7", "job-8", "job-9"]);
     // One that is larger than all there is removes nobody for nothing.
     let Ok(Response::Commit(outcomes)) = desk.ask(commit_in("large", vec![with(0, 4096)])) else {
         panic!("each is taken or not")
     };
     assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::TooMany)]);
-    assert_eq!(desk.coordinator.groups().ids().count(), 3);
+    assert_eq!(desk.coordinator().groups().ids().count(), 3);
 }
 
 /// A group that had begun at the end found records in a partition that was new, and began behind them.

@@ -289,7 +289,7 @@ proptest! {
             let (again, written) = read.expect("what was decided can be read").encode();
             prop_assert_eq!((&again, &written), (key, value));
         }
-        prop_assert_eq!(&rebuild(&desk.log, all), desk.coordinator.groups());
+        prop_assert_eq!(&rebuild(&desk.log, all), desk.coordinator().groups());
     }
 
     #[test]
@@ -321,7 +321,7 @@ proptest! {
         let desk = lived_through(&steps);
         let log = &desk.log;
         let once = rebuild(log, all.clone());
-        prop_assert_eq!(&once, desk.coordinator.groups(), "what was decided is in the log");
+        prop_assert_eq!(&once, desk.coordinator().groups(), "what was decided is in the log");
         let mut twice = once.clone();
         apply(&mut twice, log);
         prop_assert_eq!(&twice, &once, "the whole log again");
@@ -353,8 +353,8 @@ fn members_whose_end_was_missed_are_dropped() {
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
     assert_eq!(answer.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
     assert_eq!(desk.beats(beat("m1", 1)).expect_err("it is gone").code(), ErrorCode::UnknownMember);
-    assert_eq!(desk.rebuilt(all.clone()), *desk.coordinator.groups(), "its end is in the log now");
-    assert_eq!(rebuild(&compacted(&desk.log), all), *desk.coordinator.groups());
+    assert_eq!(desk.rebuilt(all.clone()), *desk.coordinator().groups(), "its end is in the log now");
+    assert_eq!(rebuild(&compacted(&desk.log), all), *desk.coordinator().groups());
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn a_member_of_a_group_that_was_there_before_is_dropped() {
     desk.lead();
     let gone = desk.beats(beat("m1", epoch)).expect_err("it is gone");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
-    assert_eq!(desk.rebuilt(all), *desk.coordinator.groups());
+    assert_eq!(desk.rebuilt(all), *desk.coordinator().groups());
 }
 
 #[test]

@@ -6,17 +6,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::group::coordinator::{Action, Coordinator, Input, Load, Now, RequestId, Serial};
+use quire_engine::coordination::{self, Command, Driver, Load, Now, RequestId, Serial};
+use quire_engine::group::coordinator::{Coordinator, Input, Notice};
 use quire_engine::group::records::KeyValue;
 use quire_engine::group::request::{Asker, Commit, CommitOutcome, FetchOffsets};
 use quire_engine::group::{
     Generation, GroupRefusal, GroupSettings, Heartbeat, Partitions, Request, Response,
 };
 use quire_engine::{Random, SplitMix64, Time};
-use quire_protocol::{ErrorCode, LeaderEpoch, Timestamp, TopicPartition};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::groups::client::Client;
-use crate::groups::desk::{GROUP, compacted, offset, topics};
+use crate::groups::desk::{GROUP, compacted, leads, offset, topics, unmarked};
 use crate::groups::log::Log;
 use classic::Consumers;
 
@@ -47,8 +48,11 @@ pub struct Coverage {
     pub trace: u64,
 }
 
+/// What a node reports to its driver.
+type Report = coordination::Event<Coordinator>;
+
 enum Event {
-    Tell { node: usize, incarnation: u32, input: Input },
+    Tell { node: usize, incarnation: u32, report: Report },
     Timer { node: usize, incarnation: u32 },
     Enters { node: usize, handed: u64 },
     Arrives { id: u64, node: usize },
@@ -69,7 +73,7 @@ struct Handed {
 }
 
 struct Node {
-    coordinator: Coordinator,
+    driver: Driver<Coordinator>,
     incarnation: u32,
     is_up: bool,
     handed: VecDeque<Handed>,
@@ -137,7 +141,7 @@ impl World {
         let settings =
             || GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
         let node = |_| Node {
-            coordinator: Coordinator::new(settings()),
+            driver: Driver::new(Coordinator::new(settings())),
             incarnation: 0,
             is_up: true,
             handed: VecDeque::new(),
@@ -212,9 +216,9 @@ impl World {
 
     fn happen(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::Tell { node, incarnation, input } if self.is_running(node, incarnation) => {
+            Event::Tell { node, incarnation, report } if self.is_running(node, incarnation) => {
                 self.note(1, node as u64);
-                self.give(node, input)
+                self.report(node, report)
             }
             Event::Timer { node, incarnation } if self.is_running(node, incarnation) => {
                 self.nodes[node].timer = None;
@@ -254,32 +258,36 @@ impl World {
     }
 
     fn give(&mut self, node: usize, input: Input) -> Result<(), String> {
+        self.report(node, Report::Input(input))
+    }
+
+    fn report(&mut self, node: usize, report: Report) -> Result<(), String> {
         let wall = Timestamp(1_700_000_000_000 + self.now.since(Time::ZERO).as_millis() as i64);
-        let mut actions = Vec::new();
         let now = Now { time: self.now, wall, is_trusted: true, has_older_brokers: false };
-        self.nodes[node].coordinator.handle(now, input, &mut self.random, &mut actions);
-        for action in actions {
-            match action {
-                Action::Load(load) => self.load(node, load)?,
-                Action::Append { leader_epoch, serial, records } => {
-                    self.hand(node, leader_epoch, serial, records);
+        for command in self.nodes[node].driver.handle(now, report, &mut self.random) {
+            match command {
+                Command::Drain(load) => self.drain(node, load)?,
+                Command::Read(load, _) => self.read(node, load),
+                Command::Append { leader_epoch, serial, records } => {
+                    self.hand(node, leader_epoch, serial, unmarked(records));
                 }
-                Action::Confirm { leader_epoch, serial } => self.hand(node, leader_epoch, serial, Vec::new()),
-                Action::Answer { id, result } => {
+                Command::Answer(id, result) => {
                     self.check_told(id.0, &result)?;
                     self.answer(id.0, result);
                 }
-                Action::Removed { .. } => self.coverage.removed += 1,
+                Command::Notice(Notice::Removed { .. }) => self.coverage.removed += 1,
                 // Until more members are there.
-                Action::Unassigned { .. } if self.clients.iter().any(|client| client.reads_max.is_some()) => {
-                }
-                Action::Unassigned { partitions, .. } => {
+                Command::Notice(Notice::Unassigned { .. })
+                    if self.clients.iter().any(|client| client.reads_max.is_some()) => {}
+                Command::Notice(Notice::Unassigned { partitions, .. }) => {
                     return Err(format!("{partitions} partitions are nobody's, and everybody can read more"));
                 }
-                Action::Forgotten(forgotten) => return Err(format!("{forgotten:?} in an empty log")),
+                Command::Notice(Notice::Forgotten(forgotten)) => {
+                    return Err(format!("{forgotten:?} in an empty log"));
+                }
             }
         }
-        let deadline = self.nodes[node].coordinator.deadline();
+        let deadline = self.nodes[node].driver.machine().deadline();
         if let Some(at) = deadline.filter(|at| self.nodes[node].timer.is_none_or(|timer| *at < timer)) {
             let at = at.max(self.now);
             self.nodes[node].timer = Some(at);
@@ -313,7 +321,7 @@ impl World {
         if self.is_short {
             self.nodes[node].is_cut = true;
             let delay = self.millis(1, 50);
-            let refused = Input::Refused { serial: handed.serial, code: ErrorCode::NotEnoughReplicas };
+            let refused = Report::Appended(handed.serial, Err(ErrorCode::NotEnoughReplicas));
             self.tell(node, delay, refused);
             return Ok(());
         }
@@ -325,14 +333,14 @@ impl World {
         }
         if is_taken && !is_unknown {
             let delay = self.millis(1, 15);
-            self.tell(node, delay, Input::Committed(handed.serial));
+            self.tell(node, delay, Report::Appended(handed.serial, Ok(())));
             return Ok(());
         }
         self.coverage.unknown += 1;
         self.coverage.not_confirmed += u64::from(handed.records.is_empty());
         self.nodes[node].is_cut = true;
         let delay = if self.is_calm() { self.millis(1, 50) } else { self.millis(1, 4000) };
-        self.tell(node, delay, Input::Failed(handed.serial));
+        self.tell(node, delay, Report::Appended(handed.serial, Err(ErrorCode::LeadershipLost)));
         Ok(())
     }
 
@@ -354,15 +362,20 @@ impl World {
             self.coverage.taken_late += 1;
             if self.chance(50) {
                 let delay = self.millis(1, 500);
-                self.tell(node, delay, Input::Committed(late.serial));
+                self.tell(node, delay, Report::Appended(late.serial, Ok(())));
             }
         }
         Ok(())
     }
 
-    fn load(&mut self, node: usize, load: Load) -> Result<(), String> {
+    fn drain(&mut self, node: usize, load: Load) -> Result<(), String> {
         self.cut(node)?;
         self.nodes[node].is_cut = false;
+        let end = Offset(self.log.readable(load.leader_epoch.0).len() as u64);
+        self.report(node, Report::Drained(load, end))
+    }
+
+    fn read(&mut self, node: usize, load: Load) {
         let readable = self.log.readable(load.leader_epoch.0).to_vec();
         // Compaction goes on while nobody looks.
         let cut = self.below(readable.len() as u64 + 1) as usize;
@@ -370,23 +383,22 @@ impl World {
         let half = records.len() / 2;
         let delay = self.millis(5, 100);
         for part in [records[..half].to_vec(), records[half..].to_vec()] {
-            self.tell(node, delay, Input::Loaded { load, records: part });
+            self.tell(node, delay, Report::Input(Input::Loaded { load, records: part }));
         }
         let delay = delay + self.millis(0, 100);
-        self.tell(node, delay, Input::LoadEnd(load));
-        Ok(())
+        self.tell(node, delay, Report::Input(Input::LoadEnd(load)));
     }
 
-    fn tell(&mut self, node: usize, delay: Duration, input: Input) {
+    fn tell(&mut self, node: usize, delay: Duration, report: Report) {
         let incarnation = self.nodes[node].incarnation;
-        self.after(delay, Event::Tell { node, incarnation, input });
+        self.after(delay, Event::Tell { node, incarnation, report });
     }
 
     /// Leaderships and topics, as each node learns of them.
-    fn tell_metadata(&mut self, node: usize, delay: Duration, input: Input) {
+    fn tell_metadata(&mut self, node: usize, delay: Duration, report: Report) {
         let at = self.nodes[node].metadata_at.max(self.now + delay);
         self.nodes[node].metadata_at = at;
-        self.tell(node, at.since(self.now), input);
+        self.tell(node, at.since(self.now), report);
     }
 
     fn tell_topics(&mut self) {
@@ -394,7 +406,7 @@ impl World {
         let known = topics(&counts);
         for node in 0..NODES {
             let delay = self.millis(0, 400);
-            self.tell_metadata(node, delay, Input::Topics(known.clone()));
+            self.tell_metadata(node, delay, Report::Input(Input::Topics(known.clone())));
         }
     }
 
@@ -439,7 +451,7 @@ impl World {
         if let Some(last) = handed.last() {
             self.nodes[node].is_cut = true;
             let delay = self.millis(1, 4000);
-            self.tell(node, delay, Input::Failed(*last));
+            self.tell(node, delay, Report::Appended(*last, Err(ErrorCode::LeadershipLost)));
         }
         Ok(())
     }
@@ -452,18 +464,17 @@ impl World {
         if from != to {
             // It may believe for long that it leads.
             let delay = if self.chance(50) { self.millis(1, 200) } else { self.millis(200, 12_000) };
-            self.tell_metadata(from, delay, Input::Follows);
+            self.tell_metadata(from, delay, Report::Partition(None));
         }
         let delay = self.millis(1, 300);
-        let leader_epoch = LeaderEpoch(self.log.leader_epoch);
-        self.tell_metadata(to, delay, Input::Leads(leader_epoch));
+        self.tell_metadata(to, delay, leads(self.log.leader_epoch, true));
         self.tell_replicas();
     }
 
     fn tell_replicas(&mut self) {
         let delay = self.millis(1, 300);
         let are_enough = !self.is_short;
-        self.tell_metadata(self.log.leader, delay, Input::Replicas { are_enough });
+        self.tell_metadata(self.log.leader, delay, leads(self.log.leader_epoch, are_enough));
     }
 
     fn up(&mut self) -> usize {
@@ -480,7 +491,7 @@ impl World {
         let settings = GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
         let incarnation = self.nodes[node].incarnation + 1;
         self.nodes[node] = Node {
-            coordinator: Coordinator::new(settings),
+            driver: Driver::new(Coordinator::new(settings)),
             incarnation,
             is_up: false,
             handed: VecDeque::new(),
@@ -813,7 +824,7 @@ impl World {
                 return Err(format!("client {} has what is another's", client.number));
             }
         }
-        let leader = &self.nodes[self.log.leader].coordinator;
+        let leader = self.nodes[self.log.leader].driver.machine();
         if leader.deciding().is_none() || !leader.groups().is_stable(GROUP) {
             return Err("the group is not stable".to_owned());
         }

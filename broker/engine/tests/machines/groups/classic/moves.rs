@@ -107,6 +107,6 @@ fn the_log_contains_the_group_compacted_or_not() {
         apply(&mut groups, log);
         groups
     };
-    assert_eq!(rebuilt(&office.desk.log), *office.desk.coordinator.groups());
-    assert_eq!(rebuilt(&compacted(&office.desk.log)), *office.desk.coordinator.groups());
+    assert_eq!(rebuilt(&office.desk.log), *office.desk.coordinator().groups());
+    assert_eq!(rebuilt(&compacted(&office.desk.log)), *office.desk.coordinator().groups());
 }

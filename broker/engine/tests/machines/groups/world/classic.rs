@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::Time;
+use quire_engine::coordination::RequestId;
 use quire_engine::group::classic::request::{
     ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup,
 };
-use quire_engine::group::coordinator::{Input, RequestId};
+use quire_engine::group::coordinator::Input;
 use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::{Asker, Commit, CommitOutcome};
 use quire_engine::group::{Generation, GroupRefusal, Partitions, Request, Response};

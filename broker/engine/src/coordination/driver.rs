@@ -1,0 +1,139 @@
+//! Between a machine and its partition.
+//!
+//! ```text
+//!  Load ──► Drain ──► Drained at an end ──► that end is committed ──► Read
+//! ```
+
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
+
+use super::machine::{Action, Coordinating, Input, KeyValue, Load, Now, RequestId, Serial};
+use crate::Random;
+
+/// The state of a partition that this node leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leadership {
+    /// Its epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// Whether enough replicas are in sync for a commit.
+    pub has_enough_replicas: bool,
+    /// The high watermark, once it covers everything that earlier leaders committed.
+    pub committed: Option<Offset>,
+}
+
+/// What the owner reports.
+pub enum Event<M: Coordinating> {
+    /// A request, the topics, the time, or a result of [`Command::Read`].
+    Input(Input<M::Request, M::Topics>),
+    /// The partition's state; `None` if this node does not lead it. Cheap to repeat.
+    Partition(Option<Leadership>),
+    /// The outcome of [`Command::Append`]: committed, or the error of the partition.
+    Appended(Serial, Result<(), ErrorCode>),
+    /// [`Command::Drain`] is done, and this is the log end offset afterwards.
+    Drained(Load, Offset),
+}
+
+/// What the owner has to do.
+pub enum Command<M: Coordinating> {
+    /// Append one batch. All appends between two drains go through one produce stream.
+    Append {
+        /// The leader epoch of the stream.
+        leader_epoch: LeaderEpoch,
+        /// Identifies the append.
+        serial: Serial,
+        /// Never empty.
+        records: Vec<KeyValue>,
+    },
+    /// Stop reading, close the produce stream, and wait until none of its batches can enter the log any more.
+    Drain(Load),
+    /// Read the log below this offset. Report [`Input::Loaded`] for each piece, then [`Input::LoadEnd`] or [`Input::Unreadable`].
+    Read(Load, Offset),
+    /// Answer a request.
+    Answer(RequestId, M::Answer),
+    /// Report something to people.
+    Notice(M::Notice),
+}
+
+/// Drives the machine of one partition.
+#[derive(Debug)]
+pub struct Driver<M> {
+    machine: M,
+    leadership: Option<Leadership>,
+    /// The load whose reading has not started, with the log's end once it is drained.
+    load: Option<(Load, Option<Offset>)>,
+}
+
+impl<M: Coordinating> Driver<M> {
+    /// The driver of a node that does not lead.
+    pub fn new(machine: M) -> Driver<M> {
+        Driver { machine, leadership: None, load: None }
+    }
+
+    /// The machine.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Handles an event. The owner carries out the commands in order.
+    pub fn handle(&mut self, now: Now, event: Event<M>, random: &mut dyn Random) -> Vec<Command<M>> {
+        let mut actions = Vec::new();
+        let mut give = |input| self.machine.handle(now, input, random, &mut actions);
+        match event {
+            Event::Input(input) => give(input),
+            Event::Partition(leadership) => {
+                let role = |led: Leadership| (led.leader_epoch, led.has_enough_replicas);
+                let before = std::mem::replace(&mut self.leadership, leadership);
+                match leadership.map(role) {
+                    same if same == before.map(role) => {}
+                    Some((leader_epoch, are_enough)) => {
+                        give(Input::Leads(leader_epoch));
+                        give(Input::Replicas { are_enough });
+                    }
+                    None => give(Input::Follows),
+                }
+            }
+            Event::Appended(serial, Ok(())) => give(Input::Committed(serial)),
+            // A partition reports these before it appends anything.
+            Event::Appended(serial, Err(code @ (ErrorCode::NotEnoughReplicas | ErrorCode::DiskFull))) => {
+                give(Input::Refused { serial, code });
+            }
+            Event::Appended(serial, Err(_)) => give(Input::Failed(serial)),
+            Event::Drained(load, end) => {
+                if self.load == Some((load, None)) {
+                    self.load = Some((load, Some(end)));
+                }
+            }
+        }
+        let mut commands: Vec<_> = actions.into_iter().map(|action| self.command(action)).collect();
+        commands.extend(self.start_reading());
+        commands
+    }
+
+    fn command(&mut self, action: Action<M::Answer, M::Notice>) -> Command<M> {
+        match action {
+            Action::Load(load) => {
+                self.load = Some((load, None));
+                Command::Drain(load)
+            }
+            Action::Append { leader_epoch, serial, records } => {
+                Command::Append { leader_epoch, serial, records }
+            }
+            // Only the leader gets a record committed.
+            Action::Confirm { leader_epoch, serial } => {
+                Command::Append { leader_epoch, serial, records: vec![(M::MARK_KEY.into(), None)] }
+            }
+            Action::Answer { id, result } => Command::Answer(id, result),
+            Action::Notice(notice) => Command::Notice(notice),
+        }
+    }
+
+    /// The log is read once all of it is committed, in the leadership that the load is for.
+    fn start_reading(&mut self) -> Option<Command<M>> {
+        let (load, Some(end)) = self.load? else { return None };
+        let leadership = self.leadership.filter(|led| led.leader_epoch == load.leader_epoch)?;
+        if leadership.committed? < end {
+            return None;
+        }
+        self.load = None;
+        Some(Command::Read(load, end))
+    }
+}
