@@ -28,9 +28,6 @@ use super::router::{WayIn, shard_of};
 use crate::clock::Clock;
 use crate::metadata_log::{Metadata, ProposeError};
 
-/// How long to wait for space before it is tried again to keep that logs are held.
-const HOLD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-
 /// A replica that is held elsewhere now stays at least so long.
 const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
 
@@ -44,6 +41,8 @@ pub(super) struct Assigner {
     pub(super) metadata: Arc<dyn Metadata>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) deletion_grace: Duration,
+    /// The pause after a removal or a proposal failed.
+    pub(super) retry_interval: Duration,
     /// See [`super::ShardsOptions::registration`].
     pub(super) registration: watch::Receiver<Option<u64>>,
 }
@@ -64,7 +63,7 @@ impl Assigned {
 /// Replicas that are here, and that by the metadata are to be elsewhere.
 #[derive(Default)]
 struct Leaving {
-    /// Directories that were found at the start.
+    /// Directories that were found at the start, or could not be removed.
     found: HashSet<TopicPartition>,
     /// In their grace period.
     waiting: HashSet<TopicPartition>,
@@ -78,8 +77,10 @@ enum Done {
     Found(Vec<TopicPartition>),
     /// A replica's grace period is over.
     Waited(TopicPartition),
-    /// A replica's files are removed, or can not be for now.
+    /// A replica's files are removed, or the broker stops.
     Left(TopicPartition),
+    /// A replica's files could not be removed.
+    Stayed(TopicPartition),
     /// Something that nothing follows from.
     Other,
 }
@@ -139,6 +140,10 @@ impl Assigner {
                     }
                     Ok(Done::Left(id)) => {
                         leaving.removing.remove(&id);
+                    }
+                    Ok(Done::Stayed(id)) => {
+                        leaving.removing.remove(&id);
+                        leaving.found.insert(id);
                     }
                     Ok(Done::Other) | Err(_) => {}
                 },
@@ -273,16 +278,22 @@ impl Assigner {
     async fn tell_held(&self, topic: &Topic, missing: BTreeSet<PartitionIndex>) -> bool {
         let partitions = topic.partitions.len() as u32;
         let request = Request::HoldTopic { id: topic.id, broker: self.broker, partitions, missing };
+        self.record(&topic.name, "this broker has the topic's logs on disk", request).await
+    }
+
+    /// Proposes a fact about a topic until it is recorded, or can never be. Returns whether it is recorded.
+    async fn record(&self, topic: &str, fact: &str, request: Request) -> bool {
         loop {
             let error = match self.metadata.propose(request.clone()).await {
                 Ok(_) => return true,
                 Err(error) => error,
             };
-            tracing::warn!(topic = %topic.name, %error, "could not record in the metadata that this broker has the topic's logs on disk");
-            if error != ProposeError::DiskFull {
+            tracing::warn!(%topic, %error, "could not record in the metadata that {fact}");
+            if matches!(error, ProposeError::Refused(_) | ProposeError::Failed { .. } | ProposeError::Stopped)
+            {
                 return false;
             }
-            tokio::time::sleep(HOLD_RETRY_INTERVAL).await;
+            tokio::time::sleep(self.retry_interval).await;
         }
     }
 
@@ -301,22 +312,19 @@ impl Assigner {
         // By a clock that may be wrong the time could be over at once.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
         tokio::time::sleep(self.deletion_grace.saturating_sub(age)).await;
-        let store = self.store.clone();
         let id = topic.id;
-        match tokio::task::spawn_blocking(move || remove_topic(&store, id)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::error!(topic = %topic.name, %error, "cannot remove the files of a deleted topic; the next start tries again");
+        loop {
+            let store = self.store.clone();
+            let Ok(removed) = tokio::task::spawn_blocking(move || remove_topic(&store, id)).await else {
                 return;
-            }
-            Err(_) => return,
+            };
+            let Err(error) = removed else { break };
+            tracing::error!(topic = %topic.name, %error, "cannot remove the files of a deleted topic; trying again");
+            tokio::time::sleep(self.retry_interval).await;
         }
         let confirmation = Request::ConfirmTopicDeletion { id, broker: self.broker };
-        match self.metadata.propose(confirmation).await {
-            Ok(_) => tracing::info!(topic = %topic.name, "removed the files of a deleted topic"),
-            Err(error) => {
-                tracing::warn!(topic = %topic.name, %error, "could not report to the controller that the files of a deleted topic are removed; the next start repeats it")
-            }
+        if self.record(&topic.name, "the files of the deleted topic are removed", confirmation).await {
+            tracing::info!(topic = %topic.name, "removed the files of a deleted topic");
         }
     }
 
@@ -376,7 +384,9 @@ impl Assigner {
             }
             Ok(Err(error)) => {
                 let partition = self.metadata.image().partition_name(id);
-                tracing::error!(partition, %error, "cannot remove the files of a partition that other brokers hold now; the next start tries again");
+                tracing::error!(partition, %error, "cannot remove the files of a partition that other brokers hold now; trying again");
+                tokio::time::sleep(self.retry_interval).await;
+                return Done::Stayed(id);
             }
             Err(_) => {}
         }
@@ -420,7 +430,13 @@ fn remove_topic(store: &Store, id: TopicId) -> io::Result<()> {
     let dir = store.topic_dir(id);
     let partitions = match store.disk.list(&dir) {
         Ok(partitions) => partitions,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        // An earlier attempt may have failed at its last step.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return match store.disk.sync_dir(&store.dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                synced => synced,
+            };
+        }
         Err(error) => return Err(error),
     };
     for partition in partitions {

@@ -105,6 +105,7 @@ impl Shards {
             metadata,
             clock: options.clock,
             deletion_grace: options.deletion_grace,
+            retry_interval: options.retention_interval,
             registration: options.registration,
         };
         Ok(Shards {

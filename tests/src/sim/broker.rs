@@ -241,7 +241,6 @@ pub struct Running {
     taken: Vec<Taken>,
     removals: Vec<Removal>,
     removed: BTreeSet<TopicId>,
-    has_failed_to_remove: bool,
     held_kept: BTreeSet<(TopicId, usize)>,
     /// What it still gives of the block in use.
     producer_ids: Vec<ProducerId>,
@@ -338,7 +337,6 @@ impl Broker {
             taken: Vec::new(),
             removals: Vec::new(),
             removed: BTreeSet::new(),
-            has_failed_to_remove: false,
             held_kept: BTreeSet::new(),
             producer_ids: Vec::new(),
             wants_drain: false,
@@ -403,8 +401,7 @@ impl Running {
     /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
     pub fn has_failed(&self) -> bool {
         let is_failed = |held: &Held| matches!(*held.shared.state(), PartitionState::Failed { .. });
-        let needs_restart = self.shard.trouble().is_none() && self.held.values().any(is_failed);
-        self.has_failed_to_remove || needs_restart
+        self.shard.trouble().is_none() && self.held.values().any(is_failed)
     }
 
     /// Whether what it has of a partition is held against it.
@@ -556,8 +553,8 @@ impl Running {
             match (removed, removal.what) {
                 (Ok(()), Removed::Topic(topic, _)) => drop(self.removed.insert(topic)),
                 (Ok(()), Removed::Replica(_)) => {}
-                // The next start tries again.
-                (Err(_), _) => self.has_failed_to_remove = true,
+                // It is tried again.
+                (Err(_), _) => return true,
             }
             false
         });

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
-use quire_storage::disk::{Disk, OpenMode};
+use quire_storage::disk::{Disk, OpenMode, Operation};
 use quire_storage::{AppendContext, NewBatch, Want, remove_log};
 
 use tokio::sync::watch;
@@ -232,6 +232,34 @@ async fn a_deleted_topic_is_removed_from_the_disk_and_its_name_is_free() {
     let again = broker.create("flights", 1).await;
     assert_ne!(again, topic);
     assert_eq!(produce(&broker.find(again, 0).expect("it is open"), 1).await, [0]);
+    broker.stop().await;
+}
+
+/// The files stayed until the next start.
+#[tokio::test]
+async fn a_removal_that_failed_is_tried_again() {
+    let disk = SimDisk::new(5);
+    let broker = Broker::retaining_every(&disk, Duration::from_millis(20)).await;
+    let topic = broker.create("flights", 1).await;
+    // A directory in a log cannot be removed as a file.
+    let in_the_way = PathBuf::from(format!("/data/topics/{topic}/0/in-the-way"));
+    disk.create_dir_all(&in_the_way).expect("there is room");
+    disk.take_trace();
+    broker.metadata.propose(Request::DeleteTopic { name: "flights".into() }).await.expect("it exists");
+    let failed = async {
+        while !disk.take_trace().iter().any(|event| event.operation == Operation::Remove(in_the_way.clone()))
+        {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, failed).await.expect("the removal is tried");
+    assert_eq!(broker.metadata.image().deleted_topics().len(), 1);
+
+    disk.remove_dir(&in_the_way).expect("it is empty");
+    let mut images = broker.metadata.changes();
+    let confirmed = images.wait_for(|image| image.deleted_topics().len() == 0);
+    timeout(PATIENCE, confirmed).await.expect("in time").expect("it goes on");
+    assert_eq!(disk.list(&PathBuf::from("/data/topics")).expect("it is there"), Vec::<String>::new());
     broker.stop().await;
 }
 
