@@ -125,6 +125,13 @@ pub enum LeaderMessage {
         /// The chain up to there.
         chain: Chain,
     },
+    /// Tag 7: how far the follower may drop tombstones. Only on streams with [`FollowerMessage::READS_TOMBSTONES`].
+    Tombstones {
+        /// The slot.
+        slot: u32,
+        /// The leader has dropped tombstones up to here, and every replica has everything before it on disk.
+        end: Offset,
+    },
 }
 
 const TAG_FOLLOW: u8 = 1;
@@ -137,8 +144,11 @@ const TAG_FRAMES: u8 = 3;
 const TAG_WATERMARKS: u8 = 4;
 const TAG_REFUSED: u8 = 5;
 const TAG_CHAIN: u8 = 6;
+const TAG_TOMBSTONES: u8 = 7;
 
 impl FollowerMessage {
+    /// Announces that the follower reads [`LeaderMessage::Tombstones`]. Version 0.1.0 ignores an empty vector, and never sends one.
+    pub const READS_TOMBSTONES: FollowerMessage = FollowerMessage::Progress(Vec::new());
     /// Longest body (bytes), the entries of a progress vector excluded.
     pub const BODY_LEN_MAX: usize = Self::FOLLOW_LEN;
     const FOLLOW_LEN: usize = 52;
@@ -262,6 +272,7 @@ impl LeaderMessage {
     const WATERMARKS_LEN: usize = 20;
     const REFUSED_LEN: usize = 6;
     const CHAIN_LEN: usize = 44;
+    const TOMBSTONES_LEN: usize = 12;
 
     /// Length of the body after this tag.
     ///
@@ -275,6 +286,7 @@ impl LeaderMessage {
             TAG_WATERMARKS => Ok(Self::WATERMARKS_LEN),
             TAG_REFUSED => Ok(Self::REFUSED_LEN),
             TAG_CHAIN => Ok(Self::CHAIN_LEN),
+            TAG_TOMBSTONES => Ok(Self::TOMBSTONES_LEN),
             _ => Err(StreamError::Field("replicate tag")),
         }
     }
@@ -317,6 +329,7 @@ impl LeaderMessage {
                 end: fields.offset()?,
                 chain: Chain(fields.take()?),
             },
+            TAG_TOMBSTONES => LeaderMessage::Tombstones { slot: fields.u32()?, end: fields.offset()? },
             _ => return Err(StreamError::Field("replicate tag")),
         })
     }
@@ -357,6 +370,11 @@ impl LeaderMessage {
                 encode_offsets(&[*end], out);
                 out.extend_from_slice(&chain.0);
             }
+            LeaderMessage::Tombstones { slot, end } => {
+                out.push(TAG_TOMBSTONES);
+                out.extend_from_slice(&slot.to_le_bytes());
+                encode_offsets(&[*end], out);
+            }
         }
     }
 
@@ -368,7 +386,8 @@ impl LeaderMessage {
             | LeaderMessage::Frames { slot, .. }
             | LeaderMessage::Watermarks { slot, .. }
             | LeaderMessage::Refused { slot, .. }
-            | LeaderMessage::Chain { slot, .. } => *slot,
+            | LeaderMessage::Chain { slot, .. }
+            | LeaderMessage::Tombstones { slot, .. } => *slot,
         }
     }
 }

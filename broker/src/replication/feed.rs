@@ -89,6 +89,10 @@ impl Requests {
                 };
                 Ok(partition.map(event).into_iter().collect())
             }
+            announcement if announcement == FollowerMessage::READS_TOMBSTONES => {
+                self.link.enable_tombstones();
+                Ok(Vec::new())
+            }
             FollowerMessage::Progress(entries) => Ok(self.progress(&entries, shards, shard_of)),
         }
     }

@@ -121,6 +121,7 @@ impl Asked {
 
 async fn send_all(uplink: &Uplink, asked: &Asked, send: &mut SendStream) -> End {
     let mut bytes = Vec::new();
+    FollowerMessage::READS_TOMBSTONES.encode(&mut bytes);
     loop {
         let messages = uplink.take();
         if messages.is_empty() {
@@ -180,9 +181,10 @@ async fn receive(asked: &Asked, recv: &mut RecvStream) -> Result<(LeaderMessage,
             asked.forget(slot);
             Fetched::default()
         }
-        LeaderMessage::Accepted { .. } | LeaderMessage::Watermarks { .. } | LeaderMessage::Chain { .. } => {
-            Fetched::default()
-        }
+        LeaderMessage::Accepted { .. }
+        | LeaderMessage::Watermarks { .. }
+        | LeaderMessage::Chain { .. }
+        | LeaderMessage::Tombstones { .. } => Fetched::default(),
     };
     Ok((message, frames))
 }

@@ -48,6 +48,8 @@ pub(super) struct Following {
     awaits_space: bool,
     /// The leader's high watermark and log start, as last told.
     watermarks: Option<(Offset, Offset)>,
+    /// How far the leader allows tombstones to be dropped.
+    tombstones_to: Offset,
     /// The leader is to be told.
     report: Option<quire_engine::replication::Progress>,
     /// Where the log begins anew, while it is being dropped for that.
@@ -84,6 +86,7 @@ impl Following {
             queued: VecDeque::new(),
             awaits_space: false,
             watermarks: None,
+            tombstones_to: Offset::ZERO,
             report: None,
             restarts_at: None,
             has_told_lack: false,
@@ -105,6 +108,10 @@ impl Following {
 
     pub(super) fn slot(&self) -> Option<u32> {
         self.slot
+    }
+
+    pub(super) fn tombstones_to(&self) -> Offset {
+        self.tombstones_to
     }
 
     /// Whether the log is being cut or dropped.
@@ -148,6 +155,7 @@ impl Following {
         self.queued.clear();
         self.awaits_space = false;
         self.watermarks = None;
+        self.tombstones_to = Offset::ZERO;
         self.report = None;
         self.owed = 0;
     }
@@ -180,6 +188,7 @@ impl Following {
                 self.watermarks = Some((high_watermark, log_start));
             }
             LeaderMessage::Chain { end, chain, .. } => self.compare(core, now, end, chain),
+            LeaderMessage::Tombstones { end, .. } => self.tombstones_to = end,
             LeaderMessage::Refused { code, .. } => {
                 tracing::debug!(partition = %core.shared, leader = %self.leader, %code, "not followed for now");
                 self.forget_request();

@@ -79,6 +79,8 @@ struct Sent {
     link: Arc<Downlink>,
     slot: u32,
     broker_epoch: u64,
+    /// How far it was allowed to drop tombstones.
+    tombstones_to: Offset,
 }
 
 impl Leading {
@@ -221,7 +223,12 @@ impl Leading {
         let slot = asked.slot;
         let message = match answer {
             FollowAnswer::Accepted { from } => {
-                let sent = Sent { link: Arc::clone(link), slot, broker_epoch: asked.broker_epoch };
+                let sent = Sent {
+                    link: Arc::clone(link),
+                    slot,
+                    broker_epoch: asked.broker_epoch,
+                    tombstones_to: Offset::ZERO,
+                };
                 self.followers.insert(link.follower(), sent);
                 LeaderMessage::Accepted {
                     slot,
@@ -320,6 +327,20 @@ impl Leading {
             tracing::error!(partition = %core.shared, "an append waits for space, and no job allocates any: this is a defect");
             self.postpone_queued(core, &RequestError::from(&AppendErrorKind::NoSpaceYet));
             self.awaits_space = false;
+        }
+    }
+
+    /// Lets the log drop the tombstones that every replica has, and followers drop those that the log has dropped.
+    pub(super) fn release_tombstones(&mut self, core: &mut Core) {
+        let (everywhere, gone) = (self.leader.end_on_every_disk(), core.log.tombstones_gone_to());
+        core.log.tombstones_may_go_to(everywhere);
+        let end = if gone <= everywhere { gone } else { Offset::ZERO };
+        let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
+        for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
+            if std::mem::replace(&mut sent.tombstones_to, end) != end {
+                let message = LeaderMessage::Tombstones { slot: sent.slot, end };
+                sent.link.answer(FollowAnswered { partition, leader_epoch, message });
+            }
         }
     }
 

@@ -18,6 +18,7 @@ pub struct Downlink {
     mailbox: Mutex<ForFollower>,
     wake: Notify,
     is_closed: AtomicBool,
+    reads_tombstones: AtomicBool,
 }
 
 /// What a shard answers to a request to follow.
@@ -62,12 +63,22 @@ impl Downlink {
             mailbox: Mutex::default(),
             wake: Notify::new(),
             is_closed: AtomicBool::new(false),
+            reads_tombstones: AtomicBool::new(false),
         }
     }
 
     /// The broker at the other end.
     pub fn follower(&self) -> BrokerId {
         self.follower
+    }
+
+    /// The follower sent [`FollowerMessage::READS_TOMBSTONES`].
+    pub(crate) fn enable_tombstones(&self) {
+        self.reads_tombstones.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn reads_tombstones(&self) -> bool {
+        self.reads_tombstones.load(Ordering::Relaxed)
     }
 
     pub(super) fn answer(&self, answer: FollowAnswered) {

@@ -445,12 +445,11 @@ impl Partition {
     pub(super) fn write(&mut self, now: Now, tasks: &mut Vec<Task>) {
         self.trust();
         if self.core.config.cleanup.compacts() {
-            // Who follows does not know how far the others are.
-            let end = match &self.role {
-                Role::Leading(leading) => leading.machine().end_on_every_disk(),
-                Role::Following(_) | Role::Idle => Offset::ZERO,
-            };
-            self.core.log.tombstones_may_go_to(end);
+            match &mut self.role {
+                Role::Leading(leading) => leading.release_tombstones(&mut self.core),
+                Role::Following(following) => self.core.log.follow_tombstones_to(following.tombstones_to()),
+                Role::Idle => self.core.log.tombstones_may_go_to(Offset::ZERO),
+            }
         }
         match &mut self.role {
             Role::Leading(leading) => leading.write(&mut self.core, now, tasks),

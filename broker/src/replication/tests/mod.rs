@@ -2,6 +2,7 @@
 
 mod integrity;
 mod reassignment;
+mod tombstones;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -134,6 +135,8 @@ struct Cluster {
     deletion_grace: Duration,
     /// How often a round of reading the logs again begins.
     scrub_interval: Duration,
+    /// How often logs are compacted.
+    retention_interval: Duration,
     /// A follower further behind than this leaves the in-sync replicas.
     replica_lag: Duration,
     /// What each broker said to be suspect when it registered last.
@@ -153,6 +156,10 @@ impl Cluster {
     }
 
     async fn scrubbed_every(scrub_interval: Duration) -> Cluster {
+        Cluster::maintained_every(scrub_interval, ShardsOptions::RETENTION_INTERVAL).await
+    }
+
+    async fn maintained_every(scrub_interval: Duration, retention_interval: Duration) -> Cluster {
         let mut cluster = Cluster {
             metadata: SharedMetadata::new(),
             authority: Authority::create().expect("made"),
@@ -161,6 +168,7 @@ impl Cluster {
             starts: 0,
             deletion_grace: Duration::ZERO,
             scrub_interval,
+            retention_interval,
             // Not for a machine that is busy.
             replica_lag: PATIENCE,
             told_suspects: BTreeMap::new(),
@@ -205,7 +213,7 @@ impl Cluster {
             dir: PathBuf::from("/data/topics"),
             shards: 2,
             clock: Arc::new(SystemClock::new()),
-            retention_interval: ShardsOptions::RETENTION_INTERVAL,
+            retention_interval: self.retention_interval,
             deletion_grace: self.deletion_grace,
             replica_lag: self.replica_lag,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
@@ -358,8 +366,11 @@ fn batch(text: &str) -> Vec<u8> {
 }
 
 async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receiver<ProduceReply> {
+    send_batch(handle, batch(text), acks).await
+}
+
+async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mpsc::Receiver<ProduceReply> {
     let (reply, replies) = mpsc::channel(2);
-    let batch = batch(text);
     let permit = Arc::new(Semaphore::new(1 << 20)).acquire_many_owned(batch.len() as u32).await;
     let request = ProduceRequest {
         header: BatchHeader::check(&batch).expect("just built"),

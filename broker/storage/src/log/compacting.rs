@@ -66,6 +66,10 @@ pub(super) struct Compacting {
     written: Option<Box<Written>>,
     /// Tombstones below may go.
     tombstones_to: Offset,
+    /// The leader has dropped tombstones since this log last looked for some to drop.
+    is_behind_leader: bool,
+    /// The end of the last batch whose tombstones went, since the log was opened.
+    tombstones_gone_to: Offset,
     /// What could not be read.
     damage: Option<ReadError>,
 }
@@ -114,9 +118,10 @@ impl Log {
             && is_older(self.dirty_since(eligible.compacted), now, settings.lag_ms_max);
         let has_expired = eligible.count > 0
             && self.next_horizon().is_some_and(|at| at <= now)
-            && self.manifest.segments[eligible.count - 1]
-                .sealed
-                .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to);
+            && (std::mem::take(&mut self.compacting.is_behind_leader)
+                || self.manifest.segments[eligible.count - 1]
+                    .sealed
+                    .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
         if is_dirty || is_overdue || has_expired {
             self.compacting.wanted = Some((now, *settings));
             self.compacting.decided_at = now;
@@ -133,6 +138,18 @@ impl Log {
     /// that took away, and show it as soon as it led. Zero at first; to be told again whenever it changes, also to less.
     pub fn tombstones_may_go_to(&mut self, offset: Offset) {
         self.compacting.tombstones_to = offset;
+    }
+
+    /// The same for a follower, whose leader has dropped tombstones up to this offset. Each time the offset grows, that is worth
+    /// one compaction, also if nothing is dirty.
+    pub fn follow_tombstones_to(&mut self, offset: Offset) {
+        self.compacting.is_behind_leader |= offset > self.compacting.tombstones_to;
+        self.tombstones_may_go_to(offset);
+    }
+
+    /// How far tombstones were dropped since the log was opened.
+    pub fn tombstones_gone_to(&self) -> Offset {
+        self.compacting.tombstones_gone_to
     }
 
     /// When the first of the tombstones that stayed may go.
@@ -356,6 +373,7 @@ impl Log {
             self.compacting.is_cancelled = true;
             return None;
         }
+        self.compacting.tombstones_gone_to = self.tombstones_gone_to().max(written.tombstones_gone_to);
         let mut manifest = self.manifest.clone();
         // What is compacted behind the sources, if anything is, was not gone through this time.
         let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);

@@ -1,0 +1,60 @@
+//! Tombstones go on every replica, and on none before all have them.
+
+use quire_protocol::{Offset, PartitionIndex};
+
+use super::*;
+
+/// Appends a record, or a tombstone. Returns its offset.
+async fn put(handle: &PartitionHandle, key: &'static str, len: Option<usize>) -> Offset {
+    let mut builder = BatchBuilder::new(Compression::None);
+    let record =
+        Record { key: Some(key.into()), value: len.map(|len| vec![7; len].into()), ..Record::default() };
+    builder.push(&record, Timestamp(1)).expect("a small record fits");
+    let batch = Vec::from(builder.finish().expect("nothing to compress"));
+    let reply = send_batch(handle, batch, Acks::All).await.recv().await;
+    reply.expect("it is answered").expect("it is committed").base_offset
+}
+
+impl Cluster {
+    /// On how many running brokers compaction took away the batch at this offset.
+    fn dropped(&self, id: TopicPartition, offset: Offset) -> usize {
+        let has_dropped = |broker: &&Broker| {
+            let Ok(handle) = broker.shards.partitions().find_replica(id) else { return false };
+            let (reader, end) = (handle.reader(), Offset(offset.0 + 1));
+            reader.end_offset() > end && matches!(reader.chain_at(end, Residency::Any), Ok(None))
+        };
+        self.brokers.values().filter(has_dropped).count()
+    }
+
+    /// Appends until every running broker has dropped the batch at this offset.
+    async fn churn_until_dropped(&self, id: TopicPartition, offset: Offset) {
+        let churn = async {
+            while self.dropped(id, offset) < self.brokers.len() {
+                put(&self.leading(id).await, "other", Some(20_000)).await;
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(3 * PATIENCE, churn).await.expect("every replica drops it");
+    }
+}
+
+/// Followers kept every tombstone until they led.
+#[tokio::test]
+async fn followers_drop_tombstones_once_every_replica_has_them() {
+    let mut cluster = Cluster::maintained_every(Duration::from_secs(3600), Duration::from_millis(20)).await;
+    let config = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("delete.retention.ms", "0")];
+    let id = TopicPartition { topic: cluster.create("t", 1, &config).await, partition: PartitionIndex(0) };
+    let handle = cluster.leading(id).await;
+    put(&handle, "deleted", Some(1)).await;
+    let away = (cluster.leader(id).expect("it leads") + 1) % 3;
+    cluster.crash(away).await;
+    let tombstone = put(&handle, "deleted", None).await;
+    // The first compaction starts its time, and the second would drop it.
+    for _ in 0..2 {
+        cluster.churn_until_dropped(id, put(&handle, "other", Some(1)).await).await;
+    }
+    assert_eq!(cluster.dropped(id, tombstone), 0, "one replica has only the value");
+
+    cluster.start_broker(away).await;
+    cluster.churn_until_dropped(id, tombstone).await;
+}
