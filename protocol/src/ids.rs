@@ -1,11 +1,27 @@
 //! Identifiers and positions, each its own type so that no two are confused.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
 /// Names one topic for ever: a topic deleted and created again under the same name has a new id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TopicId(pub [u8; 16]);
+
+/// The order of the bytes, without a call to `memcmp`: shards look up a partition for every event.
+impl Ord for TopicId {
+    #[inline]
+    fn cmp(&self, other: &TopicId) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for TopicId {
+    #[inline]
+    fn partial_cmp(&self, other: &TopicId) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl TopicId {
     /// The broker's own metadata log, which is no user's topic.

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use quire_engine::mutant::Mutant;
 use quire_tests::chaos::is_left_out;
 use quire_tests::sim::mutants;
-use quire_tests::sim::world::{Coverage, Options, World};
+use quire_tests::sim::world::{Coverage, Options, World, outcome};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Seeds that the gate goes through, and that every run of the tests does.
 const SEEDS: u64 = 200;
@@ -17,10 +20,7 @@ const SWEEP_FROM: u64 = 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
 fn run(seed: u64) -> Coverage {
-    match World::new(Options::of(seed)).run() {
-        Ok((coverage, _)) => coverage,
-        Err(failure) => panic!("{failure}"),
-    }
+    outcome(seed).unwrap_or_else(|what| panic!("{what}\n`sweep {seed:#x}` prints the trace"))
 }
 
 #[test]

@@ -7,6 +7,8 @@ use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 
 /// Bytes looked at together when searching for the next intact frame.
 const SEARCH_WINDOW_BYTES: u64 = 256 * 1024;
+/// Zeros are skipped in blocks of this size (bytes).
+const BLOCK_BYTES: usize = 1024;
 /// Bytes that tell a damaged header from an intact one.
 const SEAL_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
 
@@ -58,7 +60,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
             return Ok(None);
         }
         let bytes = self.peek(frame::HEADER_LEN as u64)?;
-        let header = FrameHeader::parse(&bytes).map_err(|error| WalkError::Frame { position, error })?;
+        let header = FrameHeader::parse(bytes).map_err(|error| WalkError::Frame { position, error })?;
         self.step(&header)?;
         Ok(Some((position, header)))
     }
@@ -69,16 +71,15 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         if position >= self.end {
             return Ok(None);
         }
-        let mut bytes = self.peek(SEAL_LEN)?;
-        let mut checked = FrameHeader::check(seed, &bytes);
+        let mut checked = FrameHeader::check(seed, self.peek(SEAL_LEN)?);
         if let Err(FrameError::Short { need, .. }) = checked
             && position + need as u64 <= self.end
         {
-            bytes = self.peek(need as u64)?;
-            checked = FrameHeader::check(seed, &bytes);
+            checked = FrameHeader::check(seed, self.peek(need as u64)?);
         }
         let header = checked.map_err(|error| WalkError::Frame { position, error })?;
-        bytes.truncate(header.frame_len());
+        let start = (position - self.window_start) as usize;
+        let bytes = self.window.slice(start..start + header.frame_len());
         self.step(&header)?;
         Ok(Some((position, header, bytes)))
     }
@@ -89,7 +90,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
     }
 
     /// At least `len` bytes from here on, unless the end comes first.
-    fn peek(&mut self, len: u64) -> Result<Bytes, WalkError<B::Error>> {
+    fn peek(&mut self, len: u64) -> Result<&[u8], WalkError<B::Error>> {
         let wanted = (self.position + len).min(self.end);
         let window_end = self.window_start + self.window.len() as u64;
         if self.position < self.window_start || wanted > window_end {
@@ -97,7 +98,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
             self.window = self.source.bytes(self.position..end).map_err(WalkError::Read)?;
             self.window_start = self.position;
         }
-        Ok(self.window.slice((self.position - self.window_start) as usize..))
+        Ok(&self.window[(self.position - self.window_start) as usize..])
     }
 
     fn step(&mut self, header: &FrameHeader) -> Result<(), WalkError<B::Error>> {
@@ -143,7 +144,9 @@ pub(crate) fn end_of_content<B: FrameBytes>(source: &B, range: Range<u64>) -> Re
     while end > range.start {
         let start = end.saturating_sub(SEARCH_WINDOW_BYTES).max(range.start);
         let window = source.bytes(start..end)?;
-        if let Some(last) = window.iter().rposition(|byte| *byte != 0) {
+        let zeros: usize =
+            window.rchunks(BLOCK_BYTES).take_while(|block| is_zeros(block)).map(<[u8]>::len).sum();
+        if let Some(last) = window[..window.len() - zeros].iter().rposition(|byte| *byte != 0) {
             return Ok(Some(start + last as u64 + 1));
         }
         end = start;
@@ -167,10 +170,13 @@ fn frame_at<B: FrameBytes>(
 }
 
 fn magics(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
-    let first = frame::MAGIC[0];
-    bytes
-        .windows(frame::MAGIC.len())
-        .enumerate()
-        .filter(move |(_, window)| window[0] == first && **window == frame::MAGIC)
-        .map(|(at, _)| at)
+    let blocks = bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| !is_zeros(block));
+    let places = blocks.flat_map(|(number, block)| number * BLOCK_BYTES..number * BLOCK_BYTES + block.len());
+    places.filter(|at| bytes[*at..].first_chunk() == Some(&frame::MAGIC))
+}
+
+/// Most of what is searched is space that was allocated and never written.
+fn is_zeros(block: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    *block == ZEROS[..block.len()]
 }

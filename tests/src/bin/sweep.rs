@@ -11,6 +11,9 @@ use quire_engine::mutant::Mutant;
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::{Coverage, Options, World, outcome};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Within how many seeds a rule's absence has to be noticed.
 const SEEDS_TO_KILL_MAX: u64 = 500;
 
@@ -86,7 +89,7 @@ fn sweep(from: u64, count: u64) -> ExitCode {
                 failed += 1;
             }
         }
-        if (seed - from + 1).is_multiple_of(1000) {
+        if (seed - from + 1).is_multiple_of(100) {
             println!("{} seeds, {failed} failed", seed - from + 1);
         }
     }

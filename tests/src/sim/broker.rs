@@ -166,6 +166,7 @@ pub struct Copy {
 #[derive(Debug)]
 struct Held {
     shared: Arc<Shared>,
+    handle: PartitionHandle,
     told: Assignment,
     config: Arc<TopicConfig>,
 }
@@ -390,12 +391,12 @@ impl Running {
     /// A partition whose log is open.
     pub fn partition(&self, id: TopicPartition) -> Option<PartitionHandle> {
         let held = self.held.get(&id)?;
-        held.shared.is_open().then(|| PartitionHandle::of(Arc::clone(&held.shared)))
+        held.shared.is_open().then(|| held.handle.clone())
     }
 
-    /// Everything that is replicated here.
-    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> + '_ {
-        self.held.keys().copied()
+    /// The partitions whose logs are open, with their settings.
+    pub fn partitions(&self) -> impl Iterator<Item = (&PartitionHandle, &TopicConfig)> {
+        self.held.values().filter(|held| held.shared.is_open()).map(|held| (&held.handle, &*held.config))
     }
 
     /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
@@ -466,6 +467,7 @@ impl Running {
     /// Brings what the shard owns in line with the metadata.
     pub fn follow_metadata(&mut self, effects: &mut Vec<Effect>) {
         let image = Arc::clone(self.image());
+        self.topics = Arc::new(Topics::from_image(&image));
         let mut is_replicated = BTreeSet::new();
         for topic in image.topics() {
             for partition in &topic.partitions {
@@ -485,7 +487,11 @@ impl Running {
                         let (queue, _) = mpsc::channel(1);
                         let told = Arc::new(assignment.clone());
                         let shared = Arc::new(Shared::new(id, is_held, queue, told, Arc::clone(&config)));
-                        self.held.insert(id, Held { shared: Arc::clone(&shared), told: assignment, config });
+                        let handle = PartitionHandle::of(Arc::clone(&shared));
+                        self.held.insert(
+                            id,
+                            Held { shared: Arc::clone(&shared), handle, told: assignment, config },
+                        );
                         self.events.push(Event::Open(shared));
                     }
                 }

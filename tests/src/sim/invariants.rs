@@ -220,7 +220,7 @@ impl Invariants {
     /// Whether a write waits for its answer.
     pub fn has_open_writes(&self) -> bool {
         let is_open = |write: &Write| matches!(write, Write::Held | Write::Sent);
-        self.writes.values().any(is_open)
+        self.writes.values().rev().any(is_open)
     }
 
     /// A write was acknowledged to a producer whose sends to the partition are numbered by their values.
@@ -283,17 +283,26 @@ impl Invariants {
     }
 
     /// Looks at what changed in a broker's log; whether anything did.
-    pub fn look(&mut self, now: Time, broker: BrokerId, handle: &PartitionHandle) -> Result<bool, Violation> {
+    pub fn look(
+        &mut self,
+        now: Time,
+        broker: BrokerId,
+        handle: &PartitionHandle,
+        retention: Option<Duration>,
+    ) -> Result<bool, Violation> {
         let partition = handle.id();
         let truth = self.partitions.entry(partition).or_default();
-        let retention = handle.config().retention;
         truth.retention = truth.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
         let log = truth.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
-        if (log.start, known_end, log.high_watermark) == (start, end, high_watermark) {
-            return Ok(false);
+        // A log that was cut asks its leader before it grows again, so the same ends mean the same frames.
+        if (log.start, known_end) == (start, end) {
+            if std::mem::replace(&mut log.high_watermark, high_watermark) == high_watermark {
+                return Ok(false);
+            }
+            return truth.expose(broker, partition, handle.leader_epoch()).map(|()| true);
         }
         if start > log.start && handle.standing().is_leading {
             let deleted = truth.seen_at.range(..=start.0).next_back();
@@ -320,19 +329,22 @@ impl Invariants {
         self.truncations += u64::from(kept < log.frames.len());
         log.compared_to = log.compared_to.min(cut_at);
         log.frames.truncate(kept);
-        log.frames.retain(|frame| frame.end > start);
+        log.frames.drain(..log.frames.partition_point(|frame| frame.end <= start));
         log.start = start;
         let from = log.frames.last().map_or(start, |frame| frame.end);
-        let read = frames(broker, handle, from, end, truth.is_internal)?;
+        let read = frames(broker, handle, from, end)?;
         truth.is_damaged |= read.last().map_or(from, |(frame, _)| frame.end) < end;
-        for (frame, found) in read {
+        for (frame, batch) in read {
             let key = (frame.leader_epoch, frame.base.0);
-            if *truth.written.entry(key).or_insert(frame.chain) != frame.chain {
+            let known = truth.written.insert(key, frame.chain);
+            if known.is_some_and(|chain| chain != frame.chain) {
                 let (offset, leader_epoch) = (frame.base, frame.leader_epoch);
                 return Err(Violation::TwoBatches { broker, partition, offset, leader_epoch });
             }
-            for (at, value) in found.into_iter().enumerate() {
-                truth.values.insert((frame.base.0 + at as u64, frame.leader_epoch), value);
+            if known.is_none() && !truth.is_internal {
+                let found =
+                    values(&batch).map_err(|what| Violation::Unreadable { broker, partition, what })?;
+                truth.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
             }
             truth.seen_at.entry(frame.end.0).or_insert(now);
             log.frames.push(frame);
@@ -398,7 +410,9 @@ impl Invariants {
         leader_epoch: LeaderEpoch,
         knows: Offset,
     ) -> Result<(), Violation> {
-        let Some(truth) = self.partitions.get(&partition) else { return Ok(()) };
+        let Some(truth) = self.partitions.get(&partition).filter(|truth| knows.0 < truth.exposed) else {
+            return Ok(());
+        };
         let shown = truth.exposed_by_epoch.range(..leader_epoch).map(|(_, shown)| *shown).max().unwrap_or(0);
         // Without syncs a loss of power takes what was shown.
         match knows.0 < shown && truth.is_synced {
@@ -415,12 +429,15 @@ impl Invariants {
         for handle in logs {
             let reader = handle.reader();
             let is_internal = self.partitions.get(&handle.id()).is_some_and(|truth| truth.is_internal);
-            let read = frames(BrokerId(0), handle, reader.log_start(), reader.end_offset(), is_internal)?;
+            let read = frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
             if read.last().is_some_and(|(frame, _)| frame.end < reader.end_offset()) {
                 let what = format!("after {:?}", read.last().map(|(frame, _)| frame.end));
                 return Err(Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what });
             }
-            for (frame, found) in read {
+            for (frame, batch) in read.into_iter().filter(|_| !is_internal) {
+                let unreadable =
+                    |what| Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what };
+                let found = values(&batch).map_err(unreadable)?;
                 for (at, value) in found.into_iter().enumerate() {
                     let again = Offset(frame.base.0 + at as u64);
                     if let Some(offset) = seen.insert(value, again) {
@@ -488,12 +505,11 @@ impl Truth {
         let to = log.high_watermark;
         let first = log.frames.partition_point(|frame| frame.end <= log.compared_to);
         for frame in log.frames[first..].iter().take_while(|frame| frame.end <= to) {
-            let known = *self.committed.entry(frame.end.0).or_insert(*frame);
-            if known.chain != frame.chain && self.is_synced {
+            // What is not synced may be lost, and other records take its place.
+            let known = self.committed.insert(frame.end.0, *frame);
+            if known.is_some_and(|known| known.chain != frame.chain) && self.is_synced {
                 return Err(Violation::TwoHistories { broker, partition, end: frame.end });
             }
-            // What is not synced may be lost, and other records take its place.
-            self.committed.insert(frame.end.0, *frame);
         }
         log.compared_to = to;
         self.exposed = self.exposed.max(to.0);
@@ -514,14 +530,13 @@ fn agrees(handle: &PartitionHandle, frames: &[Frame]) -> bool {
     }
 }
 
-/// The frames of a log in a range, with their values, as far as they can be read.
+/// The frames of a log in a range, with their batches, as far as they can be read.
 fn frames(
     broker: BrokerId,
     handle: &PartitionHandle,
     from: Offset,
     end: Offset,
-    is_internal: bool,
-) -> Result<Vec<(Frame, Vec<Value>)>, Violation> {
+) -> Result<Vec<(Frame, bytes::Bytes)>, Violation> {
     let partition = handle.id();
     let mut found = Vec::new();
     let mut next = from;
@@ -537,22 +552,22 @@ fn frames(
         if slice.bytes == 0 {
             break;
         }
-        let mut bytes: bytes::Bytes = slice.frames.concat().into();
+        let mut bytes = joined(slice.frames);
         while !bytes.is_empty() {
             let header = FrameHeader::parse(&bytes).expect("a reader serves frames that it has checked");
             let frame = bytes.split_to(header.frame_len());
-            let unreadable = |what| Violation::Unreadable { broker, partition, what };
-            let values = match is_internal {
-                true => Vec::new(),
-                false => values(&frame.slice(HEADER_LEN..)).map_err(unreadable)?,
-            };
             if header.next_offset() > next {
-                found.push((Frame::of(&header), values));
+                found.push((Frame::of(&header), frame.slice(HEADER_LEN..)));
             }
         }
         next = slice.next_offset;
     }
     Ok(found)
+}
+
+/// Pieces as one; without a copy if there is only one.
+pub fn joined(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
+    if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }
 }
 
 /// What a batch's records say.

@@ -1,6 +1,7 @@
 //! What happens when: virtual time, and everything that is still to come, in one order that a seed repeats.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use quire_engine::Time;
@@ -10,12 +11,21 @@ use quire_engine::Time;
 pub struct Schedule<T> {
     now: Time,
     scheduled: u64,
-    coming: BTreeMap<(Time, u64), T>,
+    /// When, in which turn, and in which of the places. Things are large, and stay where they are.
+    coming: BinaryHeap<Reverse<(Time, u64, usize)>>,
+    places: Vec<Option<T>>,
+    free: Vec<usize>,
 }
 
 impl<T> Default for Schedule<T> {
     fn default() -> Schedule<T> {
-        Schedule { now: Time::ZERO, scheduled: 0, coming: BTreeMap::new() }
+        Schedule {
+            now: Time::ZERO,
+            scheduled: 0,
+            coming: BinaryHeap::new(),
+            places: Vec::new(),
+            free: Vec::new(),
+        }
     }
 }
 
@@ -32,19 +42,26 @@ impl<T> Schedule<T> {
 
     /// Has something happen at a moment, or now if that is past.
     pub fn at(&mut self, moment: Time, what: T) {
-        self.coming.insert((moment.max(self.now), self.scheduled), what);
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.places.push(None);
+            self.places.len() - 1
+        });
+        self.places[place] = Some(what);
+        self.coming.push(Reverse((moment.max(self.now), self.scheduled, place)));
         self.scheduled += 1;
     }
 
     /// What happens next, if that is not after `until`; time has passed then.
     pub fn next(&mut self, until: Time) -> Option<T> {
-        let (&(moment, _), _) = self.coming.first_key_value()?;
+        let Reverse((moment, _, place)) = *self.coming.peek()?;
         if moment > until {
             self.now = self.now.max(until);
             return None;
         }
         self.now = moment;
-        self.coming.pop_first().map(|(_, what)| what)
+        self.coming.pop();
+        self.free.push(place);
+        self.places[place].take()
     }
 }
 

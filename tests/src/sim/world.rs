@@ -30,7 +30,7 @@ use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Proposals};
 use quire_protocol::{BrokerId, LeaderEpoch, Timestamp, TopicPartition};
 
-use super::broker::{Broker, Copy, Purpose, Wire};
+use super::broker::{Broker, Copy, Purpose, Running, Wire};
 use super::desk::GroupAnswer;
 use super::dice::Dice;
 use super::invariants::{Invariants, Violation};
@@ -219,21 +219,14 @@ impl Coverage {
 #[derive(Debug)]
 pub struct Failure {
     seed: u64,
-    violation: Violation,
+    what: String,
     /// The last lines of the trace.
     pub trace: String,
 }
 
-impl Failure {
-    /// What did not hold, without the trace.
-    pub fn what(&self) -> String {
-        self.violation.to_string()
-    }
-}
-
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}seed {:#x}: {}", self.trace, self.seed, self.violation)
+        write!(f, "{}seed {:#x}: {}", self.trace, self.seed, self.what)
     }
 }
 
@@ -242,15 +235,8 @@ impl fmt::Display for Failure {
 /// # Errors
 /// The invariant that did not hold, or the assertion of a machine that failed.
 pub fn outcome(seed: u64) -> Result<Coverage, String> {
-    match panic::catch_unwind(AssertUnwindSafe(|| World::new(Options::of(seed)).run())) {
-        Ok(Ok((coverage, _))) => Ok(coverage),
-        Ok(Err(failure)) => Err(failure.what()),
-        Err(panic) => {
-            let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-            Err(text.unwrap_or_else(|| "an assertion".to_owned()))
-        }
-    }
+    let mut world = World::new(Options::of(seed));
+    world.run_catching().map(|()| world.coverage)
 }
 
 /// A broker's process, as whoever means it names it.
@@ -425,7 +411,8 @@ pub struct World {
     schedule: Schedule<Happening>,
     network: Network<Wire>,
     dice: Dice,
-    trace: Trace,
+    /// Kept only on request, because a seed repeats its run.
+    trace: Option<Trace>,
     quorum: Quorum<Entry>,
     /// Everything committed, and up to where.
     metadata: (Proposals, Index),
@@ -492,7 +479,7 @@ impl World {
             options,
             schedule: Schedule::default(),
             dice,
-            trace: Trace::default(),
+            trace: None,
             controllers,
             brokers,
             missed: BTreeMap::new(),
@@ -519,15 +506,28 @@ impl World {
         }
     }
 
-    /// Runs to the end.
+    /// Runs to the end, with a trace. [`outcome`] is faster.
     ///
     /// # Errors
     /// The first invariant that did not hold.
     pub fn run(mut self) -> Result<(Coverage, blake3::Hash), Box<Failure>> {
-        match self.run_through() {
-            Ok(()) => Ok((self.coverage, self.trace.digest())),
-            Err(violation) => {
-                Err(Box::new(Failure { seed: self.options.seed, violation, trace: self.trace.tail(20_000) }))
+        self.trace = Some(Trace::default());
+        let ran = self.run_catching();
+        let trace = self.trace.unwrap_or_default();
+        match ran {
+            Ok(()) => Ok((self.coverage, trace.digest())),
+            Err(what) => Err(Box::new(Failure { seed: self.options.seed, what, trace: trace.tail(20_000) })),
+        }
+    }
+
+    /// A failed assertion of the product is a failure like a violated invariant.
+    fn run_catching(&mut self) -> Result<(), String> {
+        match panic::catch_unwind(AssertUnwindSafe(|| self.run_through())) {
+            Ok(ran) => ran.map_err(|violation| violation.to_string()),
+            Err(panic) => {
+                let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+                let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+                Err(text.unwrap_or_else(|| "an assertion".to_owned()))
             }
         }
     }
@@ -603,8 +603,9 @@ impl World {
     }
 
     fn say(&mut self, what: fmt::Arguments<'_>) {
-        let now = self.schedule.now();
-        self.trace.say(now, what);
+        if let Some(trace) = &mut self.trace {
+            trace.say(self.schedule.now(), what);
+        }
     }
 
     /// Something that concerns a process; `None` if that is gone, or paused and will take it later.
@@ -705,7 +706,7 @@ impl World {
     /// Whoever may be elected has everything that was ever committed, on its disk.
     fn check_members(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image();
-        for (id, broker) in &mut self.brokers {
+        for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
             let ends = |partition| broker.running.as_ref().and_then(|running| running.ends(partition));
             let lacks = |partition| {
                 let exposed = self.invariants.exposed(partition);
@@ -731,22 +732,21 @@ impl World {
                 let exposed = self.invariants.exposed(partition);
                 for id in known.in_sync.iter().chain(&known.eligible) {
                     let broker = &self.brokers[id];
-                    let epoch = image.broker(*id).map(|known| known.epoch);
                     let ends = match &broker.running {
-                        // What this process has to say against itself it says when it registers.
-                        Some(running) if running.registration.is_none() || running.registration != epoch => {
-                            None
-                        }
-                        Some(running) if running.is_suspect(partition) => None,
                         Some(running) => running.ends(partition),
-                        None if is_synced => broker.left.get(&partition).copied(),
-                        None => None,
+                        None => broker.left.get(&partition).copied().filter(|_| is_synced),
                     };
-                    let Some(ends) = ends.filter(|_| !broker.unnoticed.contains(&partition)) else {
-                        continue;
-                    };
+                    let Some(ends) = ends else { continue };
                     let end = if is_synced { ends.durable_end } else { ends.log_end };
-                    if end.0 < exposed {
+                    // A process reports its suspect logs when it registers.
+                    let is_trusted = |running: &Running| {
+                        image.broker(*id).is_some_and(|known| running.registration == Some(known.epoch))
+                            && !running.is_suspect(partition)
+                    };
+                    if end.0 < exposed
+                        && broker.running.as_ref().is_none_or(is_trusted)
+                        && !broker.unnoticed.contains(&partition)
+                    {
                         return Err(Violation::Lacks { broker: *id, partition, end, exposed });
                     }
                 }

@@ -13,10 +13,12 @@ mod fault;
 mod inode;
 mod names;
 mod rng;
+mod sectors;
 #[cfg(test)]
 mod tests;
 mod trace;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -450,7 +452,10 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
-        let bytes = slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat();
+        let bytes = match slices {
+            [one] => Cow::Borrowed(&**one),
+            _ => Cow::Owned(slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat()),
+        };
         let len = bytes.len() as u64;
         let mut state = self.writable_state()?;
         let step = state.begin()?;

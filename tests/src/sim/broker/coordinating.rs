@@ -6,12 +6,12 @@ use std::time::Duration;
 use quire_broker::simulation::{Event, Now};
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
-use quire_engine::group::{GroupRefusal, GroupSettings, Request, Topics};
+use quire_engine::group::{GroupRefusal, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, TopicPartition};
 
 use super::super::desk::{Desk, Want};
 use super::super::ledger::partition_of;
-use super::{Effect, Running};
+use super::{Effect, Held, Running};
 
 /// How often a member says that it is there.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,8 +42,7 @@ impl Running {
         let is_over = self.desks.keys().any(|id| !self.held.contains_key(id));
         let mut own = self.held.iter().filter(|(id, held)| id.topic == topic && held.shared.is_open());
         is_over
-            || own.any(|(id, _)| {
-                let handle = self.partition(*id).expect("it is open");
+            || own.any(|(id, Held { handle, .. })| {
                 self.desks.get(id).is_none_or(|desk| desk.is_stirred(handle.leadership()))
             })
     }
@@ -52,10 +51,6 @@ impl Running {
     pub fn coordinate(&mut self, now: Now, effects: &mut Vec<Effect>) -> Option<Time> {
         let image = Arc::clone(self.metadata.image());
         let topic = image.topic_named(OFFSETS_TOPIC)?.id;
-        let topics = Topics::from_image(&image);
-        if *self.topics != topics {
-            self.topics = Arc::new(topics);
-        }
         let mut deadline = None;
         let over: Vec<TopicPartition> =
             self.desks.keys().copied().filter(|id| !self.held.contains_key(id)).collect();

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_broker::simulation::{
-    Downlink, Event, Feed, Next, PartitionHandle, ProduceRequest, Requests, admit, split,
-};
+use quire_broker::simulation::{Downlink, Event, Feed, Next, ProduceRequest, Requests, admit, split};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
@@ -14,6 +12,7 @@ use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_storage::ReadError;
 use tokio::sync::mpsc;
 
+use super::super::invariants::joined;
 use super::super::network::{End, StreamId};
 use super::{Downstream, Effect, Producing, Running, Upstream, Wire};
 
@@ -46,14 +45,14 @@ impl Running {
         for (stream, down) in &mut self.downs {
             down.feed.take(|id| {
                 let held = held.get(&id).filter(|held| held.shared.is_open())?;
-                Some(PartitionHandle::of(Arc::clone(&held.shared)))
+                Some(held.handle.clone())
             });
             while let Some(next) = down.feed.next() {
                 let mut next = Some(next);
                 while let Some(now) = next.take() {
                     match now {
                         Next::Send { message, frames } => {
-                            let frames = frames.concat().into();
+                            let frames = joined(frames);
                             let message = Wire::ToFollower(message, frames);
                             effects.push(Effect::Send(*stream, End::Opener, message));
                         }

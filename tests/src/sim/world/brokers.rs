@@ -1,5 +1,6 @@
 //! What happens to brokers: rounds, tasks, streams, heartbeats, and the metadata they follow.
 
+use std::fmt;
 use std::time::Duration;
 
 use quire_broker::simulation::{Event, ScrubStep, Task};
@@ -127,17 +128,16 @@ impl World {
         let now = self.schedule.now();
         let Some(running) = &self.brokers[&id].running else { return Ok(()) };
         let internal = self.metadata.0.image().topic_named(OFFSETS_TOPIC).map(|topic| topic.id);
-        let partitions: Vec<_> =
-            running.partitions().filter_map(|partition| running.partition(partition)).collect();
-        for handle in partitions {
+        let mut say = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.say(now, what));
+        for (handle, config) in running.partitions() {
             let partition = handle.id();
-            if self.invariants.look(now, id, &handle)? {
+            if self.invariants.look(now, id, handle, config.retention)? {
                 if Some(partition.topic) == internal {
-                    self.ledger.look(&handle)?;
+                    self.ledger.look(handle)?;
                 }
                 let reader = handle.reader();
                 let (start, end, high) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
-                self.say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
+                say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
             }
             let standing = handle.standing();
             // One whose disk was put back unnoticed leads until a follower reports it.
@@ -150,7 +150,7 @@ impl World {
                 self.coverage.elections += 1;
                 self.coverage.elections_under_way += u64::from(self.invariants.has_open_writes());
                 let (epoch, end) = (standing.leader_epoch, handle.reader().end_offset());
-                self.say(format_args!("broker {id}: leads {partition} in epoch {epoch} from {end}"));
+                say(format_args!("broker {id}: leads {partition} in epoch {epoch} from {end}"));
             }
         }
         Ok(())

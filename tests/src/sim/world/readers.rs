@@ -14,7 +14,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartitio
 use quire_storage::{ReadError, Residency};
 
 use super::super::broker::{Effect, Running};
-use super::super::invariants::{Frame, Violation};
+use super::super::invariants::{Frame, Violation, joined};
 use super::super::network::Node;
 use super::{Happening, World, node};
 
@@ -207,7 +207,7 @@ impl Running {
             };
         }
         match reader.read(ask.from, PIECE_BYTES, high, Residency::Any) {
-            Ok(slice) => Piece::Frames(frames_of(slice.frames.concat().into())),
+            Ok(slice) => Piece::Frames(frames_of(joined(slice.frames))),
             Err(error) => {
                 if let ReadError::Corrupt { .. } = &error {
                     let (partition, what) = (ask.partition, error.to_string());

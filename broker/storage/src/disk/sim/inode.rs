@@ -1,30 +1,25 @@
 //! One file of the simulated disk: what the page cache shows, and what the device holds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::Survival;
 use super::rng::Rng;
+use super::sectors::{SECTOR_LEN, Sector, Sectors};
 
-/// What a device writes whole or not at all (bytes).
-const SECTOR_LEN: usize = 512;
-
-type Sector = Arc<[u8; SECTOR_LEN]>;
-
-/// A file's content. Sectors that are in no map are zeros.
+/// A file's content. Sectors that were never written are zeros.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inode {
     /// Length that reads see (bytes).
     len: u64,
     /// What reads see: the page cache.
-    cached: BTreeMap<u64, Sector>,
+    cached: Sectors,
     /// Length that the device knows (bytes).
     stored_len: u64,
     /// What the device holds.
-    stored: BTreeMap<u64, Sector>,
+    stored: Sectors,
     /// Every content a sector had since it was last clean, in write order: the device may hold any of them.
-    dirty: BTreeMap<u64, Vec<(WriteOrder, Sector)>>,
+    dirty: Vec<Version>,
     /// Every length the file had since its length was last clean.
     dirty_lens: Vec<(WriteOrder, u64)>,
     /// Sectors that have no place on the device since a write-back failed. The file system takes them for written: whatever is
@@ -38,6 +33,14 @@ pub(super) struct Inode {
     is_failure_told: bool,
     /// Bytes that the device can not read.
     unreadable: Vec<Range<u64>>,
+}
+
+/// The content that one write gave a sector.
+#[derive(Debug, Clone)]
+struct Version {
+    number: u64,
+    order: WriteOrder,
+    sector: Sector,
 }
 
 /// Counts sector writes and length changes over the whole disk.
@@ -65,8 +68,8 @@ impl Inode {
         }
         for (number, within, part) in sectors(&range) {
             let to = &mut buf[part];
-            match self.cached.get(&number) {
-                Some(sector) => to.copy_from_slice(&sector[within]),
+            match self.cached.get(number) {
+                Some(sector) => to.copy_from_slice(&sector.bytes()[within]),
                 None => to.fill(0),
             }
         }
@@ -76,11 +79,11 @@ impl Inode {
     pub(super) fn write(&mut self, position: u64, bytes: &[u8], order: &mut WriteOrder) {
         let range = position..position + bytes.len() as u64;
         for (number, within, part) in sectors(&range) {
-            let sector = self.cached.entry(number).or_insert_with(zeros);
-            Arc::make_mut(sector)[within].copy_from_slice(&bytes[part]);
+            let sector = self.cached.entry(number);
+            sector.write(within, &bytes[part]);
             let written = order.next();
             if !self.misplaced.contains(&number) {
-                self.dirty.entry(number).or_default().push((written, Arc::clone(sector)));
+                self.dirty.push(Version { number, order: written, sector: sector.clone() });
             }
         }
         if !bytes.is_empty() {
@@ -98,7 +101,9 @@ impl Inode {
 
     /// A successful sync.
     pub(super) fn sync(&mut self) {
-        self.store_dirty(|versions| versions.last().cloned());
+        for version in self.dirty.drain(..) {
+            *self.stored.entry(version.number) = version.sector;
+        }
         self.dirty_lens.clear();
         self.stored_len = self.len;
     }
@@ -110,9 +115,10 @@ impl Inode {
         self.is_diverged = true;
         self.failures += 1;
         self.is_failure_told = false;
-        let dirty: Vec<u64> = self.dirty.keys().copied().collect();
+        let dirty: Vec<u64> = self.dirty.iter().map(|version| version.number).collect();
         self.store_dirty(|versions| versions.last().filter(|_| rng.coin()).cloned());
-        self.misplaced.extend(dirty.into_iter().filter(|number| !self.stored.contains_key(number)));
+        self.misplaced
+            .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect());
     }
 
     /// What a handle opened now has been told of: all, but for a last failure that nobody was told of yet.
@@ -131,9 +137,9 @@ impl Inode {
 
     /// Clean sectors leave the page cache: reads see what the device holds.
     pub(super) fn evict(&mut self) {
-        self.cached.retain(|number, _| self.dirty.contains_key(number));
-        for (number, sector) in &self.stored {
-            self.cached.entry(*number).or_insert_with(|| Arc::clone(sector));
+        let cached = std::mem::replace(&mut self.cached, self.stored.clone());
+        for Version { number, .. } in &self.dirty {
+            *self.cached.entry(*number) = cached.get(*number).cloned().unwrap_or_default();
         }
     }
 
@@ -157,7 +163,8 @@ impl Inode {
         }
         self.dirty_lens.clear();
         self.len = self.stored_len;
-        self.cut_stored();
+        // What lies behind the end reads as zeros when the file grows again.
+        self.stored.truncate(self.stored_len);
         self.cached = self.stored.clone();
         self.misplaced.clear();
         self.is_diverged = false;
@@ -167,10 +174,10 @@ impl Inode {
     pub(super) fn flip(&mut self, position: u64, bit: u8) {
         let (number, within) = (position / SECTOR_LEN as u64, (position % SECTOR_LEN as u64) as usize);
         for sectors in [&mut self.cached, &mut self.stored] {
-            Arc::make_mut(sectors.entry(number).or_insert_with(zeros))[within] ^= 1 << bit;
+            sectors.entry(number).bytes_mut()[within] ^= 1 << bit;
         }
-        for (_, sector) in self.dirty.get_mut(&number).into_iter().flatten() {
-            Arc::make_mut(sector)[within] ^= 1 << bit;
+        for version in self.dirty.iter_mut().filter(|version| version.number == number) {
+            version.sector.bytes_mut()[within] ^= 1 << bit;
         }
     }
 
@@ -184,13 +191,13 @@ impl Inode {
 
     /// The device went through the writes in order, and got this far.
     fn keep_prefix(&mut self, rng: &mut Rng) {
-        let orders = self.dirty.values().flatten().map(|(order, _)| *order);
+        let orders = self.dirty.iter().map(|version| version.order);
         let orders: Vec<_> = orders.chain(self.dirty_lens.iter().map(|(order, _)| *order)).collect();
         let (Some(first), Some(last)) = (orders.iter().min(), orders.iter().max()) else {
             return;
         };
         let cut = WriteOrder(first.0 - 1 + rng.below(last.0 - first.0 + 2));
-        self.store_dirty(|versions| versions.iter().rev().find(|(order, _)| *order <= cut).cloned());
+        self.store_dirty(|versions| versions.iter().rev().find(|version| version.order <= cut).cloned());
         if let Some((_, len)) = self.dirty_lens.iter().rev().find(|(order, _)| *order <= cut) {
             self.stored_len = *len;
         }
@@ -210,25 +217,12 @@ impl Inode {
     }
 
     /// Moves of each dirty sector the version that `choose` gives to the device.
-    fn store_dirty(
-        &mut self,
-        mut choose: impl FnMut(&[(WriteOrder, Sector)]) -> Option<(WriteOrder, Sector)>,
-    ) {
-        for (number, versions) in std::mem::take(&mut self.dirty) {
-            if let Some((_, sector)) = choose(&versions) {
-                self.stored.insert(number, sector);
-            }
+    fn store_dirty(&mut self, mut choose: impl FnMut(&[Version]) -> Option<Version>) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.sort_by_key(|version| version.number);
+        for version in dirty.chunk_by(|one, next| one.number == next.number).filter_map(&mut choose) {
+            *self.stored.entry(version.number) = version.sector;
         }
-    }
-
-    /// Forgets what the device holds behind the file's end: it reads as zeros when the file grows again.
-    fn cut_stored(&mut self) {
-        let (last, within) =
-            (self.stored_len / SECTOR_LEN as u64, (self.stored_len % SECTOR_LEN as u64) as usize);
-        if let Some(sector) = self.stored.get_mut(&last) {
-            Arc::make_mut(sector)[within..].fill(0);
-        }
-        self.stored.split_off(&(last + 1));
     }
 }
 
@@ -241,8 +235,4 @@ fn sectors(range: &Range<u64>) -> impl Iterator<Item = (u64, Range<usize>, Range
         let within = (from - number * len) as usize..(to - number * len) as usize;
         (number, within, (from - start) as usize..(to - start) as usize)
     })
-}
-
-fn zeros() -> Sector {
-    Arc::new([0; SECTOR_LEN])
 }

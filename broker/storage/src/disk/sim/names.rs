@@ -1,6 +1,6 @@
 //! The simulated disk's directories: what is seen, and what a loss of power leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,13 +11,13 @@ use super::rng::Rng;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InodeId(pub(super) u64);
 
-/// Every name on the disk. The root, `/` and the empty path, is always there.
+/// Every name on the disk. The root, `/` and the empty path, is always there. No result depends on the order of the maps.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
     /// What everyone sees.
-    live: BTreeMap<PathBuf, Entry>,
+    live: HashMap<PathBuf, Entry>,
     /// What survives a loss of power for certain.
-    stored: BTreeMap<PathBuf, Entry>,
+    stored: HashMap<PathBuf, Entry>,
     /// What was done since, in order.
     pending: Vec<Pending>,
 }
@@ -67,7 +67,9 @@ impl Names {
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.check_dir(dir)?;
         let names = self.children(dir).filter_map(|path| path.file_name()?.to_str());
-        Ok(names.map(str::to_owned).collect())
+        let mut names: Vec<_> = names.map(str::to_owned).collect();
+        names.sort_unstable();
+        Ok(names)
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -132,7 +134,7 @@ impl Names {
             }
         }
         // A directory that is lost takes along what is in it, however synced. Parents sort before children.
-        for (path, entry) in std::mem::take(&mut self.stored) {
+        for (path, entry) in BTreeMap::from_iter(std::mem::take(&mut self.stored)) {
             let dir = parent(&path);
             if is_root(dir) || self.stored.get(dir) == Some(&Entry::Dir) {
                 self.stored.insert(path, entry);
@@ -197,7 +199,7 @@ impl Change {
 }
 
 /// Makes a change, unless what it builds on is not there: then it is lost with that.
-fn apply(names: &mut BTreeMap<PathBuf, Entry>, change: &Change) {
+fn apply(names: &mut HashMap<PathBuf, Entry>, change: &Change) {
     match change {
         Change::Add { path, entry } => {
             names.entry(path.clone()).or_insert(*entry);
