@@ -418,9 +418,13 @@ impl Log {
         }
     }
 
-    /// Whether the next checkpoint is near and the owner knows more of the producers than it told.
+    /// Whether the next checkpoint is near and the owner knows more of the producers than it told. A snapshot that waits is replaced only
+    /// by one that the checkpoint can store, because each costs time and under load the newest is never durable.
     pub fn wants_producers(&self) -> bool {
-        self.producers_told_to < self.tail.next_offset && self.is_checkpoint_near()
+        let is_storable = self.upkeep.is_checkpoint_due && self.durable.next_offset == self.tail.next_offset;
+        self.producers_told_to < self.tail.next_offset
+            && self.is_checkpoint_near()
+            && (self.producers.is_none() || is_storable)
     }
 
     /// What the owner knows of the producers at the log's end, for the next checkpoint after all of it is durable, or for

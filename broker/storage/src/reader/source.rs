@@ -19,8 +19,8 @@ use crate::recovery;
 use crate::segment::Segment;
 use crate::shared::Shared;
 
-/// Bytes of older data read at once to find a frame (bytes): about one index interval.
-const HEAP_WINDOW_BYTES: u64 = 16 * 1024;
+/// Bytes read at once to find a frame: about one index interval. Of a map too, because the kernel walks every page that is asked for.
+const WINDOW_BYTES: u64 = 16 * 1024;
 
 const ENDS_EARLY: &str = "the segment ends before this offset";
 
@@ -158,7 +158,9 @@ impl<'a> Source<'a> {
     fn take(&self, start: u64, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice, ReadError> {
         let want = max_bytes.max(frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
         let mut bytes = self.bytes(start..(start + want).min(self.end))?;
-        if let Err(FrameError::Short { need, .. }) = FrameHeader::check(self.shared.seed, &bytes)
+        // A first frame that is there whole is checked once, with the others.
+        if FrameHeader::parse(&bytes).is_ok_and(|first| first.frame_len() > bytes.len())
+            && let Err(FrameError::Short { need, .. }) = FrameHeader::check(self.shared.seed, &bytes)
             && start + need as u64 <= self.end
         {
             bytes = self.bytes(start..start + need as u64)?;
@@ -272,10 +274,7 @@ impl<'a> Source<'a> {
     }
 
     fn walk(&self, start: u64) -> Walk<'_, Self> {
-        // Of a map any length costs the same.
-        let is_mapped = start >= self.recent_from && self.map.is_some();
-        let window_len = if is_mapped { u64::MAX } else { HEAP_WINDOW_BYTES };
-        Walk::new(self, start..self.end, window_len)
+        Walk::new(self, start..self.end, WINDOW_BYTES)
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {

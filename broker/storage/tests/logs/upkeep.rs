@@ -292,3 +292,25 @@ fn a_checkpoint_that_recovery_had_no_room_for_is_written_on_request() {
     harness.log.request_checkpoint();
     assert_eq!(harness.log.next_job(NO_SYNC).expect("a checkpoint is due").kind(), JobKind::Checkpoint);
 }
+
+/// A log under load always has a tail that is not durable. It asked for a snapshot after each append, and stored none of them.
+#[test]
+fn a_busy_log_asks_for_one_snapshot_of_its_producers_a_checkpoint_and_stores_it() {
+    let options = LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 10_000, ..options() };
+    let mut harness = Harness::new(SimDisk::new(1), options);
+    let mut asked = 0;
+    for _ in 0..100 {
+        let sync = harness.log.next_job(SYNC).map(Job::run);
+        if let Some(done) = sync {
+            harness.log.complete(done);
+        }
+        harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
+        if harness.log.wants_producers() {
+            asked += 1;
+            harness.log.keep_producers("known".into());
+        }
+        harness.settle(NO_SYNC);
+    }
+    assert!((2..=4).contains(&asked), "{asked} snapshots for about 26,000 bytes");
+    assert!(harness.log.reader().producers().expect("readable").is_some_and(|stored| stored.covers.0 > 50));
+}
