@@ -102,7 +102,7 @@ pub use net::sockets::Sockets;
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;
 pub use tls::certificates::CertificatesError;
-pub use tls::clients::TlsError;
+pub use tls::issuers::TlsError;
 pub use tls::token::{Fingerprint, InvalidToken, JoinToken};
 
 /// A broker that serves.
@@ -197,9 +197,9 @@ impl Broker {
         self.running.kafka_address()
     }
 
-    /// What a first client needs; it is kept in the data directory.
+    /// What a first client needs; it is kept in the data directory, and renewed there.
     pub fn credentials(&self) -> ClientCredentials {
-        self.running.credentials().clone()
+        self.running.credentials()
     }
 
     /// The cluster's id, 32 hexadecimal digits.

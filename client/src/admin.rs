@@ -4,6 +4,7 @@ mod cluster;
 mod groups;
 mod logs;
 mod trim;
+mod users;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,8 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
+
+pub use users::{Authority, User};
 
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,

@@ -3,6 +3,7 @@
 //! A [`Link`] is the way to one broker. While the pause after a failed attempt lasts its circuit is open: whoever asks
 //! gets the last failure at once, so that a dead broker costs its callers nothing.
 
+mod renewal;
 mod staggered;
 
 use std::collections::HashMap;
@@ -20,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::config::{Address, ClientConfig};
 use crate::error::Error;
+use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
 use crate::transport::{ConnectError, Transport};
@@ -138,6 +140,7 @@ impl Link {
             Ok(connection) => {
                 circuit.retry.succeeded();
                 let connection = Arc::new(connection);
+                renewal::start(&connection, &self.transport).await;
                 *lock(&self.current) = Some(Arc::clone(&connection));
                 Ok(connection)
             }
@@ -179,15 +182,9 @@ impl Link {
         let address: Arc<str> = self.address.to_string().into();
         let connected = self.transport.connect(&self.address, remote).await;
         let quic = connected.map_err(|error| connect_error(&address, error))?;
-        let hello = request::Body::Hello(control::HelloRequest {
-            version_min: PROTOCOL_VERSION,
-            version_max: PROTOCOL_VERSION,
-            client_name: self.config.client_name.chars().take(100).collect(),
-            client_version: env!("CARGO_PKG_VERSION").into(),
-        });
         // The broker verifies this side's certificate only after this side sees the handshake done, so that its
         // refusal arrives here.
-        let greeting = match exchange(&quic, &address, hello).await? {
+        let greeting = match exchange(&quic, &address, renewal::hello(&self.config)).await? {
             response::Body::Hello(greeting) => greeting,
             _ => {
                 return Err(Error::Protocol {
@@ -249,6 +246,11 @@ impl Brokers {
             addresses: Mutex::default(),
             answered: Mutex::default(),
         }
+    }
+
+    /// With the newest certificate.
+    pub(crate) fn profile(&self) -> Profile {
+        self.transport.profile()
     }
 
     pub(crate) fn config(&self) -> &ClientConfig {

@@ -129,11 +129,11 @@ mod streams;
 mod transport;
 
 pub use admin::{
-    Acl, AclOperation, Admin, Broker, BrokerState, BrokerStatus, ClusterDescription, ClusterReport,
-    ClusterStatus, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState,
-    GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove, ProgressLog,
-    RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDescription, TopicSummary,
-    UnwritableBroker, WrongClock,
+    Acl, AclOperation, Admin, Authority, Broker, BrokerState, BrokerStatus, ClusterDescription,
+    ClusterReport, ClusterStatus, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
+    GroupState, GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove,
+    ProgressLog, RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDescription, TopicSummary,
+    UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use clock::now;

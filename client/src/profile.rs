@@ -11,6 +11,7 @@
 
 mod fields;
 mod pem;
+mod renewed;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,6 +55,7 @@ pub struct Profile {
 struct Origin {
     file: Option<PathBuf>,
     lines: BTreeMap<&'static str, usize>,
+    on_renewal: Option<renewed::Callback>,
 }
 
 impl PartialEq for Origin {
@@ -196,7 +198,7 @@ impl Profile {
             authority: take("authority").unwrap_or_default(),
             certificate: take("certificate").unwrap_or_default(),
             key: take("key").unwrap_or_default(),
-            origin: Origin { file: Some(path.into()), lines },
+            origin: Origin { file: Some(path.into()), lines, on_renewal: None },
         };
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
             return Err(profile.invalid("address", &format!("is not valid: {why}")));
@@ -207,14 +209,18 @@ impl Profile {
         Ok(profile)
     }
 
+    /// The text of its file. It holds the key.
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).expect("a profile consists of strings")
+    }
+
     /// Writes the profile into this file, readable by its owner alone; replaces what is there, whole or not at all.
     ///
     /// # Errors
     /// If the folder can not be made or the file not written.
     pub fn save(&self, path: &Path) -> Result<(), ProfileError> {
-        let text = toml::to_string(self)
-            .map_err(|e| ProfileError::Invalid { path: Some(path.into()), why: e.to_string() })?;
-        replace_private(path, &text).map_err(|e| ProfileError::File { path: path.into(), why: e.to_string() })
+        replace_private(path, &self.to_toml())
+            .map_err(|e| ProfileError::File { path: path.into(), why: e.to_string() })
     }
 
     /// Writes the profile into the user's configuration folder under this name, and returns its file.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{
@@ -25,7 +26,8 @@ use crate::sockets::Sockets;
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
 pub(crate) struct Transport {
-    settings: quinn::ClientConfig,
+    /// Both are replaced when the certificate is renewed.
+    settings: ArcSwap<(Profile, quinn::ClientConfig)>,
     server_name: Option<String>,
     sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
@@ -34,16 +36,24 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Transport, Error> {
-        let tls = quic_config(tls_config(profile, config.cipher)?)?;
-        let mut settings = quinn::ClientConfig::new(Arc::new(tls));
-        settings.transport_config(Arc::new(transport_config(config.idle_timeout)));
         Ok(Transport {
-            settings,
+            settings: ArcSwap::from_pointee((profile.clone(), settings(profile, config)?)),
             server_name: profile.expected_server_name().map(str::to_owned),
             sockets: config.sockets.clone(),
             v4: Mutex::new(None),
             v6: Mutex::new(None),
         })
+    }
+
+    /// With the newest certificate.
+    pub(crate) fn profile(&self) -> Profile {
+        self.settings.load().0.clone()
+    }
+
+    /// Connects with this profile's certificates from now on.
+    pub(crate) fn replace(&self, profile: &Profile, config: &ClientConfig) -> Result<(), Error> {
+        self.settings.store(Arc::new((profile.clone(), settings(profile, config)?)));
+        Ok(())
     }
 
     /// Shakes hands with whoever listens at `remote`, which `address` led to.
@@ -55,7 +65,7 @@ impl Transport {
         let endpoint = self.endpoint(remote).map_err(ConnectError::Socket)?;
         let name = self.server_name.clone().unwrap_or_else(|| default_server_name(address));
         let connecting = endpoint
-            .connect_with(self.settings.clone(), remote, &name)
+            .connect_with(self.settings.load().1.clone(), remote, &name)
             .map_err(|error| ConnectError::Invalid(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
@@ -158,6 +168,12 @@ fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     socket.bind(&local.into())?;
     socket.set_nonblocking(true)?;
     Ok(socket)
+}
+
+fn settings(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientConfig, Error> {
+    let mut settings = quinn::ClientConfig::new(Arc::new(quic_config(tls_config(profile, config.cipher)?)?));
+    settings.transport_config(Arc::new(transport_config(config.idle_timeout)));
+    Ok(settings)
 }
 
 fn transport_config(idle_timeout: Duration) -> TransportConfig {

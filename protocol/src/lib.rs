@@ -22,6 +22,9 @@ pub mod window;
 /// The internal topic that groups and their offsets are kept in.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
+/// The name of every certificate authority that a cluster makes begins with this.
+pub const AUTHORITY_NAME: &str = "Quire authority";
+
 /// Whether only brokers write to the topic of this name. Other names may begin with two underscores as well: programs that were
 /// written for Kafka have such topics.
 pub fn is_internal_topic(name: &str) -> bool {

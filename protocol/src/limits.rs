@@ -214,6 +214,16 @@ pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
 /// Most rights that a cluster keeps.
 pub const ACLS_MAX: usize = 4096;
+/// Most users of a cluster.
+pub const USERS_MAX: usize = 4096;
+/// Longest name of a user: what the common name of a certificate holds.
+pub const USER_NAME_BYTES_MAX: usize = 64;
+/// Longest password.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// When a user was last seen is recorded at most this often.
+pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
+/// Warnings begin so long before a certificate expires.
+pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most tokens that a cluster keeps, used ones included until they expire.
 pub const TOKENS_MAX: usize = 1024;
 /// Longest time that a token can be used.

@@ -26,7 +26,7 @@ pub enum AclCommand {
 /// A permission.
 #[derive(Debug, Args)]
 pub struct PermissionArgs {
-    /// A certificate's name, or '*' for all authenticated users
+    /// A user's name, or '*' for all authenticated users
     principal: String,
     /// What it may do
     operation: PermissionOperation,
@@ -61,6 +61,18 @@ pub enum PermissionOperation {
     Administer,
 }
 
+impl From<PermissionOperation> for AclOperation {
+    fn from(operation: PermissionOperation) -> AclOperation {
+        match operation {
+            PermissionOperation::Produce => AclOperation::Produce,
+            PermissionOperation::Consume => AclOperation::Consume,
+            PermissionOperation::Join => AclOperation::Join,
+            PermissionOperation::Manage => AclOperation::Manage,
+            PermissionOperation::Administer => AclOperation::Administer,
+        }
+    }
+}
+
 impl PermissionArgs {
     /// The permission that is meant.
     fn acl(&self) -> Result<Acl, Failure> {
@@ -85,13 +97,7 @@ impl PermissionArgs {
     }
 
     fn as_typed(&self) -> Result<Acl, Failure> {
-        let operation = match self.operation {
-            PermissionOperation::Produce => AclOperation::Produce,
-            PermissionOperation::Consume => AclOperation::Consume,
-            PermissionOperation::Join => AclOperation::Join,
-            PermissionOperation::Manage => AclOperation::Manage,
-            PermissionOperation::Administer => AclOperation::Administer,
-        };
+        let operation = AclOperation::from(self.operation);
         let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
         if is_all_of_other {
             let (operation, names) = (name(operation), named(operation));
@@ -175,7 +181,7 @@ async fn remove(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
         AclOperation::Join => {
             "members are refused at their next heartbeat, unless another permission allows it"
         }
-        _ => "streams that are open go on; the next one is refused, unless another permission allows it",
+        _ => "open streams end now, unless another permission allows them",
     });
     Ok(())
 }
@@ -198,7 +204,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     output::print(&table.render(Palette::stdout()))
 }
 
-fn name(operation: AclOperation) -> &'static str {
+pub(crate) fn name(operation: AclOperation) -> &'static str {
     match operation {
         AclOperation::Produce => "produce",
         AclOperation::Consume => "consume",
@@ -222,7 +228,7 @@ fn named(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }
 
-fn sentence(acl: &Acl) -> String {
+pub(crate) fn sentence(acl: &Acl) -> String {
     let names = match acl.prefix.as_str() {
         "" => format!("all {}", named(acl.operation)),
         prefix => format!("{} that begin with \"{prefix}\"", named(acl.operation)),

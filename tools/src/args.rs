@@ -65,6 +65,9 @@ pub enum Command {
     Profile(profile::ProfileCommand),
     /// ask every broker for an answer
     Ping(ping::PingArgs),
+    /// who may log in
+    #[command(subcommand)]
+    User(crate::user::UserCommand),
     /// who may do what
     #[command(subcommand)]
     Acl(acl::AclCommand),

@@ -1,5 +1,6 @@
 //! `quire cluster`: what concerns the brokers rather than the records.
 
+pub mod authority;
 pub mod elect;
 pub mod operations;
 pub mod rebalance;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
 use quire_protocol::limits;
 use serde::Serialize;
@@ -37,6 +39,9 @@ pub enum ClusterCommand {
     Token(TokenArgs),
     /// Write a profile that reaches the cluster through any of its brokers
     Profile(ProfileArgs),
+    /// Show or replace the authority that signs certificates
+    #[command(subcommand)]
+    Authority(authority::AuthorityCommand),
     /// Move leaderships away from a broker
     Drain(operations::DrainArgs),
     /// Remove a broker that holds nothing, for good
@@ -89,6 +94,7 @@ pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Fail
         ClusterCommand::Token(args) => token(client, args).await,
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
         ClusterCommand::Status(_) => Ok(()),
+        ClusterCommand::Authority(command) => authority::run(client, command).await,
         ClusterCommand::Drain(args) => operations::drain(client, args).await,
         ClusterCommand::Remove(args) => operations::remove(client, args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(client, args).await,
@@ -129,7 +135,7 @@ async fn token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
 }
 
 async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
-    let profile = read_profile(data)?;
+    let profile = signed_anew(read_profile(data)?, data);
     let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
@@ -200,6 +206,22 @@ pub(crate) fn address_of(known: &str, others: impl IntoIterator<Item = String>) 
 /// The addresses of which a profile's consists.
 fn addresses(address: &str) -> impl Iterator<Item = &str> {
     address.trim_start_matches("quire://").split(',').map(str::trim)
+}
+
+/// With a new certificate, because the one in the data directory may have expired or been revoked.
+fn signed_anew(profile: Profile, data: &Path) -> Profile {
+    let passphrase = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
+    match ClientCredentials::sign_in(data, passphrase.as_deref()) {
+        Ok(new) => {
+            profile.cluster_authority_pem(&new.authority_pem).identity_pem(new.certificate_pem, new.key_pem)
+        }
+        Err(error) => {
+            output::note(&format!(
+                "no new certificate was signed, so the profile has the one from the data directory: {error}"
+            ));
+            profile
+        }
+    }
 }
 
 fn read_profile(data: &Path) -> Result<Profile, Failure> {

@@ -11,6 +11,7 @@ use clap::Args;
 use quire_broker::config::listen_address;
 use quire_broker::{Broker, Builder};
 use quire_client::{DEFAULT_PORT, Profile};
+use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
 use crate::embedded::{self, CLIENT_PROFILE};
@@ -164,7 +165,7 @@ impl DataFolder {
                     .hint("choose one with --data DIR")
             })?,
         };
-        std::fs::create_dir_all(&path).map_err(|error| Failure::folder(&path, &error))?;
+        OsDisk.create_dir_all(&path).map_err(|error| Failure::folder(&path, &error))?;
         Ok(DataFolder::Kept(path))
     }
 

@@ -39,6 +39,7 @@ pub mod produce;
 pub mod profile;
 pub mod replay;
 pub mod topic;
+pub mod user;
 
 mod connect;
 mod embedded;
@@ -76,6 +77,7 @@ async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
         Command::Cluster(command) => cluster::run(choice, &command).await,
         Command::Profile(command) => profile::run(choice, &command),
         Command::Ping(args) => ping::run(choice, &args).await,
+        Command::User(command) => user::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
         Command::Topic(command) => topic::run(choice, &command).await,
         Command::Group(command) => group::run(choice, &command).await,

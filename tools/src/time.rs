@@ -54,6 +54,17 @@ pub fn show_span(span: Duration) -> String {
     fitting.map_or_else(|| format!("{millis}ms"), |(name, unit)| format!("{}{name}", millis / unit))
 }
 
+/// How far a moment is from now, roughly: `in 364 days`, `5 hours ago`.
+pub fn show_distance(moment: Timestamp) -> String {
+    let ahead_ms = moment.0.saturating_sub(now().0);
+    let distance = match ahead_ms.unsigned_abs() / 3_600_000 {
+        0 | 1 => "under 2 hours".to_owned(),
+        hours @ 2..48 => format!("{hours} hours"),
+        hours => format!("{} days", hours / 24),
+    };
+    if ahead_ms > 0 { format!("in {distance}") } else { format!("{distance} ago") }
+}
+
 /// Reads a duration that has a unit, as [`quantity::duration`] does; only 0 has none.
 ///
 /// # Errors

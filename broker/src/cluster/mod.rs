@@ -5,6 +5,7 @@
 //! how it shows that it is there; what the active controller makes of that is `controller/raft/active`. All of it runs on a
 //! runtime of its own, beside whatever the data plane does.
 
+pub(crate) mod certificates;
 mod converting;
 mod entry;
 mod heartbeat;
@@ -15,6 +16,7 @@ mod pulse;
 mod raft_transport;
 mod registration;
 mod remembered;
+mod renewing;
 mod returning;
 mod service;
 mod upkeep;
@@ -26,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quire_engine::controller::{Refusal, RegisterBroker, Request};
+use quire_engine::controller::{Image, Refusal, RegisterBroker, Request};
 use quire_protocol::rpc::peer::{HeartbeatRequest, request, response};
 use quire_protocol::{BrokerId, Timestamp, limits};
 use quire_storage::disk::Disk;
@@ -49,23 +51,24 @@ use crate::shard::{Outgoing, Partitions};
 use crate::threads::blocking;
 use crate::tls::authority::Authority;
 use crate::tls::certificates::CertificatesError;
-use crate::tls::clients::BrokerCertificate;
 use crate::tls::member;
 use crate::tls::member::Member;
-use crate::tls::peers::Revoked;
 use crate::tls::seal;
+use crate::tls::signer::Signer;
 use crate::tls::token::{Fingerprint, JoinToken};
 use join::admit::Gate;
 use join::ask::JoinError;
 use peers::{Peers, PeersOpenError, PeersOptions};
 
+use certificates::{Certificates, Tls};
 use heartbeat::{HeartbeatHandle, Heartbeats};
 use peer_port::PeerPort;
 use raft_transport::PeerTransport;
 use registration::Registration;
 use remembered::RememberedEpoch;
+use renewing::Renewing;
 use returning::Standing;
-use service::{Book, Service, Signer};
+use service::{Book, Service};
 
 pub(crate) use entry::{EntryError, enter, renew_authority};
 
@@ -136,10 +139,7 @@ pub(crate) struct ClusterOptions<'a> {
     pub(crate) clock: SystemClock,
     pub(crate) identity: &'a BrokerIdentity,
     pub(crate) member: &'a Member,
-    pub(crate) certificate: Arc<BrokerCertificate>,
-    pub(crate) revoked: Arc<Revoked>,
-    /// Host names and addresses in this broker's certificate.
-    pub(crate) names: Vec<String>,
+    pub(crate) tls: Tls,
 }
 
 /// The metadata of a cluster, and the way to its other brokers.
@@ -151,7 +151,7 @@ pub(crate) struct Cluster {
     service: Arc<Service>,
     heartbeat: HeartbeatHandle,
     registration: Registration,
-    is_certificate_checked: watch::Receiver<bool>,
+    pub(crate) certificates: Arc<Certificates>,
     tasks: Vec<JoinHandle<()>>,
     control: ControlRuntime,
 }
@@ -185,16 +185,16 @@ impl Drop for ControlRuntime {
 impl Cluster {
     /// Takes part in the metadata, and answers the others. Returns once the metadata is known here.
     pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
-        let ClusterOptions { config, disk, clock, identity, member, certificate, revoked, names } = options;
+        let ClusterOptions { config, disk, clock, identity, member, tls } = options;
         let control = ControlRuntime::start().map_err(ClusterError::Threads)?;
         let opening = |listen| {
             Peers::open(PeersOptions {
                 broker: identity.broker,
                 cluster_id: identity.cluster_id.clone(),
                 listen,
-                authority_pem: member.authority_pem.clone(),
-                certificate: Arc::clone(&certificate),
-                revoked: Arc::clone(&revoked),
+                trust: Arc::clone(&tls.trust),
+                certificate: Arc::clone(&tls.certificate),
+                revoked: Arc::clone(&tls.revoked),
                 reset_key: member.reset_key.clone(),
                 sockets: config.additions().sockets.clone(),
                 control: control.handle().clone(),
@@ -251,24 +251,21 @@ impl Cluster {
             metadata = open().await?;
         }
 
-        let signer = Arc::new(Signer {
-            cluster_id: identity.cluster_id.clone(),
-            metadata: metadata.clone(),
-            seal_key: member.seal_key.clone(),
+        let certificates = Arc::new(Certificates {
+            tls: tls.clone(),
+            clock: clock.clone(),
+            member: Arc::new(member.clone()).into(),
+            signer: Arc::new(Signer::new(identity.cluster_id.clone(), member.seal_key.clone())),
+            metadata: Arc::new(metadata.clone()),
         });
         let service = Arc::new(Service {
             metadata: metadata.clone(),
-            signer: Arc::clone(&signer),
+            certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
         });
         peers.serve(Arc::clone(&service) as _);
         let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
-        let fingerprint = Fingerprint::of_pem(&member.authority_pem).ok_or_else(|| {
-            let path = tls_dir(&config.data_dir).join("authority.pem");
-            CertificatesError::Authority { path, what: "is damaged".to_owned() }
-        })?;
-        let gate = Gate::new(identity.cluster_id.clone(), fingerprint, member.seal_key.clone(), book);
-        let clock_jumps = clock.jumps();
+        let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), book);
         let (registration, registered) = watch::channel(None);
         let heartbeat = HeartbeatHandle::new();
         let heartbeats = Heartbeats {
@@ -279,23 +276,9 @@ impl Cluster {
             registration: registered,
             clock,
         };
-        let renewal = upkeep::Renewal {
-            dir: config.data_dir.join("tls"),
-            broker: identity.broker,
-            names,
-            authority_pem: member.authority_pem.clone(),
-            certificate,
-            signer,
-            peers: peers.clone(),
-            metadata: metadata.clone(),
-            clock_jumps,
-        };
-        let certificate_checked = watch::Sender::new(false);
-        let is_certificate_checked = certificate_checked.subscribe();
         let tasks = vec![
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
-            control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), revoked)),
-            control.handle().spawn(upkeep::renew(renewal, certificate_checked)),
+            control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];
         let cluster = Cluster {
             metadata: metadata.clone(),
@@ -304,7 +287,7 @@ impl Cluster {
             service,
             heartbeat,
             registration: Registration { metadata: Arc::new(metadata), epoch: registration, remembered },
-            is_certificate_checked,
+            certificates,
             tasks,
             control,
         };
@@ -475,13 +458,30 @@ impl Cluster {
         Ok(())
     }
 
+    /// Renews the certificates that are due, now and from now on. `names` are the hosts in the broker's.
+    pub(crate) async fn keep_certificates(&mut self, config: &Config, broker: BrokerId, names: Vec<String>) {
+        let mut renewing = Renewing {
+            dir: tls_dir(&config.data_dir),
+            broker,
+            names,
+            external: config.additions().external_tls.clone(),
+            certificates: Arc::clone(&self.certificates),
+            peers: self.peers.clone(),
+            trouble: None,
+        };
+        let epoch = self.registration.epoch.borrow().unwrap_or_default();
+        let mut images = self.metadata.changes();
+        let is_current = |image: &Arc<Image>| {
+            image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_removed(broker)
+        };
+        if images.wait_for(is_current).await.is_ok() {
+            renewing.round().await;
+            self.tasks.push(self.control.handle().spawn(renewing.run()));
+        }
+    }
+
     /// Returns once the controller has unfenced this broker, or after [`PATIENCE`].
     pub(crate) async fn unfenced(&self) {
-        // Clients may know the broker by a name that came with this start. A broker that signs for itself has its new certificate at once.
-        if self.metadata.has_one_voter() {
-            let mut is_checked = self.is_certificate_checked.clone();
-            let _ = timeout(PATIENCE, is_checked.wait_for(|is_checked| *is_checked)).await;
-        }
         if timeout(PATIENCE, self.heartbeat.unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
         }
@@ -575,11 +575,11 @@ async fn open_peers(
 }
 
 /// Makes a token with which one broker can join in the time given.
-pub(crate) async fn issue_token(
-    metadata: &dyn Metadata,
-    fingerprint: Fingerprint,
-    age: Duration,
-) -> Result<JoinToken, ProposeError> {
+pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Result<JoinToken, ProposeError> {
+    let fingerprint =
+        metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
+    let what = "the cluster has no authority yet".to_owned();
+    let fingerprint = fingerprint.ok_or(ProposeError::Unavailable { what })?;
     let token = JoinToken::draw(fingerprint);
     let now = SystemClock::new().now().timestamp;
     let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);

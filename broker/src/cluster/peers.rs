@@ -41,8 +41,10 @@ use crate::net::endpoint::close_code;
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
 use crate::replication::Dial;
-use crate::tls::clients::{BrokerCertificate, TlsError};
+use crate::tls::clients::BrokerCertificate;
+use crate::tls::issuers::TlsError;
 use crate::tls::peers::{PeerTls, Revoked};
+use crate::tls::trust::Trust;
 use accept::Accepted;
 use lane::Lane;
 use link::Link;
@@ -69,7 +71,7 @@ pub(crate) struct PeersOptions {
     pub(crate) cluster_id: String,
     /// The UDP address that other brokers connect to.
     pub(crate) listen: SocketAddr,
-    pub(crate) authority_pem: String,
+    pub(crate) trust: Arc<Trust>,
     /// This broker's; may be renewed meanwhile.
     pub(crate) certificate: Arc<BrokerCertificate>,
     pub(crate) revoked: Arc<Revoked>,
@@ -181,7 +183,7 @@ impl Peers {
     /// # Errors
     /// If an address or the certificates can not be used.
     pub(crate) fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
-        let tls = PeerTls::new(&options.authority_pem, &options.certificate, &options.revoked)?;
+        let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
         // An endpoint is driven by the runtime it is made on.
         let (endpoint, held, control_calls) = {

@@ -1,7 +1,6 @@
 //! What a cluster's broker does for the others, with what it knows of the metadata.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -16,8 +15,9 @@ use quire_protocol::rpc::peer::{
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
 
+use super::certificates::Certificates;
 use super::join::admit::{JoinBook, NotRedeemed, check_names};
-use super::peers::{PeerError, PeerService, Peers};
+use super::peers::PeerService;
 use crate::clock::Clock;
 use crate::controller::raft::{Heartbeat, HeartbeatAnswer, RaftMetadata};
 use crate::metadata_log::{Metadata, ProposeError};
@@ -26,13 +26,11 @@ use crate::replication;
 use crate::shard::Partitions;
 use crate::tls::authority::PublicKey;
 use crate::tls::peers::broker_subject;
-use crate::tls::seal;
-use crate::tls::seal::SealKey;
 
 /// Answers other brokers.
 pub(super) struct Service {
     pub(super) metadata: RaftMetadata,
-    pub(super) signer: Arc<Signer>,
+    pub(super) certificates: Arc<Certificates>,
     /// What followers follow; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
 }
@@ -49,9 +47,9 @@ impl PeerService for Service {
                 async move { response::Body::Heartbeat(hear(&metadata, from, request).await) }.boxed()
             }
             request::Body::Renew(request) => {
-                let signer = Arc::clone(&self.signer);
+                let certificates = Arc::clone(&self.certificates);
                 async move {
-                    match signer.renew(from, request).await {
+                    match renew(&certificates, from, request).await {
                         Ok(certificate_pem) => response::Body::Renew(RenewResponse { certificate_pem }),
                         Err(failure) => response::Body::Failure(failure),
                     }
@@ -133,35 +131,17 @@ fn write_verdict(clock: ClockVerdict, is_sent_by_all: bool) -> peer::ClockVerdic
     peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all }
 }
 
-/// Signs with the cluster's authority, where this broker can unseal it.
-#[derive(Debug)]
-pub(super) struct Signer {
-    pub(super) cluster_id: String,
-    pub(super) metadata: RaftMetadata,
-    pub(super) seal_key: Option<SealKey>,
-}
-
-impl Signer {
-    /// Certifies a new key of a broker that proved who it is.
-    pub(super) async fn renew(&self, broker: BrokerId, request: RenewRequest) -> Result<String, Failure> {
-        let refuse = |code, message: String| Failure::new(code, message);
-        let key = PublicKey::from_bytes(&request.public_key)
-            .ok_or_else(|| refuse(ErrorCode::InvalidRequest, "no key to certify".to_owned()))?;
-        check_names(&request.names).map_err(|why| refuse(ErrorCode::InvalidRequest, why))?;
-        let sealed = self.metadata.image().authority().cloned();
-        let sealed = sealed
-            .ok_or_else(|| refuse(ErrorCode::Unavailable, "the cluster has no authority yet".to_owned()))?;
-        let (seal_key, cluster_id) = (self.seal_key.clone(), self.cluster_id.clone());
-        let signing = move || -> Result<String, String> {
-            let authority =
-                seal::unseal(&sealed, seal_key.as_ref(), &cluster_id).map_err(|e| e.to_string())?;
-            authority.sign(&broker_subject(broker, &request.names), &key).map_err(|e| e.to_string())
-        };
-        let signed = tokio::task::spawn_blocking(signing).await;
-        signed
-            .unwrap_or_else(|error| Err(error.to_string()))
-            .map_err(|why| refuse(ErrorCode::Unavailable, why))
-    }
+/// Certifies a new key of a broker that proved who it is.
+async fn renew(
+    certificates: &Certificates,
+    broker: BrokerId,
+    request: RenewRequest,
+) -> Result<String, Failure> {
+    let key = PublicKey::from_bytes(&request.public_key)
+        .ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, "no key to certify"))?;
+    check_names(&request.names).map_err(|why| Failure::new(ErrorCode::InvalidRequest, why))?;
+    let signed = certificates.sign_broker(broker_subject(broker, &request.names), key).await;
+    signed.map_err(|error| Failure::new(ErrorCode::Unavailable, error.to_string()))
 }
 
 /// What joining needs, from the metadata.
@@ -217,23 +197,4 @@ fn why_invalid(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> NotRe
         Some(token) if token.expires_at <= now => NotRedeemed::Expired,
         Some(_) => NotRedeemed::Used,
     }
-}
-
-/// Asks each broker that may be able to, until one signs.
-pub(super) async fn renew_anywhere(
-    peers: &Peers,
-    brokers: impl IntoIterator<Item = BrokerId>,
-    request: &RenewRequest,
-    patience: Duration,
-) -> Result<String, String> {
-    let mut last = "no broker is known".to_owned();
-    for broker in brokers {
-        match peers.call(broker, request::Body::Renew(request.clone()), patience).await {
-            Ok(response::Body::Renew(renewed)) => return Ok(renewed.certificate_pem),
-            Ok(_) => last = format!("broker {broker} answered something else"),
-            Err(PeerError::Failed { message, .. }) => last = format!("broker {broker}: {message}"),
-            Err(error) => last = error.to_string(),
-        }
-    }
-    Err(last)
 }

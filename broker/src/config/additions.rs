@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, limits};
 
 use super::{Config, HostPort};
 use crate::net::sockets::Sockets;
+use crate::tls::external::ExternalTls;
 
 /// Further settings of a [`Config`]: see [`Config::additions`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Additions {
     pub offsets_retention: Option<Duration>,
     /// Wall clocks of brokers that differ by no more than this show the same time.
     pub clock_offset_max: Duration,
+    /// Certificates of an authority outside the cluster.
+    pub external_tls: ExternalTls,
     /// How clients that speak Kafka's protocol are served.
     pub kafka: KafkaConfig,
     /// New addresses of other brokers of the cluster that moved while no broker ran.
@@ -63,6 +66,7 @@ impl Default for Additions {
         Additions {
             sockets: Sockets::default(),
             offsets_retention: None,
+            external_tls: ExternalTls::default(),
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
             kafka: KafkaConfig::default(),
             moved_peers: Vec::new(),

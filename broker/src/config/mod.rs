@@ -1,6 +1,7 @@
 //! What an operator may set: given (`raw.rs`), then checked ([`Config`]). Nothing later reads raw input.
 
 mod additions;
+mod external;
 mod kafka;
 mod load;
 mod places;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use quire_protocol::limits;
 
+pub use crate::tls::external::{ExternalTls, PrincipalRule};
 use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub use load::ConfigError;

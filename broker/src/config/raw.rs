@@ -57,6 +57,10 @@ pub(super) struct Network {
 pub(super) struct Tls {
     pub(super) names: Vec<String>,
     pub(super) anonymous: bool,
+    pub(super) certificate: String,
+    pub(super) key: String,
+    pub(super) client_authorities: String,
+    pub(super) principal: super::PrincipalRule,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -176,6 +180,7 @@ impl Config {
             OFFSETS_RETENTION_MS_MAX,
         )?;
         let additions = Additions {
+            external_tls: super::external::check(&tls)?,
             offsets_retention: Some(Duration::from_millis(offsets_retention_ms))
                 .filter(|time| !time.is_zero()),
             clock_offset_max: Duration::from_millis(in_range(

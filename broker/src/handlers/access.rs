@@ -5,13 +5,57 @@
 //! the right to consume that. Into the brokers' own topics, where every group's offsets are, look administrators alone.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
+use tokio::sync::watch;
 
 use super::caller::Caller;
 use crate::error::RequestError;
+
+/// A permission that an open stream rests on. It is checked again whenever permissions change.
+pub(crate) struct Permission<'a> {
+    caller: &'a Caller,
+    operation: Operation,
+    partition: TopicPartition,
+    changes: watch::Receiver<Arc<Image>>,
+}
+
+impl<'a> Permission<'a> {
+    /// # Errors
+    /// If the caller does not have it.
+    pub(crate) fn take(
+        caller: &'a Caller,
+        operation: Operation,
+        partition: TopicPartition,
+    ) -> Result<Permission<'a>, RequestError> {
+        let mut changes = caller.context.access.clone();
+        changes.mark_unchanged();
+        check_partition(caller, operation, partition)?;
+        Ok(Permission { caller, operation, partition, changes })
+    }
+
+    /// One atomic load while nothing has changed.
+    pub(crate) fn check(&mut self) -> Result<(), RequestError> {
+        if self.changes.has_changed().unwrap_or(false) {
+            *self = Permission::take(self.caller, self.operation, self.partition)?;
+        }
+        Ok(())
+    }
+
+    /// Returns once the caller has lost it. Cancel-safe.
+    pub(crate) async fn withdrawn(&mut self) -> RequestError {
+        while self.changes.changed().await.is_ok() {
+            if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
+                return error;
+            }
+        }
+        // The broker stops, which streams notice by themselves.
+        std::future::pending().await
+    }
+}
 
 /// Refuses what the caller has no right to; the name is empty for what concerns the whole cluster.
 ///

@@ -1,12 +1,15 @@
 //! What every connection shares.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 
+use quire_engine::controller::Image;
 use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
 use super::producer_ids::ProducerIds;
 use crate::clock::SystemClock;
+use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::Gate;
 use crate::config::Config;
 use crate::coordinator::Coordinators;
@@ -15,7 +18,6 @@ use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
 use crate::shutdown::{Stopping, Underway};
-use crate::tls::peers::Revoked;
 
 /// What every connection shares.
 pub(crate) struct Context {
@@ -38,8 +40,11 @@ pub(crate) struct Context {
     pub(crate) is_heard: watch::Receiver<bool>,
     /// The clock that this broker goes by.
     pub(crate) clock: SystemClock,
-    /// The certificates that are void.
-    pub(crate) revoked: Arc<Revoked>,
+    pub(crate) certificates: Arc<Certificates>,
+    /// Users whose login (`true`) or renewal (`false`) is on its way to the controller.
+    pub(crate) recording: Arc<Mutex<BTreeSet<(String, bool)>>>,
+    /// Changes when permissions, users or revocations do.
+    pub(crate) access: watch::Receiver<Arc<Image>>,
 }
 
 /// The broker's memory budgets, counted in bytes.

@@ -8,10 +8,11 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::LogReader;
 use tokio::sync::watch;
 
+use super::access::Permission;
 use super::caller::Caller;
 use super::context::Context;
+use super::offsets;
 use super::reading::{Read, Reading, is_readable};
-use super::{access, offsets};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
@@ -19,6 +20,7 @@ use crate::shutdown::Stopping;
 /// A consumer's place in a partition.
 pub(crate) struct Reader<'a> {
     context: &'a Context,
+    permission: Permission<'a>,
     reading: Reading<'a>,
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
@@ -37,7 +39,7 @@ pub(crate) async fn open(
     start: Start,
 ) -> Result<Result<Reader<'_>, Diverging>, RequestError> {
     let context = &caller.context;
-    access::check_partition(caller, Operation::Consume, id)?;
+    let permission = Permission::take(caller, Operation::Consume, id)?;
     // A replica in sync serves what it knows to be committed.
     let partition = context.partitions.find_replica(id)?;
     is_readable(context, &partition)?;
@@ -49,6 +51,7 @@ pub(crate) async fn open(
     let next = resolve(context, &partition, start).await?;
     Ok(Ok(Reader {
         context,
+        permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
         is_heard: context.is_heard.clone(),
@@ -81,6 +84,7 @@ impl<'a> Reader<'a> {
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
             return Err(self.why_closed());
         }
+        self.permission.check()?;
         is_readable(self.context, &self.reading.partition)?;
         let (log_start, high_watermark) = self.range();
         if self.next < log_start {
@@ -101,6 +105,7 @@ impl<'a> Reader<'a> {
     /// If the partition was closed, or the broker stops.
     pub(crate) async fn changed(&mut self) -> Result<(), RequestError> {
         tokio::select! {
+            error = self.permission.withdrawn() => Err(error),
             Ok(()) = self.is_heard.changed() => Ok(()),
             changed = self.changes.changed() => changed.map_err(|_| self.why_closed()),
             () = self.stopping.requested() => Err(RequestError::shutting_down()),

@@ -24,7 +24,7 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
-    let token = cluster::issue_token(&*context.metadata, context.gate.fingerprint(), age).await?;
+    let token = cluster::issue_token(&*context.metadata, age).await?;
     tracing::info!(principal, "made a join token");
     Ok(token)
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 pub(crate) mod acl;
+pub(crate) mod authority;
 pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod context;
@@ -11,6 +12,7 @@ pub(crate) mod describe;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod join;
+pub(crate) mod login;
 pub(crate) mod offsets;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
@@ -19,3 +21,4 @@ pub(crate) mod reading;
 pub(crate) mod status;
 pub(crate) mod topics;
 pub(crate) mod trim;
+pub(crate) mod users;

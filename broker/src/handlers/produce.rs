@@ -9,7 +9,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::access;
+use super::access::Permission;
 use super::caller::Caller;
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, ProduceRequest, Reply};
@@ -34,11 +34,15 @@ pub(crate) struct Batch {
 pub(crate) fn open<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
-) -> Result<(Appender<'a>, Opened), RequestError> {
-    access::check_partition(caller, Operation::Produce, to.partition)?;
+) -> Result<(Appender<'a>, Permission<'a>, Opened), RequestError> {
+    let permission = Permission::take(caller, Operation::Produce, to.partition)?;
     let partition = caller.context.partitions.find(to.partition)?;
     let opened = admit(&partition, to)?;
-    Ok((Appender { leader_epoch: to.leader_epoch, ..Appender::new(caller, partition, to.acks) }, opened))
+    Ok((
+        Appender { leader_epoch: to.leader_epoch, ..Appender::new(caller, partition, to.acks) },
+        permission,
+        opened,
+    ))
 }
 
 impl<'a> Appender<'a> {

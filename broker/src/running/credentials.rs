@@ -1,17 +1,29 @@
 //! The identity and the certificates that a broker starts with.
 
 use std::fmt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 
-use quire_storage::disk::Disk;
+use quire_engine::controller::Image;
+use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
 use crate::clock::SystemClock;
+use crate::cluster::certificates::Tls;
 use crate::cluster::{self, tls_dir};
 use crate::config::Config;
+use crate::controller::raft::offline;
 use crate::identity::DataDirectory;
 use crate::threads::blocking;
+use crate::tls::authority::Subject;
+use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
+use crate::tls::external::External;
 use crate::tls::member::{self, Member};
+use crate::tls::parsed::Parsed;
+use crate::tls::peers::broker_subject;
+use crate::tls::renewal;
+use crate::tls::signer::{Authorities, Signer};
 
 /// What a client needs to connect, beside the address. The principal is an administrator.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,6 +34,37 @@ pub struct ClientCredentials {
     pub certificate_pem: String,
     /// The key of the client's certificate.
     pub key_pem: String,
+}
+
+impl ClientCredentials {
+    pub(super) fn new(authority_pem: String, identity: Identity) -> ClientCredentials {
+        ClientCredentials {
+            authority_pem,
+            certificate_pem: identity.certificate_pem,
+            key_pem: identity.key_pem,
+        }
+    }
+
+    /// Signs a new administrator's certificate with the authority in a broker's data directory. The broker may be running, and every
+    /// certificate may have expired. `passphrase` is that of the authority, if it has one. Blocking.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or the authority cannot be unsealed.
+    pub fn sign_in(
+        data_dir: &Path,
+        passphrase: Option<&str>,
+    ) -> Result<ClientCredentials, CertificatesError> {
+        let failed = |source| CertificatesError::File { path: data_dir.to_owned(), source };
+        OsDisk.list(&tls_dir(data_dir)).map_err(failed)?;
+        let member = member::open(&tls_dir(data_dir), passphrase)?;
+        let signed =
+            Stored::read(&OsDisk, data_dir, &member).and_then(|Stored { image, authorities, signer }| {
+                let subject = Subject::client(ADMINISTRATOR, image.logins().series(ADMINISTRATOR));
+                let identity = renewal::new_identity(&signer, &authorities.of_clients, &subject)?;
+                Ok(ClientCredentials::new(authorities.broker_issuers_pem, identity))
+            });
+        signed.map_err(|why| failed(std::io::Error::other(why)))
+    }
 }
 
 impl fmt::Debug for ClientCredentials {
@@ -43,7 +86,12 @@ pub(super) async fn prepare(
         (config.data_dir.clone(), config.cluster.passphrase.clone(), directory.identity.broker);
     let member = blocking(move || {
         cluster::renew_authority(&*disk, &dir, broker, &names)?;
-        member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))
+        warn_if_open_to_others(&dir);
+        let member = member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))?;
+        let renewed = renew_alone(&*disk, &dir, &member, &broker_subject(broker, &names));
+        let renewed =
+            renewed.inspect_err(|why| tracing::info!(why, "the broker's certificate is renewed later"));
+        Ok::<_, CertificatesError>(renewed.ok().flatten().unwrap_or(member))
     });
     Ok((directory, member.await?))
 }
@@ -57,4 +105,58 @@ pub(super) fn certificate_names(config: &Config) -> Vec<String> {
     names.sort();
     names.dedup();
     names
+}
+
+pub(super) async fn set_up_tls(config: &Config, member: &Member) -> Result<Tls, StartError> {
+    let (tls, files) = (Tls::new(member)?, config.additions().external_tls.clone());
+    tls.trust.external.store(Arc::new(blocking(move || External::load(&files)).await?));
+    Ok(tls)
+}
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The authorities as the files of the metadata log have them.
+struct Stored {
+    image: Arc<Image>,
+    authorities: Authorities,
+    signer: Signer,
+}
+
+impl Stored {
+    fn read(disk: &dyn Disk, data_dir: &Path, member: &Member) -> Result<Stored, Failure> {
+        let image = offline::read(disk, &data_dir.join("metadata"))?.image;
+        let signer = Signer::new(image.cluster_id().unwrap_or_default().to_owned(), member.seal_key.clone());
+        Ok(Stored { authorities: Authorities::of(&image)?, image, signer })
+    }
+}
+
+/// Renews the broker's certificate before it connects to others, if that is due: with an expired one it could reach none of them.
+fn renew_alone(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    member: &Member,
+    subject: &Subject,
+) -> Result<Option<Member>, Failure> {
+    let authority = Parsed::from_pem(&member.authority_pem).and_then(|authority| authority.common_name);
+    // An authority whose key is still in its file is not in the metadata yet.
+    if member.authority_key_pem.is_some()
+        || !renewal::is_due(&member.broker, subject, &authority.unwrap_or_default())
+    {
+        return Ok(None);
+    }
+    let Stored { authorities, signer, .. } = Stored::read(disk, data_dir, member)?;
+    let broker = renewal::new_identity(&signer, &authorities.of_brokers, subject)?;
+    let renewed = Member { broker, authority_pem: authorities.broker_issuers_pem, ..member.clone() };
+    member::keep_renewed(&tls_dir(data_dir), member, &renewed)?;
+    Ok(Some(renewed))
+}
+
+/// Files of earlier versions, and restored ones, may be readable by everybody. A wide directory with nothing wide in it is harmless.
+fn warn_if_open_to_others(data_dir: &Path) {
+    let is_open = |path: &Path| path.metadata().is_ok_and(|about| about.permissions().mode() & 0o077 != 0);
+    if is_open(data_dir) && ["topics", "metadata", "tls"].iter().any(|part| is_open(&data_dir.join(part))) {
+        tracing::warn!(
+            "other users can read the data directory; prevent that with: chmod -R go= {data_dir:?}"
+        );
+    }
 }

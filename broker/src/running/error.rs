@@ -7,7 +7,7 @@ use crate::cluster::{ClusterError, EntryError};
 use crate::controller::raft::standalone::ConversionError;
 use crate::identity::DataDirectoryError;
 use crate::tls::certificates::CertificatesError;
-use crate::tls::clients::TlsError;
+use crate::tls::issuers::TlsError;
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]

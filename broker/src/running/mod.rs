@@ -27,6 +27,7 @@ use crate::clock::SystemClock;
 use crate::config::{Config, reachable};
 use crate::coordinator::Coordinators;
 use crate::handlers::context::{Context, Memory};
+use crate::handlers::login;
 use crate::handlers::producer_ids::ProducerIds;
 use crate::listeners::http;
 use crate::listeners::kafka::{self, KafkaServer};
@@ -35,11 +36,10 @@ use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::shutdown::{ShutdownReport, StopSignal, Stopping, Underway};
-use crate::tls::clients::{self, BrokerCertificate};
-use crate::tls::peers::Revoked;
+use crate::tls::clients;
 use crate::tls::token::JoinToken;
 use crate::{cluster, descriptors, threads};
-use credentials::prepare;
+use credentials::{prepare, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, Logs, Opening};
 
@@ -55,7 +55,6 @@ pub(crate) struct Running {
     address: SocketAddr,
     admin_address: Option<SocketAddr>,
     kafka_address: Option<SocketAddr>,
-    credentials: ClientCredentials,
     ready_in: Duration,
 }
 
@@ -94,12 +93,12 @@ impl Running {
                  the host and port that clients use, or list the host in tls.names"
             );
         }
-        let certificate = Arc::new(BrokerCertificate::new(&member.broker, &member.authority_pem)?);
-        let tls = clients::server_config(&member.authority_pem, Arc::clone(&certificate))?;
+        let tls = set_up_tls(&config, &member).await?;
+        let server = clients::server_config(Arc::clone(&tls.trust), Arc::clone(&tls.certificate))?;
         let listen = config.network.listen;
         let listening = |source| StartError::Listen { address: listen, source };
         let (endpoint, socket) =
-            endpoint::open(listen, tls, member.reset_key.clone(), &config.additions().sockets)
+            endpoint::open(listen, server, member.reset_key.clone(), &config.additions().sockets)
                 .map_err(listening)?;
         let address = endpoint.local_addr().map_err(listening)?;
         let admin = bind_admin(config.admin_listen).await?;
@@ -109,22 +108,20 @@ impl Running {
 
         let metrics = Metrics::new();
         let advertised = config.network.advertise.clone().unwrap_or_else(|| reachable(address));
-        let revoked = Arc::<Revoked>::default();
         let opening = Opening {
             config: &config,
             disk: Arc::clone(&disk),
             directory,
             clock,
             member: &member,
-            certificate,
-            revoked: Arc::clone(&revoked),
+            tls,
             advertised: &advertised,
             kafka: kafka.iter().map(|(listener, _)| listener.advertised.clone()).collect(),
             metrics: &metrics,
         };
         let logs = opening.open().await?;
         let (stop, stopping) = StopSignal::new();
-        let context = Arc::new(context(config, &logs, revoked, metrics, stopping));
+        let context = Arc::new(context(config, &logs, metrics, stopping));
         let ready = Arc::new(AtomicBool::new(false));
         let admin = admin.map(|(listener, _)| {
             let (end, ending) = StopSignal::new();
@@ -141,11 +138,6 @@ impl Running {
             address,
             admin_address,
             kafka_address,
-            credentials: ClientCredentials {
-                authority_pem: member.authority_pem,
-                certificate_pem: member.client.certificate_pem,
-                key_pem: member.client.key_pem,
-            },
             ready_in: Duration::ZERO,
         };
         context.partitions.all_opened().await;
@@ -170,8 +162,10 @@ impl Running {
         self.kafka_address
     }
 
-    pub(crate) fn credentials(&self) -> &ClientCredentials {
-        &self.credentials
+    pub(crate) fn credentials(&self) -> ClientCredentials {
+        let certificates = &self.parts().context.certificates;
+        let member = certificates.member.load();
+        ClientCredentials::new(certificates.with_external(&member.authority_pem), member.client.clone())
     }
 
     pub(crate) fn cluster_id(&self) -> &str {
@@ -197,7 +191,7 @@ impl Running {
 
     pub(crate) async fn join_token(&self, age: Duration) -> Result<JoinToken, TokenError> {
         let cluster = &self.parts().logs.cluster;
-        let issued = cluster::issue_token(&cluster.metadata, cluster.gate.fingerprint(), age).await;
+        let issued = cluster::issue_token(&cluster.metadata, age).await;
         issued.map_err(|error| TokenError::NotKept(error.to_string()))
     }
 
@@ -286,13 +280,7 @@ impl fmt::Debug for Running {
     }
 }
 
-fn context(
-    config: Config,
-    logs: &Logs,
-    revoked: Arc<Revoked>,
-    metrics: Metrics,
-    stopping: Stopping,
-) -> Context {
+fn context(config: Config, logs: &Logs, metrics: Metrics, stopping: Stopping) -> Context {
     let metadata: Arc<dyn Metadata> = Arc::new(logs.cluster.metadata.clone());
     let partitions = logs.shards.partitions();
     let broker = logs.directory.identity.broker;
@@ -309,6 +297,7 @@ fn context(
         partitions.clone(),
         stopping.clone(),
     );
+    let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
         memory: Memory::new(&config),
         config,
@@ -324,6 +313,8 @@ fn context(
         gate: Arc::clone(&logs.cluster.gate),
         is_heard: logs.cluster.is_heard(),
         clock: logs.clock.clone(),
-        revoked,
+        certificates: Arc::clone(&logs.cluster.certificates),
+        access,
+        recording: Arc::default(),
     }
 }

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use super::credentials::certificate_names;
 use super::error::StartError;
 use crate::clock::SystemClock;
+use crate::cluster::certificates::Tls;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{Config, HostPort};
 use crate::identity::DataDirectory;
@@ -19,9 +20,7 @@ use crate::metrics::Metrics;
 use crate::net::endpoint::HeldSocket;
 use crate::random::random;
 use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
-use crate::tls::clients::BrokerCertificate;
 use crate::tls::member::Member;
-use crate::tls::peers::Revoked;
 
 /// Everything that has files open.
 pub(super) struct Logs {
@@ -48,8 +47,7 @@ pub(super) struct Opening<'a> {
     pub(super) directory: DataDirectory,
     pub(super) clock: SystemClock,
     pub(super) member: &'a Member,
-    pub(super) certificate: Arc<BrokerCertificate>,
-    pub(super) revoked: Arc<Revoked>,
+    pub(super) tls: Tls,
     pub(super) advertised: &'a HostPort,
     pub(super) kafka: Vec<KafkaAddress>,
     pub(super) metrics: &'a Metrics,
@@ -80,9 +78,7 @@ impl Opening<'_> {
             clock: clock.clone(),
             identity: &self.directory.identity,
             member,
-            certificate: Arc::clone(&self.certificate),
-            revoked: Arc::clone(&self.revoked),
-            names: certificate_names(self.config),
+            tls: self.tls.clone(),
         })
         .await?;
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
@@ -105,6 +101,7 @@ impl Opening<'_> {
         };
         cluster.register(registration, &partitions, self.config.cluster.session).await?;
         cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
+        cluster.keep_certificates(self.config, broker, certificate_names(self.config)).await;
         cluster.unfenced().await;
         Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
     }

@@ -1,27 +1,26 @@
 //! The authority of a cluster: a key, the certificate that everybody trusts, and what it signs.
 
-use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use quire_engine::controller::logins::Series;
+use quire_protocol::{AUTHORITY_NAME, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm,
 };
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
-use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::parsed::{Parsed, SERIAL_WITH_SERIES_LEN};
 use crate::hex::hex;
 use crate::random::random;
 
-const AUTHORITY_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
-const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const AUTHORITY_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
+pub(crate) const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+/// For so long after it has expired, a client's certificate can still be exchanged for a new one.
+pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFE;
 /// Certificates are valid from so long ago, for peers whose clock is behind.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// A clock that shows an earlier time than 2026-01-01 is wrong.
 const CLOCKS_SHOW_AT_LEAST: Duration = Duration::from_secs(1_767_225_600);
-const AUTHORITY_NAME: &str = "Quire authority";
 
 /// An authority that can sign.
 pub(crate) struct Authority {
@@ -38,6 +37,7 @@ pub(crate) struct Subject {
     /// Host names and addresses.
     pub(crate) names: Vec<String>,
     pub(crate) usages: Vec<ExtendedKeyUsagePurpose>,
+    pub(crate) series: Series,
 }
 
 /// Certificate and key do not make an authority.
@@ -94,27 +94,15 @@ impl Authority {
         Ok(Authority { pem, name, issuer: Issuer::new(params, key) })
     }
 
-    /// The authority of a certificate and its key. Past half of its life it still signs, with a warning.
+    /// The authority of a certificate and its key. It signs also after it has expired, so that a cluster that was off for years can
+    /// start and replace it.
     pub(crate) fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| UnusableAuthority("has a damaged key"))?;
-        let der = CertificateDer::from_pem_slice(pem.as_bytes());
-        let der = der.map_err(|_| UnusableAuthority("is damaged"))?;
-        let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| UnusableAuthority("is damaged"))?;
-        if parsed.public_key().raw != key.subject_public_key_info() {
+        let parsed = Parsed::from_pem(&pem).ok_or(UnusableAuthority("is damaged"))?;
+        if parsed.public_key != key.der_bytes() {
             return Err(UnusableAuthority("does not belong to the key beside it"));
         }
-        let name = common_name(&parsed).ok_or(UnusableAuthority("has no name"))?;
-        match remaining(&parsed, AUTHORITY_LIFE) {
-            Remaining::None => {
-                return Err(UnusableAuthority(
-                    "has expired, or this machine's clock is ahead: check that first",
-                ));
-            }
-            Remaining::UnderHalf => {
-                tracing::warn!(authority = name, until = %parsed.validity().not_after, "more than half of the certificate authority's lifetime is over");
-            }
-            Remaining::OverHalf => {}
-        }
+        let name = parsed.common_name.ok_or(UnusableAuthority("has no name"))?;
         Ok(Authority { issuer: Issuer::new(authority_params(&name), key), pem, name })
     }
 
@@ -129,6 +117,15 @@ impl Authority {
 }
 
 impl Subject {
+    pub(crate) fn client(principal: &str, series: Series) -> Subject {
+        Subject {
+            principal: principal.to_owned(),
+            names: Vec::new(),
+            usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
+            series,
+        }
+    }
+
     fn params(&self) -> Result<CertificateParams, rcgen::Error> {
         let mut params = CertificateParams::new(self.names.clone())?;
         params.distinguished_name.remove(DnType::CommonName);
@@ -136,7 +133,7 @@ impl Subject {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
-        params.serial_number = Some(serial_number());
+        params.serial_number = Some(serial_number(self.series));
         set_life(&mut params, LEAF_LIFE);
         Ok(params)
     }
@@ -149,53 +146,38 @@ impl Subject {
         authority: &str,
     ) -> Option<&'static str> {
         let Ok(key) = KeyPair::from_pem(key_pem) else { return Some("its key is damaged") };
-        let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else {
-            return Some("it is damaged");
-        };
-        let Ok((_, parsed)) = X509Certificate::from_der(&der) else { return Some("it is damaged") };
-        if parsed.public_key().raw != key.subject_public_key_info() {
-            return Some("it does not belong to its key");
-        }
-        if parsed.issuer().iter_common_name().next().and_then(|name| name.as_str().ok()) != Some(authority) {
-            return Some("another authority signed it");
-        }
-        if common_name(&parsed).as_deref() != Some(&self.principal) {
-            return Some("it names another");
-        }
-        if parsed.validity().not_before.timestamp() > seconds_since_1970() {
-            return Some("it is not valid yet: the clock was ahead when it was made");
-        }
-        if !matches!(remaining(&parsed, LEAF_LIFE), Remaining::OverHalf) {
-            return Some("it is past half of its life");
-        }
+        let Some(mut parsed) = Parsed::from_pem(certificate_pem) else { return Some("it is damaged") };
         let mut wanted = self.names.clone();
         wanted.sort();
-        (alternative_names(&parsed) != wanted).then_some("the configured names changed")
+        parsed.hosts.sort();
+        let now = now();
+        let faults = [
+            (parsed.public_key != key.der_bytes(), "it does not belong to its key"),
+            (parsed.issuer != authority, "another authority signed it"),
+            (parsed.common_name.as_ref() != Some(&self.principal), "it names another principal"),
+            (parsed.series() != self.series, "it is revoked"),
+            (parsed.valid_from > now, "it is not valid yet: the clock was ahead when it was made"),
+            (parsed.expires_within(LEAF_LIFE / 2, now), "it is past half of its life"),
+            (parsed.hosts != wanted, "the configured names changed"),
+        ];
+        faults.into_iter().find_map(|(is_so, why)| is_so.then_some(why))
     }
 }
 
-/// The common name of a certificate: who its holder is.
-pub(crate) fn principal(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    common_name(&parsed)
+/// The time that certificates are checked against: the wall clock as it is, because TLS goes by that.
+pub(crate) fn now() -> Timestamp {
+    Timestamp(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
 }
 
-/// The name that an authority's certificate has.
-pub(crate) fn name_of(authority_pem: &str) -> Option<String> {
-    principal(&CertificateDer::from_pem_slice(authority_pem.as_bytes()).ok()?)
-}
-
-/// The number of a certificate, which no other of its authority has.
-pub(crate) fn serial(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    Some(parsed.raw_serial().to_vec())
-}
-
-/// Random, so that two authorities with one name, or one that was restored, never draw the same.
-fn serial_number() -> SerialNumber {
-    let mut serial = random::<16>();
-    // A positive number of 16 bytes, whose first is none that could be left out.
+/// Random, so that two authorities with one name, or one that was restored, never draw the same. A user's ends in its series.
+fn serial_number(series: Series) -> SerialNumber {
+    let mut serial = random::<16>().to_vec();
+    // A positive number whose first byte cannot be left out.
     serial[0] = serial[0] & 0x3f | 0x40;
+    if series != Series::default() {
+        serial.truncate(SERIAL_WITH_SERIES_LEN - size_of::<Series>());
+        serial.extend(series.0.to_be_bytes());
+    }
     SerialNumber::from_slice(&serial)
 }
 
@@ -215,47 +197,4 @@ fn set_life(params: &mut CertificateParams, life: Duration) {
     let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + CLOCKS_SHOW_AT_LEAST);
     params.not_before = (now.min(earliest) - BACKDATED).into();
     params.not_after = (now.max(earliest) + life).into();
-}
-
-enum Remaining {
-    OverHalf,
-    UnderHalf,
-    None,
-}
-
-/// How much is left of the life that a certificate was made for.
-fn remaining(certificate: &X509Certificate<'_>, life: Duration) -> Remaining {
-    let half = life.as_secs() as i64 / 2;
-    match certificate.validity().not_after.timestamp() - seconds_since_1970() {
-        left if left <= 0 => Remaining::None,
-        left if left < half => Remaining::UnderHalf,
-        _ => Remaining::OverHalf,
-    }
-}
-
-fn seconds_since_1970() -> i64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64)
-}
-
-fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
-    let name = certificate.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_owned)
-}
-
-fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return Vec::new() };
-    let mut names: Vec<String> = extension.value.general_names.iter().filter_map(name_text).collect();
-    names.sort();
-    names
-}
-
-fn name_text(name: &GeneralName<'_>) -> Option<String> {
-    match name {
-        GeneralName::DNSName(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
-            Ok(v4) => Some(IpAddr::from(v4).to_string()),
-            Err(_) => <[u8; 16]>::try_from(*bytes).ok().map(|v6| IpAddr::from(v6).to_string()),
-        },
-        _ => None,
-    }
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use rcgen::ExtendedKeyUsagePurpose;
+use quire_engine::controller::logins::Series;
 
 use super::authority::{self, Authority, Subject};
 use super::folder::{Folder, Secrecy};
@@ -67,11 +67,7 @@ pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, Cer
 
 /// Who the first client is.
 pub(crate) fn administrator() -> Subject {
-    Subject {
-        principal: ADMINISTRATOR.to_owned(),
-        names: Vec::new(),
-        usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
-    }
+    Subject::client(ADMINISTRATOR, Series::default())
 }
 
 /// Reads the key that reset tokens are made with; draws one if there is none that can be read. Clients then notice later

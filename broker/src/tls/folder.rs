@@ -12,13 +12,12 @@ use std::thread;
 use super::certificates::CertificatesError;
 
 const FOLDER_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
 
-/// Who may read a file.
+/// What a file holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Secrecy {
-    /// Its owner.
     Key,
-    /// Whoever may look into the folder.
     Certificate,
 }
 
@@ -111,11 +110,7 @@ impl<'a> Folder<'a> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mode = match file.secrecy {
-            Secrecy::Key => 0o600,
-            Secrecy::Certificate => 0o644,
-        };
-        let mut new = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+        let mut new = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(path)?;
         new.write_all(file.text.as_bytes())?;
         new.sync_all()
     }

@@ -2,7 +2,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `authority.pem` | whom everybody trusts |
+//! | `authority.pem` | the cluster's authority; two during a rotation |
 //! | `broker.pem`, `broker.key` | who this broker is, to clients and to other brokers |
 //! | `client.pem`, `client.key` | an administrator's, for tools on this machine |
 //! | `seal.key` | what the authority's key is sealed under in the metadata; on controllers, unless a passphrase is used |
@@ -151,12 +151,21 @@ pub(crate) fn forget_authority_key(dir: &Path) -> Result<(), CertificatesError> 
     Folder::open(dir)?.remove("authority.key")
 }
 
-/// Keeps a renewed identity of the broker.
-pub(crate) fn keep_renewed(dir: &Path, broker: &Identity) -> Result<(), CertificatesError> {
+/// Stores what differs between `before` and `now`.
+pub(crate) fn keep_renewed(dir: &Path, before: &Member, now: &Member) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
-    folder.replace("broker.key", &*broker.key_pem, Secrecy::Key);
-    folder.replace("broker.pem", &*broker.certificate_pem, Secrecy::Certificate);
-    folder.store()
+    if before.authority_pem != now.authority_pem {
+        folder.replace("authority.pem", &*now.authority_pem, Secrecy::Certificate);
+    }
+    for (file, before, now) in
+        [("broker", &before.broker, &now.broker), ("client", &before.client, &now.client)]
+    {
+        if before.certificate_pem != now.certificate_pem {
+            folder.replace(format!("{file}.key"), &*now.key_pem, Secrecy::Key);
+            folder.replace(format!("{file}.pem"), &*now.certificate_pem, Secrecy::Certificate);
+        }
+    }
+    folder.store().inspect(|()| tracing::info!(dir = %dir.display(), "certificates renewed"))
 }
 
 #[cfg(test)]
@@ -164,10 +173,8 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
-    use rustls_pki_types::CertificateDer;
-    use rustls_pki_types::pem::PemObject;
-
     use super::super::authority::Authority;
+    use super::super::parsed::Parsed;
     use super::super::seal;
     use super::*;
 
@@ -204,8 +211,8 @@ mod tests {
     fn the_clients_certificate_names_the_administrator() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let made = founded(dir.path(), &[]);
-        let der = CertificateDer::from_pem_slice(made.client.certificate_pem.as_bytes()).expect("PEM");
-        assert_eq!(authority::principal(&der).as_deref(), Some(certificates::ADMINISTRATOR));
+        let parsed = Parsed::from_pem(&made.client.certificate_pem).expect("PEM");
+        assert_eq!(parsed.common_name.as_deref(), Some(certificates::ADMINISTRATOR));
     }
 
     #[test]

@@ -3,8 +3,15 @@
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod clients;
+pub(crate) mod external;
 mod folder;
+pub(crate) mod issuers;
 pub(crate) mod member;
+pub(crate) mod parsed;
+pub(crate) mod password;
 pub(crate) mod peers;
+pub(crate) mod renewal;
 pub(crate) mod seal;
+pub(crate) mod signer;
 pub(crate) mod token;
+pub(crate) mod trust;

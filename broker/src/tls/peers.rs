@@ -10,23 +10,22 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quire_engine::controller::logins::Series;
 use quire_protocol::BrokerId;
 use quire_protocol::stream::ALPN_PEER;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::authority::Subject;
-use super::clients;
-use super::clients::{BrokerCertificate, TlsError};
+use super::clients::BrokerCertificate;
+use super::issuers::{TlsError, provider};
+use super::trust::{Trust, Verifier};
 
 const NAME_PREFIX: &str = "broker-";
 
@@ -48,6 +47,7 @@ pub(crate) fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
         principal: broker_name(broker),
         names: names.to_vec(),
         usages: vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        series: Series::default(),
     }
 }
 
@@ -114,16 +114,21 @@ impl fmt::Debug for PeerTls {
 }
 
 impl PeerTls {
-    /// Trusts `authority_pem` but for what is revoked; shows `certificate` as it is at the time.
+    /// Each handshake uses `trust`, `certificate` and `revoked` as they are at the time.
     pub(crate) fn new(
-        authority_pem: &str,
+        trust: &Arc<Trust>,
         certificate: &Arc<BrokerCertificate>,
         revoked: &Arc<Revoked>,
     ) -> Result<PeerTls, TlsError> {
-        let (provider, roots) = (clients::provider(), Arc::new(clients::trusting(authority_pem)?));
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
-        let callers = Callers { verifier, revoked: Arc::clone(revoked) };
+        let (provider, trusted, void) = (provider(), Arc::clone(trust), Arc::clone(revoked));
+        let callers = Verifier {
+            provider: Arc::clone(&provider),
+            is_mandatory: true,
+            check: Box::new(move |leaf, rest, now| {
+                trusted.of_brokers.load().verifier.verify_client_cert(leaf, rest, now)?;
+                identify(leaf, &void).map(drop)
+            }),
+        };
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(callers))
@@ -133,7 +138,11 @@ impl PeerTls {
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
 
-        let called = Called { provider: Arc::clone(&provider), roots, revoked: Arc::clone(revoked) };
+        let called = Called {
+            provider: Arc::clone(&provider),
+            trust: Arc::clone(trust),
+            revoked: Arc::clone(revoked),
+        };
         let mut client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -158,57 +167,11 @@ fn identify(certificate: &CertificateDer<'_>, revoked: &Revoked) -> Result<Broke
     }
 }
 
-/// Verifies brokers that call.
-#[derive(Debug)]
-struct Callers {
-    verifier: Arc<dyn ClientCertVerifier>,
-    revoked: Arc<Revoked>,
-}
-
-impl ClientCertVerifier for Callers {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.verifier.verify_client_cert(end_entity, intermediates, now)?;
-        identify(end_entity, &self.revoked)?;
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
-}
-
 /// Verifies brokers that are called: by the name of the broker that is meant.
 #[derive(Debug)]
 struct Called {
     provider: Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
+    trust: Arc<Trust>,
     revoked: Arc<Revoked>,
 }
 
@@ -223,7 +186,13 @@ impl ServerCertVerifier for Called {
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.trust.of_brokers.load().roots,
+            intermediates,
+            now,
+            algorithms,
+        )?;
         let broker = identify(end_entity, &self.revoked)?;
         match server_name.to_str() == broker_name(broker) {
             true => Ok(ServerCertVerified::assertion()),

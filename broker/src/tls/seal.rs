@@ -98,6 +98,13 @@ pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Ve
     sealed
 }
 
+/// The certificate of a sealed authority, which needs no key.
+pub(crate) fn certificate(sealed: &[u8]) -> Option<&str> {
+    let (prefix, rest) = sealed.split_first_chunk::<PREFIX_LEN>()?;
+    let length = u32::from_le_bytes(*prefix.last_chunk()?) as usize;
+    str::from_utf8(rest.get(..length)?).ok()
+}
+
 /// The authority that was sealed. Takes its time under a passphrase.
 pub(crate) fn unseal(
     sealed: &[u8],

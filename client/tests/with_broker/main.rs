@@ -12,3 +12,4 @@ mod rack;
 mod replaying;
 mod rights;
 mod support;
+mod users;

@@ -19,6 +19,7 @@ fn hello() -> Request {
         version_max: PROTOCOL_VERSION,
         client_name: "quire".into(),
         client_version: "0.1.0".into(),
+        ..Default::default()
     }))
 }
 
@@ -100,6 +101,7 @@ fn hello_survives_the_wire_and_fits_its_limit() {
             broker_id: 1,
             broker_version: "0.1.0".into(),
             principal: "client".into(),
+            ..Default::default()
         })),
     };
     assert_eq!(Response::decode(response.encode_to_vec().as_slice()), Ok(response));

@@ -362,6 +362,7 @@ fn control_messages() {
             version_max: 1,
             client_name: "quire-client".into(),
             client_version: "0.1.0".into(),
+            ..Default::default()
         })),
     };
     let encoded = hello.encode_to_vec();

@@ -2,6 +2,7 @@
 
 mod acks;
 mod backups;
+mod certificates;
 mod chaos;
 mod clocks;
 mod compaction;

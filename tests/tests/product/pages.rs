@@ -258,6 +258,11 @@ fn every_command_for_operators_works() -> Result<()> {
 }
 
 #[test]
+fn every_command_on_the_page_of_users_works() -> Result<()> {
+    every_command_works("config/USERS.md")
+}
+
+#[test]
 fn the_readme_begins_with_what_the_gate_runs() -> Result<()> {
     let readme = fs::read_to_string(root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = steps(&readme).into_iter().next() else { bail!("no sh block") };

@@ -23,6 +23,7 @@ Operations
   cluster      status, token, profile, drain, remove, rebalance, elect, recover
   profile      list, use, show, remove
   ping         ask every broker for an answer
+  user         who may log in
   acl          who may do what
   completions  print completions for a shell
 

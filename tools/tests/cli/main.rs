@@ -22,5 +22,6 @@ mod support;
 mod terminal;
 mod topics;
 mod typed;
+mod users;
 mod waiting;
 mod year;

@@ -13,6 +13,7 @@ use quire_protocol::nearest::nearest;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
+use super::logins::Logins;
 use super::records::Record;
 use super::{ConfigNotes, TopicDefaults};
 
@@ -30,6 +31,7 @@ pub struct Image {
     pub(super) acls: BTreeSet<Acl>,
     pub(super) tokens: BTreeMap<[u8; 32], Token>,
     pub(super) authority: Option<Arc<[u8]>>,
+    pub(super) logins: Arc<Logins>,
     pub(super) revoked: BTreeSet<Arc<[u8]>>,
     pub(super) topic_defaults: TopicDefaults,
 }
@@ -359,6 +361,11 @@ impl Image {
     /// The cluster's id, once it was created.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
+    }
+
+    /// The users, and the rotation of the authority.
+    pub fn logins(&self) -> &Arc<Logins> {
+        &self.logins
     }
 
     /// A registered broker.

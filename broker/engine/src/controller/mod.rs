@@ -2,7 +2,7 @@
 //!
 //! [`Controller::decide`](Replicated::decide) turns a request into records and a response, on applied and pending
 //! state; applying the committed records is the only way the [`Image`] changes. Deciding is split by what is decided:
-//! `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`; `placement` chooses who holds a partition, and
+//! `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`, `users`; `placement` chooses who holds a partition, and
 //! `leadership` says what becomes of one when anything around it changes. [`proposals`] is the controller on a log that
 //! other nodes write to as well; [`liveness`] tells which brokers are heard of, [`presence`] as which process, [`clocks`] which
 //! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
@@ -18,6 +18,7 @@ mod in_sync;
 pub mod internal_topics;
 mod leadership;
 pub mod liveness;
+pub mod logins;
 mod placement;
 pub mod preferred;
 pub mod presence;
@@ -34,6 +35,7 @@ mod request;
 mod settings;
 mod topics;
 pub mod usage;
+mod users;
 pub mod voters;
 pub mod wire;
 
@@ -171,6 +173,7 @@ impl Controller {
                 Ok(Decision { records, response: Response::TokenRedeemed { broker } })
             }
             Request::SetAuthority { sealed } => done(access::set_authority(image, sealed)?),
+            Request::Login(request) => done(users::decide(image, now, request)?),
             Request::RevokeCertificate { serial } => done(access::revoke_certificate(image, serial)?),
             Request::CreateTopic(request) => {
                 let validate_only = request.validate_only;

@@ -14,6 +14,7 @@ use quire_protocol::rpc::metadata::{
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
+use super::logins::LoginRecord;
 use super::{ConfigNotes, TopicDefaults};
 
 /// One committed change of the cluster's metadata.
@@ -160,6 +161,8 @@ pub enum Record {
         /// Sealed.
         sealed: Arc<[u8]>,
     },
+    /// The users or the authority's rotation changed.
+    Login(LoginRecord),
     /// A certificate is not to be trusted any more.
     CertificateRevoked {
         /// Its serial number.
@@ -317,6 +320,7 @@ impl Record {
             Record::AuthoritySet { sealed } => {
                 Body::AuthoritySet(stored::AuthoritySet { sealed: sealed.to_vec() })
             }
+            Record::Login(record) => Body::Login(record.to_stored()),
             Record::CertificateRevoked { serial } => {
                 Body::CertificateRevoked(stored::CertificateRevoked { serial: serial.to_vec() })
             }
@@ -387,6 +391,7 @@ impl Record {
                 Record::TokenRemoved { hash: fixed(&record.secret_hash, "secret hash")? }
             }
             Body::AuthoritySet(record) => Record::AuthoritySet { sealed: record.sealed.into() },
+            Body::Login(record) => Record::Login(LoginRecord::from_stored(record)?),
             Body::CertificateRevoked(record) => Record::CertificateRevoked { serial: record.serial.into() },
         })
     }

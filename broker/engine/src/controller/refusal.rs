@@ -254,6 +254,38 @@ pub enum Refusal {
     /// What is no certificate's serial number.
     #[error("a certificate's serial number has 1 to 20 bytes")]
     InvalidSerial,
+    /// There is no such user.
+    #[error("no user {name:?}; 'quire user list' shows them")]
+    UnknownUser {
+        /// The name asked for.
+        name: String,
+    },
+    /// The name is taken.
+    #[error("the user {name:?} exists; for another profile: quire user renew {name}")]
+    UserExists {
+        /// The name asked for.
+        name: String,
+    },
+    /// A user that cannot be, or cannot be changed so.
+    #[error("{why}")]
+    InvalidUser {
+        /// The reason.
+        why: &'static str,
+    },
+    /// A second rotation.
+    #[error(
+        "the authority is being rotated already; the next rotation can begin a few minutes after this one has finished"
+    )]
+    Rotating,
+    /// A step of a rotation that is not under way.
+    #[error("the authority is not being rotated; begin with: quire cluster authority rotate")]
+    NotRotating,
+    /// A step of a rotation would lock a broker out.
+    #[error("broker {broker} is down and would be locked out: start it or remove it first")]
+    RotationNeedsBroker {
+        /// Which.
+        broker: BrokerId,
+    },
     /// Another broker's controller refused, and said why.
     #[error("{sentence}")]
     Elsewhere {
@@ -300,7 +332,13 @@ impl Refusal {
             | Refusal::UnknownAcl
             | Refusal::TokenAge
             | Refusal::AuthorityLength { .. }
+            | Refusal::InvalidUser { .. }
             | Refusal::InvalidSerial => ErrorCode::InvalidRequest,
+            Refusal::UnknownUser { .. }
+            | Refusal::UserExists { .. }
+            | Refusal::Rotating
+            | Refusal::NotRotating
+            | Refusal::RotationNeedsBroker { .. } => ErrorCode::NotPossible,
             Refusal::Elsewhere { code, .. } => *code,
         }
     }

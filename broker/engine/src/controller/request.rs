@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::image::{Acl, KafkaAddress, Partition, Topic};
+use super::logins::LoginRequest;
 
 /// What the controller can be asked.
 ///
@@ -165,6 +166,8 @@ pub enum Request {
         /// Sealed.
         sealed: Arc<[u8]>,
     },
+    /// Changes a user or the authority's rotation.
+    Login(LoginRequest),
     /// A certificate is not to be trusted any more.
     RevokeCertificate {
         /// Its serial number.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
+use super::logins::LoginRequest;
 use super::records::{DecodeError, fixed, fixed_or_zeros, topic_id};
 use super::{AlterTopic, ChangeInSync, CreateTopic, Reassign, Refusal, RegisterBroker, Request, Response};
 
@@ -127,6 +128,7 @@ impl Request {
                 redeemer: redeemer.to_vec(),
             }),
             Request::SetAuthority { sealed } => Body::SetAuthority(sealed.to_vec()),
+            Request::Login(request) => Body::Login(request.to_sent()),
             Request::RevokeCertificate { serial } => Body::RevokeCertificate(serial.to_vec()),
         }
     }
@@ -218,6 +220,7 @@ impl Request {
                 redeemer: fixed(&sent.redeemer, "redeemer")?,
             },
             Body::SetAuthority(sealed) => Request::SetAuthority { sealed: sealed.into() },
+            Body::Login(request) => Request::Login(LoginRequest::from_sent(request)?),
             Body::RevokeCertificate(serial) => Request::RevokeCertificate { serial: serial.into() },
         })
     }

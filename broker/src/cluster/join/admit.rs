@@ -21,7 +21,6 @@ use crate::tls::peers::broker_subject;
 use crate::tls::seal;
 use crate::tls::seal::{SealKey, UnsealError};
 use crate::tls::token;
-use crate::tls::token::Fingerprint;
 
 /// What a join needs of the cluster's metadata.
 pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
@@ -55,7 +54,6 @@ pub(crate) enum NotRedeemed {
 #[derive(Debug)]
 pub(crate) struct Gate {
     cluster_id: String,
-    fingerprint: Fingerprint,
     seal_key: Option<SealKey>,
     book: Arc<dyn JoinBook>,
     budget: Mutex<Budget>,
@@ -89,18 +87,8 @@ impl Budget {
 }
 
 impl Gate {
-    pub(crate) fn new(
-        cluster_id: String,
-        fingerprint: Fingerprint,
-        seal_key: Option<SealKey>,
-        book: Arc<dyn JoinBook>,
-    ) -> Gate {
-        Gate { cluster_id, fingerprint, seal_key, book, budget: Mutex::new(Budget::new(Instant::now())) }
-    }
-
-    /// The cluster's authority, as tokens name it.
-    pub(crate) fn fingerprint(&self) -> Fingerprint {
-        self.fingerprint
+    pub(crate) fn new(cluster_id: String, seal_key: Option<SealKey>, book: Arc<dyn JoinBook>) -> Gate {
+        Gate { cluster_id, seal_key, book, budget: Mutex::new(Budget::new(Instant::now())) }
     }
 
     /// Serves a connection of a broker that wants to join.

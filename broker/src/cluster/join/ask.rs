@@ -28,7 +28,7 @@ use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
 use crate::random::random;
 use crate::tls::authority::PublicKey;
-use crate::tls::clients;
+use crate::tls::issuers;
 use crate::tls::peers::PeerIdentity;
 use crate::tls::token::{Fingerprint, JoinToken};
 
@@ -119,7 +119,7 @@ async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> 
     let endpoint = endpoint::open_to_connect(from, ResetKey(random()), &ask.sockets)
         .map_err(|e| unreachable(e.to_string()))?;
     let pinned = Arc::new(Pinned {
-        provider: clients::provider(),
+        provider: issuers::provider(),
         expected: ask.token.fingerprint,
         found: Mutex::default(),
     });

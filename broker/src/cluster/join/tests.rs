@@ -21,6 +21,7 @@ use crate::tls::peers::broker_subject;
 use crate::tls::seal;
 use crate::tls::seal::SealKey;
 use crate::tls::token::{Fingerprint, JoinToken};
+use crate::tls::trust::Trust;
 
 const CLUSTER: &str = "c1";
 
@@ -80,12 +81,14 @@ impl Cluster {
         let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key).expect("signed");
         let identity = Identity { certificate_pem, key_pem: key.serialize_pem() };
         let shown = BrokerCertificate::new(&identity, &authority.pem).expect("usable");
-        let tls = clients::server_config(&authority.pem, Arc::new(shown)).expect("usable");
+        let tls =
+            clients::server_config(Arc::new(Trust::new(&authority.pem).expect("usable")), Arc::new(shown))
+                .expect("usable");
         let listen = "127.0.0.1:0".parse().expect("an address");
         let (endpoint, _) =
             endpoint::open(listen, tls, ResetKey([7; ResetKey::LEN]), &Default::default()).expect("a port");
         let fingerprint = Fingerprint::of_pem(&authority.pem).expect("a certificate");
-        let gate = Gate::new(CLUSTER.to_owned(), fingerprint, Some(held), Arc::clone(&book) as _);
+        let gate = Gate::new(CLUSTER.to_owned(), Some(held), Arc::clone(&book) as _);
         let gate = Arc::new(gate);
         tokio::spawn({
             let endpoint = endpoint.clone();

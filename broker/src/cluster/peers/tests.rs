@@ -12,6 +12,7 @@ use super::*;
 use crate::tls::authority::{Authority, Subject, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::peers::{PeerIdentity, broker_subject};
+use crate::tls::trust::Trust;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const CLUSTER: &str = "c1";
@@ -77,7 +78,7 @@ impl Cluster {
             broker: BrokerId(broker),
             cluster_id: CLUSTER.to_owned(),
             listen: "127.0.0.1:0".parse().expect("an address"),
-            authority_pem: self.authority.pem.clone(),
+            trust: Arc::new(Trust::new(&self.authority.pem).expect("usable")),
             certificate: Arc::new(BrokerCertificate::new(identity, &self.authority.pem).expect("usable")),
             revoked: Arc::clone(&self.revoked),
             reset_key: ResetKey([7; ResetKey::LEN]),

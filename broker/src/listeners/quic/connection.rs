@@ -23,9 +23,12 @@ use super::{consume, message, produce};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
+use crate::handlers::login::Login;
 use crate::net::endpoint::close_code;
 use crate::tls::clients;
 
+/// A revoked client can begin nothing new, and has this long to receive answers: it may have revoked itself.
+const LAST_ANSWERS_TIME: Duration = Duration::from_millis(500);
 /// A client that has answers to confirm, which are sent again until it does, and is silent for so long, is gone.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -70,8 +73,8 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     if clients::is_joining(&connection) {
         return context.gate.serve(connection).await;
     }
-    let principal = match admit(&connection, &context) {
-        Ok(principal) => principal,
+    let login = match admit(&connection, &context).await {
+        Ok(login) => login,
         Err(why) => {
             tracing::warn!(%address, why, "refused a client");
             context.metrics.handshakes_failed.increment(1);
@@ -79,26 +82,28 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
             return;
         }
     };
-    tracing::debug!(%address, principal, "client connected");
+    tracing::debug!(%address, login.principal, "client connected");
     connection.set_send_window(window::send_window_bytes(connection.rtt()));
     let _alive = context.connections.enter();
-    let caller = Caller::new(Arc::clone(&context), principal, address.ip());
-    let session = Arc::new(Session::new(caller, connection.clone()));
-    serve_streams(&session, &connection).await;
+    let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip());
+    let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
+    tokio::select! {
+        () = serve_streams(&session, &connection) => {}
+        why = login.ended(&context) => {
+            tokio::time::sleep(LAST_ANSWERS_TIME).await;
+            connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
+        }
+    }
     tracing::debug!(%address, "client disconnected");
 }
 
 /// Who a client is, if it may be here.
-fn admit(connection: &Connection, context: &Context) -> Result<String, &'static str> {
-    if clients::serial(connection).is_some_and(|serial| context.revoked.contains(&serial)) {
-        return Err("the certificate is revoked");
-    }
-    let principal = clients::principal(connection).ok_or("the certificate has no common name")?;
-    // The handshake demands nothing: brokers that want to join have no certificate yet.
-    let is_anonymous = connection.peer_identity().is_none();
-    match is_anonymous && !context.config.tls.anonymous {
-        true => Err("a client certificate of the cluster's authority is needed"),
-        false => Ok(principal),
+async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
+    // The handshake demands no certificate, because brokers that want to join have none yet.
+    let chain = clients::chain(connection);
+    match chain.is_empty() && context.config.tls.anonymous {
+        true => Ok(Login::unproven(clients::ANONYMOUS)),
+        false => Login::by_certificate(context, &chain).await,
     }
 }
 

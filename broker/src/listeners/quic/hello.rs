@@ -1,4 +1,4 @@
-//! The first exchange of a connection.
+//! The first exchange of a connection, in which the client's certificate is renewed.
 
 use quire_protocol::ErrorCode;
 use quire_protocol::rpc::PROTOCOL_VERSION;
@@ -10,14 +10,25 @@ use crate::error::RequestError;
 /// Settles the version, and permits everything else on the connection.
 ///
 /// # Errors
-/// If the client speaks no version that the broker does.
-pub(super) fn hello(session: &Session, request: &HelloRequest) -> Result<HelloResponse, RequestError> {
+/// If the client speaks no version that the broker does, or its certificate has expired and is not renewed.
+pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<HelloResponse, RequestError> {
     if request.version_min > PROTOCOL_VERSION || request.version_max < PROTOCOL_VERSION {
         let message = format!(
             "the broker speaks protocol version {PROTOCOL_VERSION}, the client {} to {}",
             request.version_min, request.version_max
         );
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
+    }
+    let mut login = session.login.lock().await;
+    let renewed = match request.renews_certificate {
+        true => login.renew(&session.caller.context).await,
+        false => Ok(None),
+    };
+    if login.has_expired() && !session.is_greeted() {
+        let why = renewed.err().map_or("this client does not renew it".to_owned(), |error| error.message);
+        let message =
+            format!("the certificate has expired, and {why}; 'quire ping' with the same profile renews it");
+        return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
     session.greet();
     let identity = &session.caller.context.identity;
@@ -33,5 +44,7 @@ pub(super) fn hello(session: &Session, request: &HelloRequest) -> Result<HelloRe
         broker_id: identity.broker.0,
         broker_version: env!("CARGO_PKG_VERSION").to_owned(),
         principal: session.caller.principal.clone(),
+        renewed: renewed.ok().flatten().map(Into::into),
+        certificate_expires_at: login.expires_at().filter(|_| request.renews_certificate).map(|at| at.0),
     })
 }

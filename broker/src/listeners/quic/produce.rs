@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::message::{self, End};
 use crate::error::RequestError;
+use crate::handlers::access::Permission;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::produce::{self, Appender, Batch, check, check_len};
@@ -42,9 +43,9 @@ pub(super) async fn serve(
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
     let context = &caller.context;
-    let (appender, opened) = produce::open(caller, &header)?;
+    let (appender, permission, opened) = produce::open(caller, &header)?;
     let served = match open(opened, send).await {
-        Ok(()) => exchange(caller, &appender, &header, send, recv).await,
+        Ok(()) => exchange(caller, &appender, permission, &header, send, recv).await,
         Err(end) => Err(end),
     };
     match served {
@@ -65,6 +66,7 @@ async fn open(opened: Opened, send: &mut SendStream) -> Result<(), End> {
 async fn exchange(
     caller: &Caller,
     appender: &Appender<'_>,
+    mut permission: Permission<'_>,
     header: &ProduceHeader,
     send: &mut SendStream,
     recv: &mut RecvStream,
@@ -74,7 +76,13 @@ async fn exchange(
     let unanswered = Unanswered::default();
     let context = &*caller.context;
     let batches = Batches { context, appender, header, unanswered: &unanswered };
-    let received = batches.receive_all(recv, reply);
+    let received = async {
+        tokio::select! {
+            biased;
+            error = permission.withdrawn() => Err(error.into()),
+            received = batches.receive_all(recv, reply) => received,
+        }
+    };
     let answered = answer_all(context, &unanswered, replies, send);
     tokio::pin!(received, answered);
     tokio::select! {

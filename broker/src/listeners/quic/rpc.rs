@@ -72,7 +72,7 @@ async fn receive<'a>(
 async fn answer(session: &Session, request: Request) -> Result<response::Body, RequestError> {
     match request.body {
         None => Err(RequestError::invalid("the request asks for nothing this broker knows")),
-        Some(request::Body::Hello(hello)) => hello::hello(session, &hello).map(response::Body::Hello),
+        Some(request::Body::Hello(hello)) => hello::hello(session, &hello).await.map(response::Body::Hello),
         _ if !session.is_greeted() => {
             Err(RequestError::invalid("the first request of a connection must be hello"))
         }

@@ -3,21 +3,31 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::{Connection, VarInt};
+use tokio::sync::Mutex;
 
 use super::permits::StreamPermits;
 use crate::handlers::caller::Caller;
+use crate::handlers::login::Login;
 
 /// One client's connection, as its streams see it.
 pub(super) struct Session {
     pub(super) caller: Caller,
     pub(super) connection: Connection,
     pub(super) permits: StreamPermits,
+    /// With the newest certificate that the client has.
+    pub(super) login: Mutex<Login>,
     greeted: AtomicBool,
 }
 
 impl Session {
-    pub(super) fn new(caller: Caller, connection: Connection) -> Session {
-        Session { caller, connection, permits: StreamPermits::new(), greeted: AtomicBool::new(false) }
+    pub(super) fn new(caller: Caller, login: Login, connection: Connection) -> Session {
+        Session {
+            caller,
+            login: Mutex::new(login),
+            connection,
+            permits: StreamPermits::new(),
+            greeted: AtomicBool::new(false),
+        }
     }
 
     /// Marks the hello exchange as done, which permits everything else.

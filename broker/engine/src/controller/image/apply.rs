@@ -77,7 +77,12 @@ impl Image {
                 self.next_broker = self.next_broker.max(BrokerId(broker.0.saturating_add(1)));
             }
             Record::TokenRemoved { hash } => _ = self.tokens.remove(hash),
-            Record::AuthoritySet { sealed } => self.authority = Some(sealed.clone()),
+            Record::AuthoritySet { sealed } => {
+                self.authority = Some(sealed.clone());
+                // A rotation belongs to the authority that it began with.
+                Arc::make_mut(&mut self.logins).rotation = None;
+            }
+            Record::Login(record) => Arc::make_mut(&mut self.logins).apply(record),
             Record::CertificateRevoked { serial } => _ = self.revoked.insert(serial.clone()),
         }
         Ok(())

@@ -11,6 +11,7 @@ use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Held, Image, Partition, Token, Topic};
+use crate::controller::logins::Logins;
 use crate::controller::records::{DecodeError, fixed, topic_id};
 use crate::controller::{ConfigNotes, TopicDefaults};
 
@@ -65,6 +66,7 @@ impl Image {
             acls: self.acls.iter().map(Acl::to_stored).collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
+            logins: self.logins.to_stored(),
             revoked_certificates: self.revoked.iter().map(|serial| serial.to_vec()).collect(),
         };
         snapshot.encode_to_vec()
@@ -88,6 +90,7 @@ impl Image {
             next_broker: BrokerId(snapshot.next_broker_id),
             next_producer_id: snapshot.next_producer_id,
             authority: Some(snapshot.authority).filter(|sealed| !sealed.is_empty()).map(Into::into),
+            logins: Arc::new(Logins::from_stored(snapshot.logins)?),
             revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect(),
             topic_defaults: TopicDefaults(snapshot.topic_defaults),
             ..Image::default()

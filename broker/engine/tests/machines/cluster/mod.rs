@@ -8,6 +8,7 @@ mod relieved;
 mod rights;
 mod settings;
 mod unclean;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@ mod cluster;
 mod groups;
 mod offsets;
 mod topics;
+mod users;
 mod values;
 
 use quire_protocol::rpc::control::InitProducerResponse;
@@ -39,6 +40,10 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
         Asked::Reassign(asked) => Answered::Reassign(cluster::reassign(caller, asked).await?),
         Asked::ElectLeaders(asked) => Answered::ElectLeaders(cluster::elect(caller, asked).await?),
         Asked::ChangeAcl(asked) => Answered::ChangeAcl(acl::change(caller, asked).await?),
+        Asked::CertifyUser(asked) => Answered::CertifyUser(users::certify(caller, asked).await?),
+        Asked::ChangeUser(asked) => Answered::ChangeUser(users::change(caller, asked).await?),
+        Asked::ListUsers(_) => Answered::ListUsers(users::list(caller)?),
+        Asked::Authority(asked) => Answered::Authority(users::authority(caller, asked).await?),
         Asked::ListAcls(_) => Answered::ListAcls(acl::list(caller)?),
         Asked::FindCoordinator(asked) => {
             Answered::FindCoordinator(groups::find_coordinator(caller, asked).await?)

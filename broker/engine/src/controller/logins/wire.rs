@@ -1,0 +1,143 @@
+//! Users and rotations in the metadata log, in snapshots, and between brokers.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use quire_protocol::Timestamp;
+use quire_protocol::rpc::controller::{self as sent, login_request::Body as Asked};
+use quire_protocol::rpc::metadata::{self as stored, login_record::Body};
+
+use super::{
+    Issued, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramKeys, Series, User, UserChange,
+};
+use crate::controller::records::DecodeError;
+
+impl Logins {
+    pub(crate) fn to_stored(&self) -> Vec<stored::LoginRecord> {
+        let users = self.users().cloned().map(LoginRecord::UserSet);
+        let rotation = self.rotation.clone().map(|rotation| LoginRecord::RotationSet(Some(rotation)));
+        users.chain(rotation).map(|record| record.to_stored()).collect()
+    }
+
+    pub(crate) fn from_stored(records: Vec<stored::LoginRecord>) -> Result<Logins, DecodeError> {
+        let mut logins = Logins::default();
+        for record in records {
+            logins.apply(&LoginRecord::from_stored(record)?);
+        }
+        Ok(logins)
+    }
+}
+
+impl LoginRecord {
+    pub(crate) fn to_stored(&self) -> stored::LoginRecord {
+        let body = match self {
+            LoginRecord::UserSet(user) => Body::UserSet(stored::User {
+                name: user.name.to_string(),
+                series: user.series.0,
+                expires_at: user.expires_at.map(|at| at.0),
+                certified_at: user.certified_at.0,
+                seen_at: user.seen_at.map(|at| at.0),
+                password: user.password.as_deref().map(write_password),
+            }),
+            LoginRecord::UserRemoved(name) => Body::UserRemoved(name.to_string()),
+            LoginRecord::RotationSet(Some(Rotation { other, is_switched, since })) => {
+                Body::RotationSet(stored::Rotation {
+                    other: other.to_vec(),
+                    is_switched: *is_switched,
+                    since: since.0,
+                })
+            }
+            LoginRecord::RotationSet(None) => Body::RotationEnded(true),
+        };
+        stored::LoginRecord { body: Some(body) }
+    }
+
+    pub(crate) fn from_stored(record: stored::LoginRecord) -> Result<LoginRecord, DecodeError> {
+        Ok(match record.body.ok_or(DecodeError::Unknown)? {
+            Body::UserSet(user) => LoginRecord::UserSet(Arc::new(User {
+                name: user.name.into(),
+                series: Series(user.series),
+                expires_at: user.expires_at.map(Timestamp),
+                certified_at: Timestamp(user.certified_at),
+                seen_at: user.seen_at.map(Timestamp),
+                password: user.password.map(read_password).transpose()?,
+            })),
+            Body::UserRemoved(name) => LoginRecord::UserRemoved(name.into()),
+            Body::RotationSet(stored::Rotation { other, is_switched, since }) => {
+                LoginRecord::RotationSet(Some(Rotation {
+                    other: other.into(),
+                    is_switched,
+                    since: Timestamp(since),
+                }))
+            }
+            Body::RotationEnded(_) => LoginRecord::RotationSet(None),
+        })
+    }
+}
+
+impl LoginRequest {
+    pub(crate) fn to_sent(&self) -> sent::LoginRequest {
+        let (user, body) = match self {
+            LoginRequest::User(name, change) => (name.as_str(), write_change(change)),
+            LoginRequest::BeginRotation(sealed) => ("", Asked::BeginRotation(sealed.to_vec())),
+            LoginRequest::SwitchAuthority => ("", Asked::SwitchAuthority(true)),
+            LoginRequest::EndRotation => ("", Asked::EndRotation(true)),
+        };
+        sent::LoginRequest { user: user.to_owned(), body: Some(body) }
+    }
+
+    pub(crate) fn from_sent(request: sent::LoginRequest) -> Result<LoginRequest, DecodeError> {
+        let read = |sent: sent::IssuedCertificate| Issued {
+            series: Series(sent.series),
+            expires_at: Timestamp(sent.expires_at),
+        };
+        let of_user = |change| LoginRequest::User(request.user, change);
+        Ok(match request.body.ok_or(DecodeError::Unknown)? {
+            Asked::Create(issued) => of_user(UserChange::Create(read(issued))),
+            Asked::Certify(issued) => of_user(UserChange::Certify(read(issued))),
+            Asked::SetPassword(password) => of_user(UserChange::SetPassword(read_password(password)?)),
+            Asked::Seen(_) => of_user(UserChange::Seen),
+            Asked::Revoke(series) => of_user(UserChange::Revoke(Series(series))),
+            Asked::Delete(_) => of_user(UserChange::Delete),
+            Asked::BeginRotation(sealed) => LoginRequest::BeginRotation(sealed.into()),
+            Asked::SwitchAuthority(_) => LoginRequest::SwitchAuthority,
+            Asked::EndRotation(_) => LoginRequest::EndRotation,
+        })
+    }
+}
+
+fn write_change(change: &UserChange) -> Asked {
+    let write = |issued: &Issued| sent::IssuedCertificate {
+        series: issued.series.0,
+        expires_at: issued.expires_at.0,
+    };
+    match change {
+        UserChange::Create(issued) => Asked::Create(write(issued)),
+        UserChange::Certify(issued) => Asked::Certify(write(issued)),
+        UserChange::SetPassword(password) => Asked::SetPassword(write_password(password)),
+        UserChange::Seen => Asked::Seen(true),
+        UserChange::Revoke(series) => Asked::Revoke(series.0),
+        UserChange::Delete => Asked::Delete(true),
+    }
+}
+
+fn write_password(password: &Password) -> stored::Password {
+    let Password { salt, iterations, sha256, sha512 } = password.clone();
+    stored::Password {
+        salt,
+        iterations: iterations.get(),
+        stored_key_256: sha256.stored,
+        server_key_256: sha256.server,
+        stored_key_512: sha512.stored,
+        server_key_512: sha512.server,
+    }
+}
+
+fn read_password(password: stored::Password) -> Result<Arc<Password>, DecodeError> {
+    Ok(Arc::new(Password {
+        salt: password.salt,
+        iterations: NonZeroU32::new(password.iterations).ok_or(DecodeError::Field("iteration count"))?,
+        sha256: ScramKeys { stored: password.stored_key_256, server: password.server_key_256 },
+        sha512: ScramKeys { stored: password.stored_key_512, server: password.server_key_512 },
+    }))
+}

@@ -1,0 +1,115 @@
+//! Decisions about users, and about the rotation of the authority.
+
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, limits};
+
+use super::Refusal;
+use super::image::{Acl, Image};
+use super::logins::{LoginRecord, LoginRequest, Rotation, Series, User, UserChange};
+use super::records::Record;
+
+pub(super) fn decide(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>, Refusal> {
+    let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
+    let rotation = image.logins().rotation();
+    match request {
+        LoginRequest::User(name, change) => change_user(image, now, &name, change),
+        LoginRequest::BeginRotation(_) if rotation.is_some() => Err(Refusal::Rotating),
+        LoginRequest::BeginRotation(other)
+            if other.is_empty() || other.len() > limits::AUTHORITY_BYTES_MAX =>
+        {
+            Err(Refusal::AuthorityLength { given: other.len() })
+        }
+        LoginRequest::BeginRotation(other) => {
+            Ok(vec![set(Some(Rotation { other, is_switched: false, since: now }))])
+        }
+        LoginRequest::SwitchAuthority => {
+            let next = rotation.filter(|rotation| !rotation.is_switched).ok_or(Refusal::NotRotating)?;
+            let other = image.authority().cloned().ok_or(Refusal::NotRotating)?;
+            check_all_alive(image)?;
+            let switched = Rotation { other, is_switched: true, since: now };
+            Ok(vec![Record::AuthoritySet { sealed: Arc::clone(&next.other) }, set(Some(switched))])
+        }
+        LoginRequest::EndRotation => {
+            rotation.filter(|rotation| rotation.is_switched).ok_or(Refusal::NotRotating)?;
+            check_all_alive(image)?;
+            Ok(vec![set(None)])
+        }
+    }
+}
+
+/// A broker that misses two steps of a rotation shares no authority with the others, and could not learn the new one.
+fn check_all_alive(image: &Image) -> Result<(), Refusal> {
+    match image.brokers().find(|broker| !broker.is_active()) {
+        Some(down) => Err(Refusal::RotationNeedsBroker { broker: down.id }),
+        None => Ok(()),
+    }
+}
+
+fn change_user(
+    image: &Image,
+    now: Timestamp,
+    name: &str,
+    change: UserChange,
+) -> Result<Vec<Record>, Refusal> {
+    let is_administrator = name == Acl::ADMINISTRATOR;
+    let new = || User {
+        name: name.into(),
+        series: Series::default(),
+        expires_at: None,
+        certified_at: now,
+        seen_at: None,
+        password: None,
+    };
+    // The administrator exists before it has a record.
+    let known =
+        image.logins().user(name).map(|user| User::clone(user)).or_else(|| is_administrator.then(new));
+    let shown = || name.chars().take(limits::USER_NAME_BYTES_MAX).collect();
+    let user = match (known, change) {
+        (None, UserChange::Create(issued)) => {
+            check_new(image, name)?;
+            User { series: issued.series, expires_at: Some(issued.expires_at), ..new() }
+        }
+        (None, _) => return Err(Refusal::UnknownUser { name: shown() }),
+        (Some(_), UserChange::Create(_)) => return Err(Refusal::UserExists { name: shown() }),
+        (Some(user), UserChange::Certify(issued)) if issued.series != user.series => {
+            return Err(Refusal::InvalidUser { why: "the user was revoked meanwhile" });
+        }
+        (Some(user), UserChange::Certify(issued)) => {
+            User { expires_at: Some(issued.expires_at), certified_at: now, ..user }
+        }
+        (Some(user), UserChange::SetPassword(password)) => User { password: Some(password), ..user },
+        (Some(user), UserChange::Seen) if !user.is_seen_anew(now) => return Ok(Vec::new()),
+        (Some(user), UserChange::Seen) => User { seen_at: Some(now), ..user },
+        (Some(user), UserChange::Revoke(series)) => User { series, expires_at: None, password: None, ..user },
+        (Some(_), UserChange::Delete) if is_administrator => {
+            return Err(Refusal::InvalidUser {
+                why: "the administrator cannot be deleted, only revoked: quire user revoke admin",
+            });
+        }
+        (Some(user), UserChange::Delete) => {
+            let permissions =
+                image.acls().filter(|acl| acl.principal == name).cloned().map(Record::AclRemoved);
+            return Ok(permissions.chain([Record::Login(LoginRecord::UserRemoved(user.name))]).collect());
+        }
+    };
+    Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
+}
+
+fn check_new(image: &Image, name: &str) -> Result<(), Refusal> {
+    let is_spelled = name.len() <= limits::USER_NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+    if !is_spelled {
+        let why =
+            "a user's name has 1 to 64 ASCII letters, digits and - _ . @, and begins with a letter or digit";
+        return Err(Refusal::InvalidUser { why });
+    }
+    if name == "anonymous" || name.strip_prefix("broker-").is_some_and(|id| id.parse::<u32>().is_ok()) {
+        return Err(Refusal::InvalidUser { why: "the names anonymous and broker-NUMBER are reserved" });
+    }
+    if image.logins().users().len() >= limits::USERS_MAX {
+        return Err(Refusal::TooMany { what: "users", max: limits::USERS_MAX });
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Users and the authority's rotation: what is refused, and that every state survives the log, a snapshot and the wire.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use quire_engine::controller::logins::{Issued, LoginRequest, Password, ScramKeys, Series, UserChange};
+use quire_engine::controller::{Image, Refusal, Request};
+use quire_protocol::{BrokerId, Timestamp};
+
+use super::Cluster;
+
+fn ask(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
+    let request = Request::Login(request);
+    assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
+    cluster.try_ask(request)?;
+    assert_eq!(
+        Image::decode_snapshot(&cluster.image().encode_snapshot()).ok().as_ref(),
+        Some(cluster.image())
+    );
+    Ok(())
+}
+
+#[test]
+fn a_renewal_that_a_revocation_overtakes_is_refused() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    let mut change = |change| {
+        ask(&mut cluster, LoginRequest::User("billing".into(), change))?;
+        let user = cluster.image().logins().user("billing");
+        Ok(user.map(|user| (user.series.0, user.expires_at.map(|at| at.0), user.password.is_some())))
+    };
+    let issued = |series, at| Issued { series: Series(series), expires_at: Timestamp(at) };
+    let keys = |byte| ScramKeys { stored: vec![byte], server: vec![byte + 1] };
+    let password = Password { salt: vec![1], iterations: NonZeroU32::MIN, sha256: keys(2), sha512: keys(4) };
+    assert_eq!(change(UserChange::Create(issued(7, 100))), Ok(Some((7, Some(100), false))));
+    assert_eq!(change(UserChange::SetPassword(Arc::new(password))), Ok(Some((7, Some(100), true))));
+    assert_eq!(change(UserChange::Seen), Ok(Some((7, Some(100), true))));
+    assert_eq!(change(UserChange::Revoke(Series(8))), Ok(Some((8, None, false))));
+    assert!(change(UserChange::Certify(issued(7, 200))).is_err());
+    assert_eq!(change(UserChange::Certify(issued(8, 200))), Ok(Some((8, Some(200), false))));
+    assert_eq!(change(UserChange::Delete), Ok(None));
+    assert_eq!(change(UserChange::Seen), Err(Refusal::UnknownUser { name: "billing".into() }));
+}
+
+#[test]
+fn a_rotation_leaves_no_broker_behind() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    cluster.ask(Request::SetAuthority { sealed: [1].into() });
+    assert_eq!(ask(&mut cluster, LoginRequest::SwitchAuthority), Err(Refusal::NotRotating));
+    assert_eq!(ask(&mut cluster, LoginRequest::BeginRotation([2].into())), Ok(()));
+    assert_eq!(ask(&mut cluster, LoginRequest::EndRotation), Err(Refusal::NotRotating));
+    for (step, other) in [(LoginRequest::SwitchAuthority, Some(1)), (LoginRequest::EndRotation, None)] {
+        assert_eq!(ask(&mut cluster, LoginRequest::BeginRotation([3].into())), Err(Refusal::Rotating));
+        cluster.fence(3);
+        assert_eq!(
+            ask(&mut cluster, step.clone()),
+            Err(Refusal::RotationNeedsBroker { broker: BrokerId(3) })
+        );
+        cluster.unfence(3);
+        assert_eq!(ask(&mut cluster, step), Ok(()));
+        assert_eq!(cluster.image().authority(), Some(&[2].into()));
+        assert_eq!(cluster.image().logins().rotation().map(|rotation| rotation.other[0]), other);
+    }
+}

@@ -1,0 +1,139 @@
+//! The certificates of a running broker: what it shows, what it trusts, and what it signs for others.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use quire_engine::controller::Request;
+use quire_engine::controller::logins::{LoginRequest, Logins};
+use quire_protocol::{ErrorCode, Timestamp};
+
+use crate::clock::SystemClock;
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+use crate::threads::blocking;
+use crate::tls::authority::{PublicKey, Subject};
+use crate::tls::clients::BrokerCertificate;
+use crate::tls::issuers::TlsError;
+use crate::tls::member::Member;
+use crate::tls::parsed::Parsed;
+use crate::tls::peers::Revoked;
+use crate::tls::renewal::Step;
+use crate::tls::signer::{Authorities, SignError, Signer};
+use crate::tls::trust::Trust;
+
+/// What every handshake of a broker uses. Made once; each part can be replaced while the broker runs.
+#[derive(Debug, Clone)]
+pub(crate) struct Tls {
+    pub(crate) certificate: Arc<BrokerCertificate>,
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) revoked: Arc<Revoked>,
+}
+
+/// Signs with the cluster's authorities.
+pub(crate) struct Certificates {
+    pub(crate) tls: Tls,
+    /// As in the data directory.
+    pub(crate) member: ArcSwap<Member>,
+    pub(super) clock: SystemClock,
+    pub(super) signer: Arc<Signer>,
+    pub(super) metadata: Arc<dyn Metadata>,
+}
+
+/// A client's new certificate.
+pub(crate) struct Signed {
+    pub(crate) certificate_pem: String,
+    pub(crate) certificate: Parsed,
+    /// The authorities that its holder must trust.
+    pub(crate) authority_pem: String,
+}
+
+/// When certificates expire.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Expiry {
+    /// The first of those that this broker shows.
+    pub(crate) broker: Option<Timestamp>,
+    pub(crate) authority: Option<Timestamp>,
+}
+
+impl Tls {
+    pub(crate) fn new(member: &Member) -> Result<Tls, TlsError> {
+        Ok(Tls {
+            certificate: Arc::new(BrokerCertificate::new(&member.broker, &member.authority_pem)?),
+            trust: Arc::new(Trust::new(&member.authority_pem)?),
+            revoked: Arc::default(),
+        })
+    }
+}
+
+impl Certificates {
+    pub(crate) fn authorities(&self) -> Result<Authorities, SignError> {
+        Authorities::of(&self.metadata.image())
+    }
+
+    pub(crate) fn expiry(&self) -> Expiry {
+        let member = self.member.load();
+        let shown =
+            [Parsed::from_pem(&member.broker.certificate_pem), self.tls.trust.external.load().certificate()];
+        Expiry {
+            broker: shown.iter().flatten().map(|certificate| certificate.expires_at).min(),
+            authority: Parsed::from_pem(&member.authority_pem).map(|authority| authority.expires_at),
+        }
+    }
+
+    /// What clients must trust: the cluster's authorities, and the issuers of an external certificate.
+    pub(crate) fn with_external(&self, authority_pem: &str) -> String {
+        [authority_pem, &self.tls.trust.external.load().issuers_pem].concat()
+    }
+
+    pub(crate) async fn sign_client(&self, subject: Subject, key: PublicKey) -> Result<Signed, SignError> {
+        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        let authority_pem = self.with_external(&authorities.broker_issuers_pem);
+        let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
+        let certificate =
+            Parsed::from_pem(&certificate_pem).expect("what the authority signs is a certificate");
+        Ok(Signed { certificate_pem, certificate, authority_pem })
+    }
+
+    pub(super) async fn sign_broker(&self, subject: Subject, key: PublicKey) -> Result<String, SignError> {
+        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
+    }
+
+    /// Has the controller decide. Brokers of the first release stop at these records, and could not revoke anything. So the first change
+    /// needs every broker to be newer, which shows in its heartbeats.
+    pub(crate) async fn change(&self, request: LoginRequest) -> Result<(), RequestError> {
+        let image = self.metadata.image();
+        if **image.logins() == Logins::default()
+            && image.brokers().len() > 1
+            && !self.clock.is_compared_by_all()
+        {
+            return Err(RequestError::unavailable(
+                "the first user, and a rotation, need every broker to be running and newer than version 0.1.0",
+            ));
+        }
+        self.metadata.propose(Request::Login(request)).await?;
+        Ok(())
+    }
+
+    /// Takes a step of the authority's rotation.
+    pub(crate) async fn rotate(&self, step: Step) -> Result<(), RequestError> {
+        let (request, done) = match step {
+            Step::Begin => {
+                let (signer, current) = (Arc::clone(&self.signer), self.authorities()?.of_brokers);
+                let next = blocking(move || signer.successor(&current)).await?;
+                (LoginRequest::BeginRotation(next), "a new authority signs the clients' certificates")
+            }
+            Step::Switch => (LoginRequest::SwitchAuthority, "clients of the old authority are refused"),
+            Step::End => (LoginRequest::EndRotation, "the old authority is forgotten"),
+        };
+        self.change(request).await?;
+        tracing::info!("rotating the certificate authority: {done}");
+        Ok(())
+    }
+}
+
+impl From<SignError> for RequestError {
+    fn from(error: SignError) -> RequestError {
+        RequestError::new(ErrorCode::NotPossible, error.to_string())
+    }
+}

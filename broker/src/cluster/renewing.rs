@@ -1,0 +1,193 @@
+//! Keeps a running broker's certificates valid: follows the authorities in the metadata, renews what is due, rereads external files.
+//!
+//! It starts after the broker has registered. Before that the image may be older than the files, and would bring back an authority that
+//! has been replaced.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_protocol::rpc::peer::{RenewRequest, request, response};
+use quire_protocol::{BrokerId, limits};
+
+use super::certificates::Certificates;
+use super::peers::{PeerError, Peers};
+use crate::clock::Clock;
+use crate::threads::blocking;
+use crate::tls::authority::{self, PublicKey, Subject};
+use crate::tls::certificates::{ADMINISTRATOR, Identity};
+use crate::tls::external::{External, ExternalTls};
+use crate::tls::member::{self, Member};
+use crate::tls::peers::broker_subject;
+use crate::tls::renewal;
+
+/// Between two looks at the files and the time.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How long another broker may take to sign.
+const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// What certificates are renewed with.
+pub(super) struct Renewing {
+    pub(super) dir: PathBuf,
+    pub(super) broker: BrokerId,
+    pub(super) names: Vec<String>,
+    pub(super) external: ExternalTls,
+    pub(super) certificates: Arc<Certificates>,
+    pub(super) peers: Peers,
+    /// What failed in the last round; it is logged once.
+    pub(super) trouble: Option<String>,
+}
+
+impl Renewing {
+    /// Runs until the metadata close.
+    pub(super) async fn run(mut self) {
+        let (mut images, mut jumps) = (self.certificates.metadata.changes(), self.certificates.clock.jumps());
+        let relevant = |image: &Image| {
+            (
+                image.authority().cloned(),
+                image.logins().rotation().cloned(),
+                image.logins().series(ADMINISTRATOR),
+            )
+        };
+        loop {
+            let seen = relevant(&images.borrow());
+            self.round().await;
+            self.rotate_if_due().await;
+            tokio::select! {
+                () = tokio::time::sleep(INTERVAL) => {}
+                Ok(()) = jumps.changed() => {}
+                changed = images.wait_for(|image| relevant(image) != seen) => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Brings everything up to date. What fails stays as it was.
+    pub(super) async fn round(&mut self) {
+        let done = self.renew().await.and(self.reread().await).and(self.check_expiry());
+        let trouble = done.err().map(|error| error.to_string());
+        match (&self.trouble, &trouble) {
+            (None, Some(why)) => tracing::error!(why, "cannot renew the broker's certificates"),
+            (Some(_), None) => tracing::info!("the broker's certificates are up to date again"),
+            _ => {}
+        }
+        self.trouble = trouble;
+    }
+
+    async fn renew(&self) -> Result<(), Failure> {
+        let certificates = &self.certificates;
+        let authorities = certificates.authorities()?;
+        certificates.tls.trust.replace(&authorities)?;
+        let member = certificates.member.load_full();
+        let authority_pem = authorities.broker_issuers_pem;
+        if member.authority_pem != authority_pem {
+            self.store(|member| member.authority_pem.clone_from(&authority_pem)).await?;
+        }
+        let subject = broker_subject(self.broker, &self.names);
+        if renewal::is_due(&member.broker, &subject, &authorities.of_brokers.name) {
+            let identity = self.new_identity(subject).await?;
+            certificates.tls.certificate.replace(&identity, &authority_pem)?;
+            self.store(|member| member.broker = identity).await?;
+        }
+        let subject =
+            Subject::client(ADMINISTRATOR, certificates.metadata.image().logins().series(ADMINISTRATOR));
+        if renewal::is_due(&member.client, &subject, &authorities.of_clients.name) {
+            let signer = Arc::clone(&certificates.signer);
+            let identity =
+                blocking(move || renewal::new_identity(&signer, &authorities.of_clients, &subject)).await?;
+            self.store(|member| member.client = identity).await?;
+        }
+        Ok(())
+    }
+
+    /// Signed here, or by another broker if this one cannot unseal the authority.
+    async fn new_identity(&self, subject: Subject) -> Result<Identity, Failure> {
+        let key = authority::new_key()?;
+        let public_key = PublicKey::of(&key);
+        let request =
+            RenewRequest { public_key: public_key.as_bytes().to_vec().into(), names: self.names.clone() };
+        let certificate_pem = match self.certificates.sign_broker(subject, public_key).await {
+            Ok(signed) => signed,
+            Err(here) => {
+                let voters = self.certificates.metadata.quorum().voters.into_values();
+                let others: Vec<_> = voters.filter(|broker| *broker != self.broker).collect();
+                renew_anywhere(&self.peers, others, &request, SIGN_TIME_MAX)
+                    .await
+                    .map_err(|there| format!("{here}; {there}"))?
+            }
+        };
+        Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
+    }
+
+    async fn store(&self, change: impl FnOnce(&mut Member)) -> Result<(), Failure> {
+        let (dir, before) = (self.dir.clone(), self.certificates.member.load_full());
+        let mut now = Member::clone(&before);
+        change(&mut now);
+        let now = blocking(move || member::keep_renewed(&dir, &before, &now).map(|()| now)).await?;
+        self.certificates.member.store(Arc::new(now));
+        Ok(())
+    }
+
+    async fn reread(&self) -> Result<(), Failure> {
+        if self.external != ExternalTls::default() {
+            let files = self.external.clone();
+            let external = blocking(move || External::load(&files)).await?;
+            self.certificates.tls.trust.external.store(Arc::new(external));
+        }
+        Ok(())
+    }
+
+    fn check_expiry(&self) -> Result<(), Failure> {
+        let (expiry, now) = (self.certificates.expiry(), authority::now());
+        let soon = now.0 + limits::CERTIFICATE_WARNING_TIME.as_millis() as i64;
+        if expiry.broker.is_some_and(|at| at.0 < soon) {
+            return Err("tls.certificate expires within 30 days, or has expired: replace the file".into());
+        }
+        if expiry.authority.is_some_and(|at| at.0 < soon) {
+            return Err(
+                "the authority expires within 30 days, or has expired: see 'quire cluster authority show'"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Only by a trusted clock: a switch that comes years early locks clients out.
+    async fn rotate_if_due(&self) {
+        let (metadata, now) = (&self.certificates.metadata, self.certificates.clock.now());
+        if now.is_trusted
+            && metadata.quorum().is_leader()
+            && let Ok(authorities) = self.certificates.authorities()
+            && let Some(step) = renewal::step_due(
+                authorities.of_brokers.expires_at,
+                metadata.image().logins().rotation(),
+                now.wall,
+            )
+            && let Err(error) = self.certificates.rotate(step).await
+        {
+            tracing::debug!(?step, %error, "the rotation of the authority waits");
+        }
+    }
+}
+
+/// Asks each broker that may be able to, until one signs.
+async fn renew_anywhere(
+    peers: &Peers,
+    brokers: impl IntoIterator<Item = BrokerId>,
+    request: &RenewRequest,
+    patience: Duration,
+) -> Result<String, String> {
+    let mut last = "there is no other broker to ask".to_owned();
+    for broker in brokers {
+        match peers.call(broker, request::Body::Renew(request.clone()), patience).await {
+            Ok(response::Body::Renew(renewed)) => return Ok(renewed.certificate_pem),
+            Ok(_) => last = format!("broker {broker} answered something else"),
+            Err(PeerError::Failed { message, .. }) => last = format!("broker {broker}: {message}"),
+            Err(error) => last = error.to_string(),
+        }
+    }
+    Err(last)
+}

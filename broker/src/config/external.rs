@@ -1,0 +1,31 @@
+//! The options of `[tls]` that name files of an external authority.
+
+use std::path::PathBuf;
+
+use super::load::ConfigError;
+use super::places::from_home;
+use super::raw::{Tls, refused};
+use crate::tls::external::ExternalTls;
+
+pub(super) fn check(tls: &Tls) -> Result<ExternalTls, ConfigError> {
+    let identity = match (file("tls.certificate", &tls.certificate)?, file("tls.key", &tls.key)?) {
+        (Some(_), None) => return Err(refused("tls.key", "", "the file with the key of tls.certificate")),
+        (None, Some(_)) => {
+            return Err(refused("tls.certificate", "", "the file with the certificate of tls.key"));
+        }
+        (certificate, key) => certificate.zip(key),
+    };
+    let client_authorities = file("tls.client_authorities", &tls.client_authorities)?;
+    Ok(ExternalTls { identity, client_authorities, principal: tls.principal })
+}
+
+/// Errors name the path, so a key must not pass for one.
+fn file(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
+    let is_base64 = given.len() >= 64
+        && !given.starts_with('/')
+        && given.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));
+    if is_base64 || given.contains('\n') || given.contains("-----") {
+        return Err(refused(option, "...", "the path of a file, not its contents"));
+    }
+    Ok((!given.is_empty()).then(|| from_home(given.into())))
+}

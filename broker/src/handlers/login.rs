@@ -1,0 +1,203 @@
+//! Who a client is, and for how long: a login ends when its certificate or password is revoked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::logins::{Issued, LoginRequest, UserChange};
+use quire_engine::controller::{Image, Request};
+use quire_protocol::{Timestamp, limits};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::context::Context;
+use crate::cluster::certificates::Signed;
+use crate::error::RequestError;
+use crate::shutdown::Stopping;
+use crate::tls::authority::{self, LEAF_LIFE, PublicKey, Subject};
+use crate::tls::certificates::ADMINISTRATOR;
+use crate::tls::clients::ANONYMOUS;
+use crate::tls::parsed::Parsed;
+use crate::tls::peers::broker_named;
+
+/// A change of the metadata has reached every healthy broker after this time.
+pub(super) const SPREAD_TIME: Duration = Duration::from_secs(1);
+
+const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+
+/// An authenticated client.
+#[derive(Debug, Clone)]
+pub(crate) struct Login {
+    pub(crate) principal: String,
+    proof: Proof,
+}
+
+#[derive(Debug, Clone)]
+enum Proof {
+    None,
+    /// A certificate of the cluster's authority.
+    Cluster(Arc<Parsed>),
+    /// A certificate of an external authority, which expires then.
+    External(Timestamp),
+}
+
+impl Login {
+    /// A client that proves nothing.
+    pub(crate) fn unproven(principal: &str) -> Login {
+        Login { principal: principal.to_owned(), proof: Proof::None }
+    }
+
+    /// The client that has shown this chain in a handshake. It must not be served while it [has expired](Login::has_expired).
+    ///
+    /// # Errors
+    /// The sentence that the client is refused with.
+    pub(crate) async fn by_certificate(
+        context: &Context,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Login, &'static str> {
+        let (leaf, rest) =
+            chain.split_first().ok_or("a client certificate of the cluster's authority is needed")?;
+        let holder = context.certificates.tls.trust.identify(leaf, rest, UnixTime::now());
+        let holder = holder.map_err(|_| "the certificate's authority is not trusted")?;
+        let principal =
+            holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
+        if holder.is_external {
+            // Everybody whom that authority certifies could ask it for such a name.
+            if [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str()) || broker_named(&principal).is_some()
+            {
+                return Err("only the cluster's authority may name admin, anonymous and brokers");
+            }
+            return Ok(Login { principal, proof: Proof::External(holder.certificate.expires_at) });
+        }
+        let login = Login { principal, proof: Proof::Cluster(Arc::new(holder.certificate)) };
+        // Another broker may have created the user a moment ago.
+        let mut images = context.metadata.changes();
+        let is_valid =
+            matches!(timeout(SPREAD_TIME, images.wait_for(|image| login.is_valid(image))).await, Ok(Ok(_)));
+        if is_valid { Ok(login) } else { Err(REVOKED) }
+    }
+
+    /// When its certificate expires.
+    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+        match &self.proof {
+            Proof::None => None,
+            Proof::Cluster(certificate) => Some(certificate.expires_at),
+            Proof::External(expires_at) => Some(*expires_at),
+        }
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.expires_at().is_some_and(|at| at < authority::now())
+    }
+
+    /// Records that the user is connected, until the login is revoked; then gives the sentence for the client.
+    pub(crate) async fn ended(&self, context: &Context) -> &'static str {
+        let mut changes = context.access.clone();
+        if matches!(self.proof, Proof::None) {
+            return std::future::pending().await;
+        }
+        loop {
+            changes.mark_unchanged();
+            let image = context.metadata.image();
+            if !self.is_valid(&image) {
+                return REVOKED;
+            }
+            if image.logins().user(&self.principal).is_some_and(|user| user.is_seen_anew(authority::now())) {
+                self.record(context, UserChange::Seen);
+            }
+            drop(image);
+            if let Ok(Err(_)) = timeout(limits::USER_SEEN_INTERVAL, changes.changed()).await {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Signs a new certificate for the same key if the client's is past half of its life, or its authority is being replaced.
+    ///
+    /// # Errors
+    /// If this broker cannot sign.
+    pub(crate) async fn renew(&mut self, context: &Context) -> Result<Option<Signed>, RequestError> {
+        let Proof::Cluster(certificate) = &self.proof else { return Ok(None) };
+        let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
+        let (image, now) = (context.metadata.image(), authority::now());
+        // Other brokers would refuse a certificate of an authority that they do not know yet.
+        let is_spreading = image.logins().rotation().is_some_and(|rotation| {
+            (0..SPREAD_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
+        });
+        let is_replaced =
+            !is_spreading && certificate.issuer != context.certificates.authorities()?.of_clients.name;
+        let is_due = is_replaced || certificate.expires_within(LEAF_LIFE / 2, now);
+        if !is_due || !self.is_valid(&image) || broker_named(&self.principal).is_some() {
+            return Ok(None);
+        }
+        let series = certificate.series();
+        let signed = context.certificates.sign_client(Subject::client(&self.principal, series), key).await?;
+        tracing::info!(principal = self.principal, "renewed a client's certificate");
+        if image.logins().user(&self.principal).is_some() {
+            self.record(
+                context,
+                UserChange::Certify(Issued { series, expires_at: signed.certificate.expires_at }),
+            );
+        }
+        self.proof = Proof::Cluster(Arc::new(signed.certificate.clone()));
+        Ok(Some(signed))
+    }
+
+    fn is_valid(&self, image: &Image) -> bool {
+        match &self.proof {
+            Proof::None | Proof::External(_) => true,
+            Proof::Cluster(certificate) => {
+                certificate.series() == image.logins().series(&self.principal)
+                    && !image.is_revoked(&certificate.serial)
+            }
+        }
+    }
+
+    /// In the background: it only informs operators, and a login must not depend on a quorum.
+    fn record(&self, context: &Context, change: UserChange) {
+        // One of each kind at a time, so that a thousand connections of one user leave the controller's queue to others.
+        let key = (self.principal.clone(), change == UserChange::Seen);
+        let recording = Arc::clone(&context.recording);
+        if recording.lock().expect("nobody panics while holding it").insert(key.clone()) {
+            let proposed =
+                context.metadata.propose(Request::Login(LoginRequest::User(self.principal.clone(), change)));
+            tokio::spawn(async move {
+                let _ = proposed.await;
+                recording.lock().expect("nobody panics while holding it").remove(&key);
+            });
+        }
+    }
+}
+
+/// Passes on only the images that can end a login or a permission, because every connection and every stream wakes for them.
+pub(crate) fn watch_access(
+    mut images: watch::Receiver<Arc<Image>>,
+    mut stopping: Stopping,
+) -> watch::Receiver<Arc<Image>> {
+    let (sender, receiver) = watch::channel(Arc::clone(&images.borrow_and_update()));
+    let follow = async move {
+        while images.changed().await.is_ok() {
+            let image = Arc::clone(&images.borrow_and_update());
+            sender.send_if_modified(|known| {
+                let is_same = has_same_access(known, &image);
+                *known = image;
+                !is_same
+            });
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            () = follow => {}
+            () = stopping.requested() => {}
+        }
+    });
+    receiver
+}
+
+fn has_same_access(before: &Image, now: &Image) -> bool {
+    let [users_before, users_now] = [before, now]
+        .map(|image| image.logins().users().map(|user| (&user.name, user.series, &user.password)));
+    (Arc::ptr_eq(before.logins(), now.logins()) || users_before.eq(users_now))
+        && before.acls().eq(now.acls())
+        && before.revoked().eq(now.revoked())
+}

@@ -1,0 +1,87 @@
+//! Users, their certificates and their passwords. Only administrators change and list them.
+
+use std::sync::Arc;
+
+use quire_engine::controller::image::Operation;
+use quire_engine::controller::logins::{Issued, LoginRequest, Series, User, UserChange};
+use quire_protocol::limits;
+
+use super::access;
+use super::caller::Caller;
+use crate::cluster::certificates::Signed;
+use crate::error::RequestError;
+use crate::random::random;
+use crate::threads::blocking;
+use crate::tls::authority::{PublicKey, Subject};
+use crate::tls::password;
+
+/// Creates a user, and certifies its first key.
+pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
+    let (signed, issued) = sign(caller, name, new_series(), key).await?;
+    change(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
+}
+
+/// Certifies another key of a user. Its other certificates stay valid.
+pub(crate) async fn certify(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
+    let series = caller.context.metadata.image().logins().series(name);
+    let (signed, issued) = sign(caller, name, series, key).await?;
+    change(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
+}
+
+/// Replaces a user's password.
+pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<(), RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    if password.is_empty()
+        || password.len() > limits::PASSWORD_BYTES_MAX
+        || password.contains(char::is_control)
+    {
+        let max = limits::PASSWORD_BYTES_MAX;
+        return Err(RequestError::invalid(format!(
+            "a password has 1 to {max} bytes and no control characters"
+        )));
+    }
+    let derived = blocking(move || password::derive(password.as_bytes())).await;
+    change(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
+}
+
+/// Makes a user's certificates and password invalid.
+pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<(), RequestError> {
+    change(caller, name, UserChange::Revoke(new_series()), "user revoked").await
+}
+
+/// Deletes a user with its permissions.
+pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
+    change(caller, name, UserChange::Delete, "user deleted").await
+}
+
+/// Every user, by name.
+pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    Ok(caller.context.metadata.image().logins().users().cloned().collect())
+}
+
+/// Comes before the change, so that a broker that cannot sign changes nothing. The certificate leaves only if the change is made.
+async fn sign(
+    caller: &Caller,
+    name: &str,
+    series: Series,
+    key: &[u8],
+) -> Result<(Signed, Issued), RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    let key =
+        PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
+    let signed = caller.context.certificates.sign_client(Subject::client(name, series), key).await?;
+    let issued = Issued { series, expires_at: signed.certificate.expires_at };
+    Ok((signed, issued))
+}
+
+async fn change(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<(), RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    caller.context.certificates.change(LoginRequest::User(name.to_owned(), change)).await?;
+    tracing::info!(user = name, by = caller.principal, "{done}");
+    Ok(())
+}
+
+fn new_series() -> Series {
+    Series(u64::from_le_bytes(random()).max(1))
+}

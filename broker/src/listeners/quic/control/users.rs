@@ -1,0 +1,69 @@
+//! Messages about users and the authority that certifies them.
+
+use quire_protocol::rpc::control::change_user_request::Change;
+use quire_protocol::rpc::control::{
+    self, AuthorityRequest, AuthorityResponse, Certificate, CertifyUserRequest, ChangeUserRequest,
+    ChangeUserResponse, ListUsersResponse, RotationStep,
+};
+
+use crate::cluster::certificates::Signed;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::{authority, users};
+use crate::tls::renewal::Step;
+
+pub(super) async fn certify(caller: &Caller, asked: CertifyUserRequest) -> Result<Certificate, RequestError> {
+    let signed = match asked.is_new {
+        true => users::create(caller, &asked.name, &asked.public_key).await?,
+        false => users::certify(caller, &asked.name, &asked.public_key).await?,
+    };
+    Ok(signed.into())
+}
+
+pub(super) async fn change(
+    caller: &Caller,
+    asked: ChangeUserRequest,
+) -> Result<ChangeUserResponse, RequestError> {
+    match asked.change {
+        Some(Change::Password(password)) => users::set_password(caller, &asked.name, password).await?,
+        Some(Change::Revoke(true)) => users::revoke(caller, &asked.name).await?,
+        Some(Change::Delete(true)) => users::delete(caller, &asked.name).await?,
+        _ => return Err(RequestError::invalid("the request names no change of the user")),
+    }
+    Ok(ChangeUserResponse {})
+}
+
+pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse, RequestError> {
+    let users = users::list(caller)?.into_iter().map(|user| control::User {
+        name: user.name.to_string(),
+        expires_at: user.expires_at.map(|at| at.0),
+        seen_at: user.seen_at.map(|at| at.0),
+        has_password: user.password.is_some(),
+    });
+    Ok(ListUsersResponse { users: users.collect() })
+}
+
+pub(super) async fn authority(
+    caller: &Caller,
+    asked: AuthorityRequest,
+) -> Result<AuthorityResponse, RequestError> {
+    match asked.step() {
+        RotationStep::None => {}
+        RotationStep::Begin => authority::rotate(caller, Step::Begin).await?,
+        RotationStep::Finish => authority::rotate(caller, Step::Switch).await?,
+    }
+    let described = authority::describe(caller)?;
+    Ok(AuthorityResponse {
+        name: described.name,
+        expires_at: described.expires_at.0,
+        next_name: described.next_name.unwrap_or_default(),
+        users_behind: described.users_behind.iter().map(ToString::to_string).collect(),
+        authority_pem: described.authority_pem,
+    })
+}
+
+impl From<Signed> for Certificate {
+    fn from(signed: Signed) -> Certificate {
+        Certificate { certificate_pem: signed.certificate_pem, authority_pem: signed.authority_pem }
+    }
+}

@@ -1,0 +1,154 @@
+//! Certificates of an authority outside the cluster, such as a company's: files that the operator provides and replaces.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+
+use super::certificates::CertificatesError;
+use super::issuers::{Issuers, provider};
+use super::parsed::Parsed;
+
+const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The files of an authority outside the cluster. They are read again when they change.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ExternalTls {
+    /// The certificate chain and the key that clients are shown if they connect by one of its names.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// Authorities whose certificates clients may log in with, beside the cluster's.
+    pub client_authorities: Option<PathBuf>,
+    /// Where such a certificate names its principal.
+    pub principal: PrincipalRule,
+}
+
+/// The field of a certificate that names its principal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PrincipalRule {
+    /// The common name of the subject.
+    #[default]
+    CommonName,
+    /// The first host among the subject alternative names.
+    Dns,
+    /// The first email address among them.
+    Email,
+    /// The first URI among them, such as a SPIFFE id.
+    Uri,
+}
+
+/// What the files hold.
+#[derive(Debug, Default)]
+pub(crate) struct External {
+    identity: Option<Arc<CertifiedKey>>,
+    /// The rest of the identity's chain: new profiles trust it.
+    pub(crate) issuers_pem: String,
+    pub(super) client_issuers: Option<Issuers>,
+    principal: PrincipalRule,
+}
+
+impl External {
+    /// Blocking. No error quotes a file, because any of them may hold a key.
+    pub(crate) fn load(files: &ExternalTls) -> Result<External, CertificatesError> {
+        let mut external = External { principal: files.principal, ..External::default() };
+        if let Some((certificate, key)) = &files.identity {
+            let blocks = read_certificates(certificate)?;
+            let chain: Result<_, _> =
+                blocks.iter().map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())).collect();
+            let chain = chain.map_err(|_| unusable(certificate, "a certificate in it is damaged"))?;
+            let certified = CertifiedKey::from_der(chain, read_key(key)?, &provider());
+            let why = format!(
+                "it is not the key of the first certificate in {}, or of a kind that TLS cannot use",
+                certificate.display()
+            );
+            external.identity = Some(Arc::new(certified.map_err(|_| unusable(key, &why))?));
+            external.issuers_pem = blocks[1..].concat();
+        }
+        if let Some(path) = &files.client_authorities {
+            let issuers = Issuers::new(&read_certificates(path)?.concat());
+            external.client_issuers =
+                Some(issuers.map_err(|_| unusable(path, "a certificate in it is damaged"))?);
+        }
+        Ok(external)
+    }
+
+    /// The certificate that clients are shown.
+    pub(crate) fn certificate(&self) -> Option<Parsed> {
+        Parsed::from_der(self.identity.as_ref()?.cert.first()?)
+    }
+
+    /// The identity for a client that connects by this name. Clients that connect by an address send none.
+    pub(super) fn identity_for(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        let identity = self.identity.as_ref()?;
+        let is_named = match name {
+            Some(name) => {
+                let certificate = ParsedCertificate::try_from(identity.cert.first()?).ok()?;
+                verify_server_name(&certificate, &ServerName::try_from(name).ok()?).is_ok()
+            }
+            None => self.certificate()?.hosts.iter().any(|host| host.parse::<std::net::IpAddr>().is_ok()),
+        };
+        is_named.then(|| Arc::clone(identity))
+    }
+
+    pub(super) fn principal(&self, certificate: &Parsed) -> Option<String> {
+        match self.principal {
+            PrincipalRule::CommonName => certificate.common_name.clone(),
+            PrincipalRule::Dns => certificate.hosts.first().cloned(),
+            PrincipalRule::Email => certificate.email.clone(),
+            PrincipalRule::Uri => certificate.uri.clone(),
+        }
+    }
+}
+
+/// At least one, each as PEM. A key in the same file is left out.
+fn read_certificates(path: &Path) -> Result<Vec<String>, CertificatesError> {
+    let text = read(path)?;
+    let blocks = text.split_inclusive(CERTIFICATE_END).filter(|block| block.ends_with(CERTIFICATE_END));
+    let blocks: Vec<_> = blocks
+        .filter_map(|block| Some(block[block.rfind("-----BEGIN CERTIFICATE-----\n")?..].to_owned()))
+        .collect();
+    if blocks.is_empty() {
+        return Err(unusable(
+            path,
+            "it holds no certificate as PEM, with BEGIN and END on lines of their own",
+        ));
+    }
+    Ok(blocks)
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificatesError> {
+    let text = read(path)?;
+    if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
+        return Err(unusable(
+            path,
+            "the key is protected by a passphrase; remove it with: openssl pkey -in FILE -out NEW",
+        ));
+    }
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| {
+        unusable(path, "it holds no private key as PEM, with BEGIN and END on lines of their own")
+    })
+}
+
+/// Without a byte-order mark, indentation and carriage returns.
+fn read(path: &Path) -> Result<String, CertificatesError> {
+    let failed = |source| CertificatesError::File { path: path.to_owned(), source };
+    let about = fs::metadata(path).map_err(failed)?;
+    if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        return Err(unusable(path, "it is not a file of at most 1 MiB"));
+    }
+    let text = String::from_utf8(fs::read(path).map_err(failed)?);
+    let text = text.map_err(|_| unusable(path, "it is not PEM text; openssl converts DER and PKCS #12"))?;
+    Ok(text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+fn unusable(path: &Path, why: &str) -> CertificatesError {
+    CertificatesError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, why) }
+}

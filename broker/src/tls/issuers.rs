@@ -1,0 +1,60 @@
+//! A set of authorities that certificates are verified against.
+//!
+//! The provider of cryptography is passed explicitly everywhere: a broker inside another program must neither depend on the process's
+//! default nor set it.
+
+use std::sync::Arc;
+
+use quinn::crypto::rustls::NoInitialCipherSuite;
+use rustls::RootCertStore;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+/// TLS could not be set up from the certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file is not PEM.
+    #[error("a certificate file is damaged: {0}")]
+    Pem(#[from] rustls_pki_types::pem::Error),
+    /// A certificate or key is not acceptable.
+    #[error("a certificate cannot be used: {0}")]
+    Certificate(#[from] rustls::Error),
+    /// The authority cannot verify clients.
+    #[error("the authority cannot be used to verify clients: {0}")]
+    Verifier(#[from] VerifierBuilderError),
+    /// The provider lacks what QUIC needs.
+    #[error("TLS lacks the cipher that QUIC starts with: {0}")]
+    Quic(#[from] NoInitialCipherSuite),
+}
+
+#[derive(Debug)]
+pub(super) struct Issuers {
+    pub(super) roots: Arc<RootCertStore>,
+    /// Verifies the side that connects.
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl Issuers {
+    pub(super) fn new(pem: &str) -> Result<Issuers, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+            roots.add(certificate?)?;
+        }
+        let roots = Arc::new(roots);
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build()?;
+        Ok(Issuers { roots, verifier })
+    }
+}
+
+/// The provider with the suites in the order of their speed: AES-128-GCM first.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    let cipher_suites = vec![
+        aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
+        aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
+        aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ];
+    Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() })
+}

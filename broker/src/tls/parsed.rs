@@ -1,0 +1,86 @@
+//! What a certificate says. Its signature is not checked here.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use quire_engine::controller::logins::Series;
+use quire_protocol::Timestamp;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+
+/// A serial number of this length ends in a series.
+pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
+
+/// The fields of a certificate that brokers use.
+#[derive(Debug, Clone)]
+pub(crate) struct Parsed {
+    pub(crate) common_name: Option<String>,
+    /// The common name of its authority.
+    pub(crate) issuer: String,
+    /// Host names and addresses.
+    pub(crate) hosts: Vec<String>,
+    pub(crate) email: Option<String>,
+    pub(crate) uri: Option<String>,
+    pub(crate) serial: Vec<u8>,
+    pub(crate) public_key: Vec<u8>,
+    pub(crate) valid_from: Timestamp,
+    pub(crate) expires_at: Timestamp,
+}
+
+impl Parsed {
+    pub(crate) fn from_der(certificate: &[u8]) -> Option<Parsed> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let extension = parsed.subject_alternative_name().ok()?;
+        let names = extension.map_or(&[][..], |extension| &extension.value.general_names);
+        Some(Parsed {
+            common_name: common_name(parsed.subject()),
+            issuer: common_name(parsed.issuer()).unwrap_or_default(),
+            hosts: names.iter().filter_map(host).collect(),
+            email: names.iter().find_map(|name| match name {
+                GeneralName::RFC822Name(email) => Some((*email).to_owned()),
+                _ => None,
+            }),
+            uri: names.iter().find_map(|name| match name {
+                GeneralName::URI(uri) => Some((*uri).to_owned()),
+                _ => None,
+            }),
+            serial: parsed.raw_serial().to_vec(),
+            public_key: parsed.public_key().subject_public_key.data.to_vec(),
+            valid_from: Timestamp(parsed.validity().not_before.timestamp() * 1000),
+            expires_at: Timestamp(parsed.validity().not_after.timestamp() * 1000),
+        })
+    }
+
+    /// The first certificate of the text.
+    pub(crate) fn from_pem(pem: &str) -> Option<Parsed> {
+        Parsed::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
+    }
+
+    /// Meaningful in certificates of the cluster's authority.
+    pub(crate) fn series(&self) -> Series {
+        let end = self.serial.last_chunk().filter(|_| self.serial.len() == SERIAL_WITH_SERIES_LEN);
+        end.map(|end| Series(u64::from_be_bytes(*end))).unwrap_or_default()
+    }
+
+    /// Also if it has expired.
+    pub(crate) fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
+        self.expires_at.0.saturating_sub(now.0) < time.as_millis() as i64
+    }
+}
+
+fn common_name(name: &X509Name<'_>) -> Option<String> {
+    name.iter_common_name().next()?.as_str().ok().map(str::to_owned)
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
+            Ok(v4) => Some(IpAddr::from(v4).to_string()),
+            Err(_) => <[u8; 16]>::try_from(*bytes).ok().map(|v6| IpAddr::from(v6).to_string()),
+        },
+        _ => None,
+    }
+}

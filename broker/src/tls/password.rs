@@ -1,0 +1,50 @@
+//! Derives what SCRAM (RFC 5802) keeps of a password. The password is taken byte for byte, as Kafka's clients take it.
+
+use std::num::NonZeroU32;
+
+use aws_lc_rs::{digest, hmac, pbkdf2};
+use quire_engine::controller::logins::{Password, ScramKeys};
+
+use crate::random::random;
+
+/// Within the range that Kafka allows. Clients compute them for every connection.
+pub(crate) const ITERATIONS: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
+pub(crate) const SALT_LEN: usize = 24;
+
+/// The hash function of a SCRAM mechanism.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hash {
+    Sha256,
+    Sha512,
+}
+
+/// With a new salt. Takes some milliseconds.
+pub(crate) fn derive(password: &[u8]) -> Password {
+    let salt = random::<SALT_LEN>().to_vec();
+    let [sha256, sha512] = [Hash::Sha256, Hash::Sha512].map(|hash| hash.keys(password, &salt, ITERATIONS));
+    Password { salt, iterations: ITERATIONS, sha256, sha512 }
+}
+
+impl Hash {
+    pub(crate) fn hmac(self) -> hmac::Algorithm {
+        match self {
+            Hash::Sha256 => hmac::HMAC_SHA256,
+            Hash::Sha512 => hmac::HMAC_SHA512,
+        }
+    }
+
+    pub(crate) fn keys(self, password: &[u8], salt: &[u8], iterations: NonZeroU32) -> ScramKeys {
+        let stretch = match self {
+            Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+            Hash::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
+        };
+        let function = self.hmac().digest_algorithm();
+        let mut salted = vec![0; function.output_len()];
+        pbkdf2::derive(stretch, iterations, salt, password, &mut salted);
+        let salted = hmac::Key::new(self.hmac(), &salted);
+        ScramKeys {
+            stored: digest::digest(function, hmac::sign(&salted, b"Client Key").as_ref()).as_ref().to_vec(),
+            server: hmac::sign(&salted, b"Server Key").as_ref().to_vec(),
+        }
+    }
+}

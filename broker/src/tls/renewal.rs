@@ -1,0 +1,74 @@
+//! When certificates and authorities are replaced.
+
+use std::time::Duration;
+
+use quire_engine::controller::logins::Rotation;
+use quire_protocol::Timestamp;
+
+use super::authority::{self, AUTHORITY_LIFE, LEAF_LIFE, PublicKey, RENEWAL_GRACE, Subject};
+use super::certificates::Identity;
+use super::signer::{Sealed, SignError, Signer};
+
+/// Brokers replace their certificates at once after a switch. This covers one that died just then and is not fenced yet.
+const SWITCH_TIME: Duration = Duration::from_secs(300);
+
+/// A step of the authority's rotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Begin,
+    Switch,
+    End,
+}
+
+/// The step that a cluster takes by itself now. It switches only when no certificate of the old authority can be renewed any more, so
+/// that no client is locked out by it.
+pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
+    let ms = |time: Duration| time.as_millis() as i64;
+    let (step, due_at) = match rotation {
+        None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFE / 2)),
+        Some(rotation) if rotation.is_switched => (Step::End, rotation.since.0 + ms(SWITCH_TIME)),
+        Some(rotation) => (Step::Switch, rotation.since.0 + ms(LEAF_LIFE + RENEWAL_GRACE)),
+    };
+    (now.0 >= due_at).then_some(step)
+}
+
+/// Whether an identity must be replaced. The reason is logged.
+pub(crate) fn is_due(identity: &Identity, subject: &Subject, authority: &str) -> bool {
+    let why = subject.refuse(&identity.certificate_pem, &identity.key_pem, authority);
+    why.inspect(|why| tracing::debug!(principal = subject.principal, why, "a certificate is due")).is_some()
+}
+
+/// A new key with its certificate. Blocking.
+pub(crate) fn new_identity(signer: &Signer, by: &Sealed, subject: &Subject) -> Result<Identity, SignError> {
+    let key = authority::new_key()?;
+    let certificate_pem = signer.sign(by, subject, &PublicKey::of(&key))?;
+    Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn in_twenty_years_no_authority_in_use_comes_near_its_end() {
+        let day = |day: i64| Timestamp(day * 86_400_000);
+        let (mut made, mut next_made, mut rotation, mut steps) = (0, 0, None, Vec::new());
+        for today in 0..20 * 365 {
+            assert!(made + 3650 - today > 2 * 365, "day {today}");
+            let Some(step) = step_due(day(made + 3650), rotation.as_ref(), day(today)) else { continue };
+            match step {
+                Step::Begin => next_made = today,
+                Step::Switch => made = next_made,
+                Step::End => {}
+            }
+            let is_switched = step == Step::Switch;
+            rotation =
+                (step != Step::End).then(|| Rotation { other: [].into(), is_switched, since: day(today) });
+            steps.push((today, step));
+        }
+        assert_eq!(
+            steps[..4],
+            [(1825, Step::Begin), (2555, Step::Switch), (2556, Step::End), (3650, Step::Begin)]
+        );
+    }
+}

@@ -1,0 +1,114 @@
+//! Signs with the authorities that the metadata hold sealed.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quire_engine::controller::Image;
+use quire_protocol::Timestamp;
+
+use super::authority::{Authority, PublicKey, Subject};
+use super::parsed::Parsed;
+use super::seal::{self, SealKey, UnsealError};
+
+/// The authorities of a cluster by their job. Outside a rotation they are one.
+#[derive(Debug, Clone)]
+pub(crate) struct Authorities {
+    pub(crate) of_brokers: Sealed,
+    pub(crate) of_clients: Sealed,
+    /// Those that a broker's certificate may come from, `of_brokers` first.
+    pub(crate) broker_issuers_pem: String,
+    /// Those that a client's certificate may come from.
+    pub(crate) client_issuers_pem: String,
+}
+
+/// An authority in the metadata.
+#[derive(Debug, Clone)]
+pub(crate) struct Sealed {
+    bytes: Arc<[u8]>,
+    pem: String,
+    pub(crate) name: String,
+    pub(crate) expires_at: Timestamp,
+}
+
+/// Why a certificate was not made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SignError {
+    #[error("the cluster has no authority yet")]
+    NoAuthority,
+    #[error(transparent)]
+    Unseal(#[from] UnsealError),
+    #[error("cannot make a certificate: {0}")]
+    Make(#[from] rcgen::Error),
+}
+
+/// Holds what unseals the authorities. Its methods block.
+pub(crate) struct Signer {
+    cluster_id: String,
+    seal_key: Option<SealKey>,
+    /// The one used last, because unsealing under a passphrase is slow on purpose.
+    unsealed: Mutex<Option<Arc<Authority>>>,
+}
+
+impl Authorities {
+    pub(crate) fn of(image: &Image) -> Result<Authorities, SignError> {
+        let current = Sealed::read(image.authority().ok_or(SignError::NoAuthority)?)?;
+        let mut authorities = Authorities {
+            broker_issuers_pem: current.pem.clone(),
+            client_issuers_pem: current.pem.clone(),
+            of_clients: current.clone(),
+            of_brokers: current,
+        };
+        if let Some(rotation) = image.logins().rotation() {
+            let other = Sealed::read(&rotation.other)?;
+            authorities.broker_issuers_pem.push_str(&other.pem);
+            if !rotation.is_switched {
+                authorities.client_issuers_pem.push_str(&other.pem);
+                authorities.of_clients = other;
+            }
+        }
+        Ok(authorities)
+    }
+}
+
+impl Sealed {
+    fn read(bytes: &Arc<[u8]>) -> Result<Sealed, UnsealError> {
+        let pem = seal::certificate(bytes).ok_or(UnsealError::Damaged("it is cut short"))?;
+        let parsed = Parsed::from_pem(pem).ok_or(UnsealError::Damaged("it has no certificate"))?;
+        let name = parsed.common_name.unwrap_or_default();
+        Ok(Sealed { bytes: Arc::clone(bytes), pem: pem.to_owned(), name, expires_at: parsed.expires_at })
+    }
+}
+
+impl Signer {
+    pub(crate) fn new(cluster_id: String, seal_key: Option<SealKey>) -> Signer {
+        Signer { cluster_id, seal_key, unsealed: Mutex::new(None) }
+    }
+
+    /// The certificate as PEM.
+    pub(crate) fn sign(&self, by: &Sealed, subject: &Subject, key: &PublicKey) -> Result<String, SignError> {
+        Ok(self.unseal(by)?.sign(subject, key)?)
+    }
+
+    /// A new authority, sealed as `current` is.
+    pub(crate) fn successor(&self, current: &Sealed) -> Result<Arc<[u8]>, SignError> {
+        // A broker with a mistyped passphrase would seal one that no other can use.
+        self.unseal(current)?;
+        let key = self.seal_key.as_ref().ok_or(UnsealError::NeedsKey)?;
+        Ok(seal::seal(&Authority::create()?, key, &self.cluster_id).into())
+    }
+
+    fn unseal(&self, sealed: &Sealed) -> Result<Arc<Authority>, UnsealError> {
+        let mut last = self.unsealed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(authority) = last.as_ref().filter(|last| last.pem == sealed.pem) {
+            return Ok(Arc::clone(authority));
+        }
+        let authority = seal::unseal(&sealed.bytes, self.seal_key.as_ref(), &self.cluster_id)?;
+        Ok(Arc::clone(last.insert(Arc::new(authority))))
+    }
+}
+
+impl fmt::Debug for Signer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Signer").finish_non_exhaustive()
+    }
+}

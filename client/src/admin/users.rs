@@ -1,0 +1,173 @@
+//! Users, and the authority that certifies them. All of it is for administrators.
+
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use quire_protocol::Timestamp;
+use quire_protocol::rpc::control::change_user_request::Change;
+use quire_protocol::rpc::control::{self, RotationStep, request, response};
+
+use super::{Admin, other_answer};
+use crate::error::Error;
+use crate::profile::Profile;
+
+/// A principal that the cluster gave a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct User {
+    /// The principal.
+    pub name: String,
+    /// When its newest certificate expires; `None` if all are revoked.
+    pub expires_at: Option<Timestamp>,
+    /// When it was last connected, to within an hour.
+    pub seen_at: Option<Timestamp>,
+    /// Whether Kafka's clients can log in as it with SASL.
+    pub has_password: bool,
+}
+
+/// The cluster's certificate authority.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Authority {
+    /// The common name of its certificate.
+    pub name: String,
+    /// When that expires.
+    pub expires_at: Timestamp,
+    /// The authority that replaces it, during a rotation.
+    pub next_name: Option<String>,
+    /// Users without a certificate of that one.
+    pub users_behind: Vec<String>,
+    /// The certificates that clients must trust.
+    pub pem: String,
+}
+
+impl Admin {
+    /// Creates a user without permissions, and returns its profile. The key is made here and is not sent to the cluster.
+    ///
+    /// # Errors
+    /// If the name is taken or invalid, or as every request.
+    pub async fn create_user(&self, name: &str) -> Result<Profile, Error> {
+        self.certify(name, true).await
+    }
+
+    /// Another profile of a user, with a new key. Its other profiles stay as valid as they are.
+    ///
+    /// # Errors
+    /// If there is no such user, or as every request.
+    pub async fn renew_user(&self, name: &str) -> Result<Profile, Error> {
+        self.certify(name, false).await
+    }
+
+    /// Sets the password with which Kafka's clients log in. Connections that used the one before end.
+    ///
+    /// # Errors
+    /// If there is no such user, the password is empty, or as every request.
+    pub async fn set_password(&self, name: &str, password: &str) -> Result<(), Error> {
+        self.change_user(name, Change::Password(password.to_owned())).await
+    }
+
+    /// Makes every profile and the password of a user invalid, and ends its connections. Its permissions stay.
+    ///
+    /// # Errors
+    /// If there is no such user, or as every request.
+    pub async fn revoke_user(&self, name: &str) -> Result<(), Error> {
+        self.change_user(name, Change::Revoke(true)).await
+    }
+
+    /// Revokes a user, and deletes it with its permissions.
+    ///
+    /// # Errors
+    /// If there is no such user, or as every request.
+    pub async fn delete_user(&self, name: &str) -> Result<(), Error> {
+        self.change_user(name, Change::Delete(true)).await
+    }
+
+    /// Every user, by name.
+    ///
+    /// # Errors
+    /// If this client is not an administrator, or as every request.
+    pub async fn list_users(&self) -> Result<Vec<User>, Error> {
+        let body = request::Body::ListUsers(control::ListUsersRequest {});
+        let (answer, connection) = self.client.brokers().ask("list users", body).await?;
+        let response::Body::ListUsers(answer) = answer else {
+            return Err(other_answer(&connection, "list users"));
+        };
+        let users = answer.users.into_iter().map(|user| User {
+            name: user.name,
+            expires_at: user.expires_at.map(Timestamp),
+            seen_at: user.seen_at.map(Timestamp),
+            has_password: user.has_password,
+        });
+        Ok(users.collect())
+    }
+
+    /// The authority, and how far its rotation is.
+    ///
+    /// # Errors
+    /// If this client is not an administrator, or as every request.
+    pub async fn describe_authority(&self) -> Result<Authority, Error> {
+        self.authority(RotationStep::None).await
+    }
+
+    /// Makes the next authority. Both are trusted, and clients change over as they connect.
+    ///
+    /// # Errors
+    /// If a rotation is under way, or as every request.
+    pub async fn begin_rotation(&self) -> Result<Authority, Error> {
+        self.authority(RotationStep::Begin).await
+    }
+
+    /// Stops trusting the old authority. Profiles that were not used since the rotation began become invalid.
+    ///
+    /// # Errors
+    /// If no rotation is under way, a broker is down, or as every request.
+    pub async fn finish_rotation(&self) -> Result<Authority, Error> {
+        self.authority(RotationStep::Finish).await
+    }
+
+    async fn certify(&self, name: &str, is_new: bool) -> Result<Profile, Error> {
+        let failed = |error: aws_lc_rs::error::Unspecified| Error::System {
+            what: "making a key",
+            why: error.to_string(),
+        };
+        let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).map_err(failed)?;
+        let (key, public_key) = (pair.to_pkcs8v1().map_err(failed)?, pair.public_key().as_ref().to_vec());
+        let body = request::Body::CertifyUser(control::CertifyUserRequest {
+            name: name.to_owned(),
+            public_key,
+            is_new,
+        });
+        let connection = self.client.brokers().any().await?;
+        match connection.rpc("certify user", body).await? {
+            response::Body::CertifyUser(signed) => {
+                Ok(self.client.brokers().profile().of_user(&signed, key.as_ref()))
+            }
+            _ => Err(other_answer(&connection, "certify user")),
+        }
+    }
+
+    async fn change_user(&self, name: &str, change: Change) -> Result<(), Error> {
+        let body = request::Body::ChangeUser(control::ChangeUserRequest {
+            name: name.to_owned(),
+            change: Some(change),
+        });
+        let connection = self.client.brokers().any().await?;
+        match connection.rpc("change user", body).await? {
+            response::Body::ChangeUser(_) => Ok(()),
+            _ => Err(other_answer(&connection, "change user")),
+        }
+    }
+
+    async fn authority(&self, step: RotationStep) -> Result<Authority, Error> {
+        let body = request::Body::Authority(control::AuthorityRequest { step: step.into() });
+        let connection = self.client.brokers().any().await?;
+        match connection.rpc("authority", body).await? {
+            response::Body::Authority(answer) => Ok(Authority {
+                name: answer.name,
+                expires_at: Timestamp(answer.expires_at),
+                next_name: Some(answer.next_name).filter(|name| !name.is_empty()),
+                users_behind: answer.users_behind,
+                pem: answer.authority_pem,
+            }),
+            _ => Err(other_answer(&connection, "authority")),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Has the client's certificate renewed. The broker decides when, and answers a hello with the new one; a connection that lasts repeats
+//! its hello.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quire_protocol::limits;
+use quire_protocol::rpc::PROTOCOL_VERSION;
+use quire_protocol::rpc::control::{self, HelloResponse, request, response};
+
+use super::Connection;
+use crate::clock;
+use crate::config::ClientConfig;
+use crate::transport::Transport;
+
+/// Short, because an operator who rotates the authority waits for it.
+const INTERVAL: Duration = Duration::from_secs(60);
+const DAY_MS: i64 = 86_400_000;
+
+pub(super) fn hello(config: &ClientConfig) -> request::Body {
+    request::Body::Hello(control::HelloRequest {
+        version_min: PROTOCOL_VERSION,
+        version_max: PROTOCOL_VERSION,
+        client_name: config.client_name.chars().take(100).collect(),
+        client_version: env!("CARGO_PKG_VERSION").into(),
+        renews_certificate: true,
+    })
+}
+
+/// Takes what a new connection's greeting has, and asks again while the connection is open.
+pub(super) async fn start(connection: &Arc<Connection>, transport: &Arc<Transport>) {
+    if connection.greeting.certificate_expires_at.is_some() {
+        let mut renewal = Renewal { transport: Arc::downgrade(transport), warned_days_left: None };
+        renewal.take(connection, &connection.greeting).await;
+        tokio::spawn(renewal.repeat(Arc::downgrade(connection)));
+    }
+}
+
+/// Keeps nothing alive that the program has dropped.
+struct Renewal {
+    transport: Weak<Transport>,
+    warned_days_left: Option<i64>,
+}
+
+impl Renewal {
+    async fn repeat(mut self, connection: Weak<Connection>) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let Some(connection) = connection.upgrade().filter(|connection| connection.is_open()) else {
+                return;
+            };
+            if let Ok(response::Body::Hello(greeting)) =
+                connection.rpc("hello", hello(&connection.config)).await
+            {
+                self.take(&connection, &greeting).await;
+            }
+        }
+    }
+
+    async fn take(&mut self, connection: &Connection, greeting: &HelloResponse) {
+        if let Some((signed, transport)) = greeting.renewed.clone().zip(self.transport.upgrade()) {
+            let profile = transport.profile().renewed(&signed);
+            match transport.replace(&profile, &connection.config) {
+                Ok(()) => drop(tokio::task::spawn_blocking(move || profile.keep(&signed)).await),
+                Err(error) => tracing::warn!(%error, "the renewed certificate cannot be used"),
+            }
+        }
+        let left_ms =
+            greeting.certificate_expires_at.map_or(i64::MAX, |at| at.saturating_sub(clock::now().0));
+        let days_left = left_ms / DAY_MS;
+        if left_ms < limits::CERTIFICATE_WARNING_TIME.as_millis() as i64
+            && self.warned_days_left.replace(days_left) != Some(days_left)
+        {
+            tracing::warn!(days_left, "the certificate expires soon, and the cluster does not renew it");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! A profile that gets a new certificate from its cluster.
+
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use quire_protocol::AUTHORITY_NAME;
+use quire_protocol::rpc::control::Certificate;
+
+use super::{Origin, Profile, pem};
+
+/// Wrapped so that `Profile` stays unwind-safe.
+pub(super) type Callback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
+
+impl Profile {
+    /// Calls `keep` with the new profile whenever the cluster has renewed the certificate, on a thread that may block. A program that
+    /// holds its profile somewhere else than in a file stores it there; a profile that was loaded from a file rewrites that by itself.
+    #[must_use]
+    pub fn on_renewal(mut self, keep: impl Fn(&Profile) + Send + Sync + 'static) -> Profile {
+        self.origin.on_renewal = Some(Arc::new(AssertUnwindSafe(Box::new(keep))));
+        self
+    }
+
+    /// Trusts these authorities (PEM) in place of those that a cluster made. Other authorities, such as a company's, stay trusted.
+    #[must_use]
+    pub fn cluster_authority_pem(self, authority: &str) -> Profile {
+        let given = pem::certificates(authority).unwrap_or_default();
+        let is_of_cluster =
+            |der: &[u8]| der.windows(AUTHORITY_NAME.len()).any(|part| part == AUTHORITY_NAME.as_bytes());
+        let kept = self
+            .authority()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|der| !is_of_cluster(der) && !given.contains(der));
+        let kept: String = kept.map(|der| write_pem("CERTIFICATE", &der)).collect();
+        self.authority_pem(format!("{}\n{kept}", authority.trim_end()))
+    }
+
+    /// With a new certificate for the same key.
+    pub(crate) fn renewed(self, signed: &Certificate) -> Profile {
+        Profile {
+            certificate: signed.certificate_pem.clone(),
+            ..self.cluster_authority_pem(&signed.authority_pem)
+        }
+    }
+
+    /// For the same cluster, with another user's certificate and key (PKCS #8).
+    pub(crate) fn of_user(self, signed: &Certificate, key: &[u8]) -> Profile {
+        Profile { key: write_pem("PRIVATE KEY", key), origin: Origin::default(), ..self.renewed(signed) }
+    }
+
+    /// Stores a renewed profile where it came from. Blocking.
+    pub(crate) fn keep(&self, signed: &Certificate) {
+        // Two clients of one process would write the same temporary file.
+        static REWRITING: Mutex<()> = Mutex::new(());
+        let rewritten = self.file().map(|path| {
+            let _alone = REWRITING.lock().unwrap_or_else(PoisonError::into_inner);
+            self.rewrite(path, signed)
+                .map_err(|error| format!("{} cannot be rewritten: {error}", path.display()))
+        });
+        let why = match (&self.origin.on_renewal, rewritten) {
+            (Some(_), _) | (_, Some(Ok(()))) => None,
+            (None, Some(Err(why))) => Some(why),
+            (None, None) => Some("the profile has no file and no on_renewal callback".to_owned()),
+        };
+        match why {
+            None => tracing::info!("the certificate was renewed"),
+            Some(why) => tracing::warn!(
+                why,
+                "the certificate was renewed for this process only; replace the profile with one from 'quire user renew'"
+            ),
+        }
+        if let Some(keep) = &self.origin.on_renewal {
+            (keep.0)(self);
+        }
+    }
+
+    /// Starts from the file, whose address may differ from the one in use. Links, owner and mode stay.
+    fn rewrite(&self, path: &Path, signed: &Certificate) -> io::Result<()> {
+        let path = fs::canonicalize(path)?;
+        let before = fs::metadata(&path)?;
+        if !before.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let stored = Profile::load_file(&path).map_err(io::Error::other)?;
+        if stored.key != self.key {
+            return Err(io::Error::other("it has another key by now"));
+        }
+        super::replace_private(&path, &stored.renewed(signed).to_toml())?;
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::{MetadataExt, chown};
+            // Only root may give a file away.
+            let _ = chown(&path, Some(before.uid()), Some(before.gid()))
+                .or_else(|_| chown(&path, None, Some(before.gid())));
+        }
+        fs::set_permissions(&path, before.permissions())
+    }
+}
+
+fn write_pem(label: &str, der: &[u8]) -> String {
+    // 48 bytes are a line of 64 characters.
+    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}

@@ -1,0 +1,119 @@
+//! Years pass, by libfaketime: brokers, the administrator, a service and a copy of its profile go on without a person.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use quire::drill::cluster::{Cluster, ClusterSetup};
+use quire_client::BrokerId;
+use quire_tests::chaos::is_left_out;
+use quire_tests::process::{FakeClock, quire_binary};
+use serde_json::Value;
+
+const DAY: i64 = 86_400;
+
+/// Brokers and clients with one clock.
+struct World<'a> {
+    cluster: Cluster,
+    clock: FakeClock,
+    home: &'a Path,
+}
+
+impl World<'_> {
+    /// `None` if the trial is skipped.
+    async fn start<'a>(test: &str, home: &'a Path, brokers: u32) -> Result<Option<World<'a>>> {
+        if is_left_out(test) {
+            return Ok(None);
+        }
+        let Some(clock) = FakeClock::new(home)? else {
+            println!("skipped: {test} (libfaketime is not installed)");
+            return Ok(None);
+        };
+        let mut setup = ClusterSetup::new(&quire_binary()?, home, brokers);
+        setup.wrappers.extend((1..=brokers).map(|id| (BrokerId(id), clock.wrapper())));
+        let world = World { cluster: Cluster::start(setup).await?, clock, home };
+        world.cluster.profile()?.save(&home.join("admin.toml"))?;
+        world.quire("./admin.toml", "topic create t --partitions 1 --config retention.ms=-1")?;
+        let service = world.quire("./admin.toml", "user create service --may produce:t")?;
+        for file in ["service.toml", "copy.toml", "forgotten.toml"] {
+            fs::write(home.join(file), &service)?;
+        }
+        Ok(Some(world))
+    }
+
+    fn quire(&self, profile: &str, line: &str) -> Result<String> {
+        let wrapper = self.clock.wrapper();
+        let mut command = Command::new(&wrapper[0]);
+        command.args(&wrapper[1..]).arg(quire_binary()?).args(["--profile", profile]).args(line.split(' '));
+        let done = command.current_dir(self.home).env("XDG_CONFIG_HOME", self.home).output()?;
+        ensure!(done.status.success(), "{profile} {line}: {}", String::from_utf8_lossy(&done.stderr));
+        Ok(String::from_utf8(done.stdout)?)
+    }
+
+    /// Everything is off until that day.
+    async fn restart_on(&mut self, day: i64) -> Result<()> {
+        self.cluster.nodes_mut().iter_mut().try_for_each(|node| node.kill())?;
+        self.clock.set(day * DAY)?;
+        Ok(self.cluster.heal().await?)
+    }
+
+    /// Uses each profile; gives the number of records.
+    fn work(&self) -> Result<usize> {
+        self.quire("./service.toml", "produce t one")?;
+        self.quire("./copy.toml", "produce t two")?;
+        Ok(self.quire("./admin.toml", "consume t --from beginning --until end")?.lines().count())
+    }
+
+    fn authority(&self) -> Result<Value> {
+        Ok(serde_json::from_str(&self.quire("./admin.toml", "cluster authority show --json")?)?)
+    }
+
+    async fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Result<()> {
+        let began = Instant::now();
+        while !is_so(&self.authority()?) {
+            ensure!(began.elapsed() < Duration::from_secs(60), "{what}: {}", self.authority()?);
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let test = "a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority";
+    let Some(mut world) = World::start(test, home.path(), 3).await? else { return Ok(()) };
+    let first = world.authority()?["name"].clone();
+    for round in 1..=11 {
+        world.restart_on(400 * round).await?;
+        match round {
+            5 => world.until("the rotation begins", |now| now["next_name"].is_string()).await?,
+            7 => world.until("the rotation finishes", |now| now["name"] != first).await?,
+            _ => {}
+        }
+        assert_eq!(world.work()?, 2 * round as usize);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_broker_outlives_wrong_clocks_and_eleven_years_on_a_shelf() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let test = "a_standalone_broker_outlives_wrong_clocks_and_eleven_years_on_a_shelf";
+    let Some(mut world) = World::start(test, home.path(), 1).await? else { return Ok(()) };
+    for day in [400, 0, 740] {
+        world.restart_on(day).await?;
+        world.work()?;
+    }
+    assert!(world.quire("./forgotten.toml", "produce t three").is_err(), "it expired more than a year ago");
+
+    world.restart_on(740 + 11 * 365).await?;
+    assert!(world.authority().is_err(), "everything has expired");
+    let data = world.cluster.nodes()[0].data();
+    world
+        .quire("rescued", &format!("cluster profile --data {}", data.strip_prefix(home.path())?.display()))?;
+    assert_eq!(world.quire("rescued", "consume t --from beginning --until end")?.lines().count(), 6);
+    Ok(())
+}

@@ -1,0 +1,253 @@
+//! `quire user`: who may log in.
+
+mod password;
+
+use clap::{Args, Subcommand, ValueEnum};
+use quire_client::{Acl, AclOperation, Client, Profile, Timestamp, User};
+use rustix::fs::{FileType, Mode, fchmod, fstat};
+use serde::Serialize;
+
+use crate::acl::{self, PermissionOperation, spelling};
+use crate::choice::Choice;
+use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
+use crate::output::{self, Align, Palette, Table};
+use crate::{connect, question, time};
+use password::Password;
+
+/// What to do with users.
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Create a user, and print its profile
+    Create(CreateArgs),
+    /// List users, when they were last seen and when their certificates expire
+    List(JsonArg),
+    /// Print another profile of a user, with a new key; profiles in use renew themselves
+    Renew(NameArg),
+    /// Set the password with which Kafka's clients log in
+    Password(PasswordArgs),
+    /// Make all profiles and the password of a user invalid, and end its connections
+    Revoke(EndArgs),
+    /// Revoke a user, and delete it with its permissions
+    Delete(EndArgs),
+}
+
+/// One user.
+#[derive(Debug, Args)]
+pub struct NameArg {
+    /// The user's name
+    name: String,
+}
+
+/// A new user.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The profile holds the user's key: keep it as you keep a password.
+
+Examples:
+  quire user create billing --may consume:flights --may join:billing > billing.toml
+  quire consume flights --group billing --profile ./billing.toml")]
+pub struct CreateArgs {
+    #[command(flatten)]
+    user: NameArg,
+    /// A permission: produce, consume or manage with a prefix of topics, join with one of groups ('*' is all), or administer
+    #[arg(long, value_name = "WHAT:PREFIX")]
+    may: Vec<String>,
+    /// Also set a password for Kafka's clients: asked for in a terminal, otherwise generated and shown once
+    #[arg(long)]
+    password: bool,
+    #[command(flatten)]
+    source: password::Source,
+}
+
+/// A new password.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Without --password-file the password is asked for in a terminal, and otherwise generated and shown once."
+)]
+pub struct PasswordArgs {
+    #[command(flatten)]
+    user: NameArg,
+    #[command(flatten)]
+    source: password::Source,
+}
+
+/// A user that is locked out.
+#[derive(Debug, Args)]
+pub struct EndArgs {
+    #[command(flatten)]
+    user: NameArg,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Does it.
+///
+/// # Errors
+/// If the cluster cannot be reached or refuses, or the answer cannot be written.
+pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure> {
+    let work = async |client: &Client| match command {
+        UserCommand::Create(args) => create(client, args).await,
+        UserCommand::List(args) => list(client, args.json).await,
+        UserCommand::Renew(user) => print_profile(&client.admin().renew_user(user.name()?).await?),
+        UserCommand::Password(args) => set_password(client, args.user.name()?, args.source.read()?).await,
+        UserCommand::Revoke(args) => {
+            let name = args.confirmed("Revoke all profiles and the password of")?;
+            client.admin().revoke_user(name).await?;
+            let again = match name == client.principal() {
+                true => "on a broker's machine: quire cluster profile --data DIR".to_owned(),
+                false => format!("quire user renew {name}"),
+            };
+            output::print(&format!("revoked {name}   for a new profile, {again}\n"))
+        }
+        UserCommand::Delete(args) => {
+            let name = args.confirmed("Delete the profiles, the password and the permissions of")?;
+            client.admin().delete_user(name).await?;
+            output::print(&format!("deleted {name} and its permissions\n"))
+        }
+    };
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
+}
+
+impl NameArg {
+    fn name(&self) -> Result<&str, Failure> {
+        spelling::principal(&self.name).map(|_| self.name.as_str())
+    }
+}
+
+impl EndArgs {
+    fn confirmed(&self, question: &str) -> Result<&str, Failure> {
+        let name = self.user.name()?;
+        if !self.yes {
+            question::agree(&format!("{question} {name}?"), "nothing was changed")?;
+        }
+        Ok(name)
+    }
+}
+
+async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
+    let name = args.user.name()?;
+    let permissions = args.may.iter().map(|given| permission(name, given)).collect::<Result<Vec<_>, _>>()?;
+    let password = (args.password || args.source.is_given()).then(|| args.source.read()).transpose()?;
+    print_profile(&client.admin().create_user(name).await?)?;
+    output::note(&format!("created user {name}"));
+    for permission in &permissions {
+        let added = client.admin().add_acl(permission.clone()).await;
+        added.map_err(|error| {
+            Failure::from(error).hint(format!("the user exists; grant the rest with: quire acl add {name}"))
+        })?;
+        output::note(&format!("{name} may {}", acl::sentence(permission)));
+    }
+    if permissions.is_empty() {
+        output::note(&format!("next: quire acl add {name} consume --prefix TOPIC"));
+    }
+    match password {
+        Some(password) => set_password(client, name, password).await,
+        None => Ok(()),
+    }
+}
+
+async fn set_password(client: &Client, name: &str, password: Password) -> Result<(), Failure> {
+    client.admin().set_password(name, &password.text).await?;
+    output::note(&match password.is_generated {
+        true => format!("password of {name}, shown only now: {}", password.text),
+        false => format!("the password of {name} is set"),
+    });
+    Ok(())
+}
+
+/// Reads `consume:flights`. A missing prefix is refused, because an empty shell variable would grant every topic.
+fn permission(user: &str, given: &str) -> Result<Acl, Failure> {
+    let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::quoted(given)));
+    let (operation, prefix) = given.split_once(':').unwrap_or((given, ""));
+    let operation = PermissionOperation::from_str(operation, true).map(AclOperation::from);
+    let operation = operation
+        .map_err(|_| refuse("expected produce, consume, manage or join with :PREFIX, or administer"))?;
+    let all = format!("--may '{}:*'", acl::name(operation));
+    let prefix = match (operation, prefix) {
+        (AclOperation::Administer, "") | (_, "*") => "",
+        (AclOperation::Administer, _) => {
+            return Err(refuse("administer covers everything and has no prefix"));
+        }
+        (_, "") => return Err(refuse("the prefix is missing").hint(format!("for all: {all}"))),
+        (_, prefix) if prefix.contains(',') => {
+            return Err(refuse("each permission needs a --may of its own"));
+        }
+        (_, prefix) => spelling::prefix(prefix, "--may", &all)?,
+    };
+    Ok(Acl { principal: user.to_owned(), operation, prefix: prefix.to_owned() })
+}
+
+/// A file that the shell opened for it becomes its owner's alone first.
+fn print_profile(profile: &Profile) -> Result<(), Failure> {
+    let stdout = std::io::stdout();
+    let is_file =
+        fstat(&stdout).is_ok_and(|about| FileType::from_raw_mode(about.st_mode) == FileType::RegularFile);
+    if is_file && fchmod(&stdout, Mode::RUSR | Mode::WUSR).is_err() {
+        output::note("the profile holds a key: see that only its owner can read the file");
+    }
+    output::print(&profile.to_toml())
+}
+
+#[derive(Serialize)]
+struct UserJson<'a> {
+    name: &'a str,
+    expires_at: Option<i64>,
+    seen_at: Option<i64>,
+    has_password: bool,
+}
+
+async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let users = client.admin().list_users().await?;
+    if json {
+        let ms = |at: &Option<Timestamp>| at.map(|at| at.0);
+        return users.iter().try_for_each(|User { name, expires_at, seen_at, has_password, .. }| {
+            output::print_json(&UserJson {
+                name,
+                expires_at: ms(expires_at),
+                seen_at: ms(seen_at),
+                has_password: *has_password,
+            })
+        });
+    }
+    if users.is_empty() {
+        output::note("no users beside the administrator   next: quire user create NAME");
+        return Ok(());
+    }
+    let acls = client.admin().list_acls().await?;
+    let mut table =
+        Table::new(&["USER", "LAST SEEN", "EXPIRES", "PASSWORD", "MAY"].map(|name| (name, Align::Left)));
+    for user in users {
+        let granted = acls.iter().filter(|acl| acl.principal == user.name).map(|acl| match acl.operation {
+            AclOperation::Administer => "administer".to_owned(),
+            operation => format!("{}:{}*", acl::name(operation), acl.prefix),
+        });
+        let granted = granted.collect::<Vec<_>>().join(" ");
+        table.row(vec![
+            user.name,
+            user.seen_at.map_or("never".to_owned(), time::show_distance),
+            user.expires_at.map_or("no certificate".to_owned(), time::show_distance),
+            if user.has_password { "yes" } else { "no" }.to_owned(),
+            granted,
+        ]);
+    }
+    output::print(&table.render(Palette::stdout()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_permission_covers_everything_only_where_that_was_typed() {
+        let read = |given| permission("u", given).ok().map(|acl| (acl.operation, acl.prefix));
+        assert_eq!(read("Consume:orders*"), Some((AclOperation::Consume, "orders".into())));
+        assert_eq!(read("join:a:b"), Some((AclOperation::Join, "a:b".into())));
+        assert_eq!(read("produce:*"), Some((AclOperation::Produce, String::new())));
+        assert_eq!(read("administer"), Some((AclOperation::Administer, String::new())));
+        for given in ["consume", "consume:", "", "read:a", "administer:a", "consume:a,join:b"] {
+            assert_eq!(read(given), None, "{given}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Where a password comes from: a file, the terminal, or the system's randomness. Never an argument, which process lists show.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::Args;
+use quire_protocol::limits;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use crate::failure::Failure;
+use crate::flags::path;
+use crate::question;
+
+#[derive(Debug, Args)]
+pub(super) struct Source {
+    /// Read the password from this file, or with - from standard input
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    password_file: Option<PathBuf>,
+}
+
+pub(super) struct Password {
+    pub(super) text: String,
+    pub(super) is_generated: bool,
+}
+
+impl Source {
+    pub(super) fn is_given(&self) -> bool {
+        self.password_file.is_some()
+    }
+
+    pub(super) fn read(&self) -> Result<Password, Failure> {
+        let given = match &self.password_file {
+            Some(path) => read_file(path).map_err(|error| Failure::file(path, &error))?,
+            None if question::can_be_asked() => match ask_twice()? {
+                typed if typed.is_empty() => return generate(),
+                typed => typed,
+            },
+            None => return generate(),
+        };
+        Ok(Password { text: checked(&given).map_err(Failure::usage)?.to_owned(), is_generated: false })
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let file: Box<dyn Read> =
+        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let mut bytes = Vec::new();
+    file.take(2 * limits::PASSWORD_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Without the byte-order mark and the line ends that editors add.
+fn checked(given: &[u8]) -> Result<&str, &'static str> {
+    let text = str::from_utf8(given).ok().filter(|text| !text.contains('\0'));
+    match text
+        .ok_or("the password is not in UTF-8")?
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+    {
+        "" => Err("the password is empty"),
+        text if text.len() > limits::PASSWORD_BYTES_MAX => Err("the password is longer than 1,024 bytes"),
+        text if text.contains(char::is_control) => {
+            Err("the password has several lines, or control characters")
+        }
+        text if text.trim() != text => Err("the password begins or ends with a blank"),
+        text => Ok(text),
+    }
+}
+
+fn ask_twice() -> Result<Vec<u8>, Failure> {
+    let ask = |prompt| ask(prompt).map_err(|error| Failure::failed(format!("no password was read: {error}")));
+    let typed = ask("password (leave empty to generate one): ")?;
+    if !typed.is_empty() && ask("again: ")? != typed {
+        return Err(Failure::failed("the passwords differ: nothing was changed"));
+    }
+    Ok(typed.into_bytes())
+}
+
+/// Reads a line without showing it.
+fn ask(prompt: &str) -> io::Result<String> {
+    let stdin = io::stdin();
+    let before = tcgetattr(&stdin)?;
+    let mut hidden = before.clone();
+    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    tcsetattr(&stdin, OptionalActions::Now, &hidden)?;
+    eprint!("{prompt}");
+    let line = io::stdin().lines().next();
+    tcsetattr(&stdin, OptionalActions::Now, &before)?;
+    line.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+}
+
+fn generate() -> Result<Password, Failure> {
+    let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 18]);
+    File::open(source)
+        .and_then(|mut file| file.read_exact(&mut bytes))
+        .map_err(|error| Failure::file(source, &error))?;
+    Ok(Password { text: URL_SAFE_NO_PAD.encode(bytes), is_generated: true })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_the_same_however_its_file_was_saved() {
+        for saved in ["pä ss", "pä ss\n", "pä ss\r\n\r\n", "\u{feff}pä ss"] {
+            assert_eq!(checked(saved.as_bytes()), Ok("pä ss"));
+        }
+        for saved in [&b"\n"[..], b"a\nb", b"a \n", b"\xff\xfea\0", b"a\0b\0", b"p\xe4ss", &[b'a'; 1025]] {
+            assert!(checked(saved).is_err(), "{saved:?}");
+        }
+    }
+}

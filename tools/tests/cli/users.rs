@@ -1,0 +1,56 @@
+//! `quire user`, and an administrator who is locked out.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::support::{Dev, Home, path, text};
+
+/// Asserts that only the owner can read it, and everything in it.
+fn assert_private(path: &Path) {
+    assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o077, 0, "{}", path.display());
+    fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| assert_private(&entry.path()));
+}
+
+#[test]
+fn a_user_gets_a_private_profile_that_may_what_was_granted() {
+    let Dev { home, broker: _broker, .. } = Dev::start();
+    home.stdout(&["topic", "create", "flights"]);
+    home.stdout(&["produce", "flights", "one"]);
+    let file = home.file("billing.toml", "");
+    let mut create = home.command(env!("CARGO_BIN_EXE_quire"));
+    create.args(["user", "create", "billing", "--may", "consume:flights", "--password"]);
+    let created = create.stdout(File::create(&file).expect("created")).output().expect("it runs");
+    assert!(text(&created.stderr).contains("password of billing, shown only now: "), "{created:?}");
+    assert_private(&file);
+
+    assert_eq!(home.stdout(&["consume", "flights", "--no-follow", "--profile", path(&file)]), "one\n");
+    assert!(
+        home.failure(&["produce", "flights", "two", "--profile", path(&file)], 4).contains("may not produce")
+    );
+    let user = &home.json(&["user", "list", "--json"])[0];
+    assert!(user["seen_at"].is_i64() && user["has_password"] == true, "{user}");
+    assert!(home.stdout(&["user", "list"]).contains("in 364 days"));
+    for (name, why) in
+        [("billing", "exists"), ("admin", "exists"), ("broker-7", "reserved"), ("a/b", "letters")]
+    {
+        assert!(home.failure(&["user", "create", name], 1).contains(why), "{name}");
+    }
+    assert!(home.failure(&["user", "revoke", "billing"], 1).contains("--yes"));
+    home.stdout(&["user", "revoke", "billing", "--yes"]);
+    assert_eq!(home.json(&["user", "list", "--json"])[0]["has_password"], false);
+}
+
+#[test]
+fn a_revoked_administrator_gets_in_again_with_the_data_directory() {
+    let home = Home::new();
+    let data = home.path().join("broker");
+    let dev = Dev::start_in(home, &["--data", path(&data)]);
+    dev.home.stdout(&["user", "revoke", "admin", "--yes"]);
+    assert!(dev.home.failure(&["topic", "list"], 4).contains("revoked"));
+    dev.home.stdout(&["cluster", "profile", "--data", path(&data)]);
+    dev.home.stdout(&["topic", "create", "flights"]);
+    dev.home.stdout(&["produce", "flights", "one"]);
+    let (_home, _) = dev.stop();
+    assert_private(&data);
+}
