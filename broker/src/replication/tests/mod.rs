@@ -38,6 +38,7 @@ use crate::tls::authority::{Authority, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::clients::BrokerCertificate;
 use crate::tls::peers::{Revoked, broker_subject};
+use crate::tls::trust::Trust;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -188,7 +189,7 @@ impl Cluster {
             broker,
             cluster_id: "c".to_owned(),
             listen: "127.0.0.1:0".parse().expect("an address"),
-            authority_pem: self.authority.pem.clone(),
+            trust: Arc::new(Trust::new(&self.authority.pem).expect("usable")),
             certificate: Arc::new(BrokerCertificate::new(&identity, &self.authority.pem).expect("usable")),
             revoked: Arc::<Revoked>::default(),
             reset_key: ResetKey([id as u8; ResetKey::LEN]),
