@@ -73,9 +73,7 @@ impl RequestError {
 /// Which part of a log is damaged, as users and operators are told.
 pub(crate) fn describe_damage(damage: &Corruption) -> String {
     let Corruption { offset, intact_from, segment, position, why } = damage;
-    format!(
-        "offsets {offset} to {intact_from} (exclusive) can not be read; {segment}, byte {position}: {why}"
-    )
+    format!("offsets {offset} to {intact_from} (exclusive) cannot be read; {segment}, byte {position}: {why}")
 }
 
 impl From<RequestError> for Failure {

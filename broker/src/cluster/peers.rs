@@ -104,7 +104,7 @@ pub(crate) enum PeerError {
     #[error("broker {0} is not known")]
     Unknown(BrokerId),
     /// It can not be connected to; it has not seen the request.
-    #[error("broker {broker} can not be reached: {why}")]
+    #[error("broker {broker} cannot be reached: {why}")]
     Unreachable {
         /// Which.
         broker: BrokerId,
@@ -305,7 +305,7 @@ impl Peers {
             Err(_) => {
                 // Nobody waits for it: it need not be sent, nor answered.
                 let _ = send.reset(close_code(ErrorCode::TimedOut));
-                Err(lost(format!("none came within {patience:?}")))
+                Err(lost(format!("timed out after {patience:?}")))
             }
         }
     }
@@ -318,7 +318,7 @@ impl Peers {
         let broker = self.shared.broker;
         let unreachable = || PeerError::Unreachable { broker, why: "it is starting or stopping".to_owned() };
         let service = self.shared.service().clone().ok_or_else(unreachable)?;
-        let lost = |_| PeerError::Lost { broker, why: format!("none came within {patience:?}") };
+        let lost = |_| PeerError::Lost { broker, why: format!("timed out after {patience:?}") };
         match timeout(patience, service.serve(broker, request)).await.map_err(lost)? {
             response::Body::Failure(failure) => {
                 Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.message })

@@ -42,7 +42,7 @@ impl Transport for PeerTransport {
             };
             match answer {
                 Ok(response::Body::Raft(answer)) => Ok(answer),
-                Ok(_) => Err(TransportError::Unanswered("an answer to another question".to_owned())),
+                Ok(_) => Err(TransportError::Unanswered("an unexpected response".to_owned())),
                 Err(error) if error.is_outcome_unknown() => {
                     Err(TransportError::Unanswered(error.to_string()))
                 }

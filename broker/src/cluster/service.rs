@@ -57,7 +57,7 @@ impl PeerService for Service {
                 .boxed()
             }
             request::Body::Hello(_) => {
-                let failure = Failure::new(ErrorCode::InvalidRequest, "hello was said before");
+                let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()
             }
         }
@@ -165,7 +165,7 @@ impl JoinBook for Book {
         async move {
             match metadata.propose(Request::RedeemToken { hash, redeemer }).await {
                 Ok(Response::TokenRedeemed { broker }) => Ok(broker),
-                Ok(_) => Err(NotRedeemed::Unavailable("an answer to something else".to_owned())),
+                Ok(_) => Err(NotRedeemed::Unavailable("an unexpected response".to_owned())),
                 // The controller may be elsewhere: then only the code says so.
                 Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotAuthorized => {
                     Err(why_invalid(&metadata, hash, now))

@@ -81,7 +81,7 @@ impl Coordinators {
     pub(crate) fn place(&self, group: &str) -> Result<Place, RequestError> {
         let image = self.metadata.image();
         let topic = image.topic_named(OFFSETS_TOPIC).ok_or_else(|| {
-            let message = format!("this broker knows nothing yet of \"{OFFSETS_TOPIC}\"");
+            let message = format!("this broker has no metadata yet for \"{OFFSETS_TOPIC}\"");
             RequestError::new(ErrorCode::NotCoordinator, message)
         })?;
         let index = topic::partition_of(group, topic.partitions.len());

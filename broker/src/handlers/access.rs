@@ -174,7 +174,7 @@ fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> Req
         prefix => {
             let (principal, prefix) = (quoted(principal), quoted(prefix));
             format!(
-                "an administrator gives the right with: quire acl add {principal} {right} {flag} {prefix}"
+                "an administrator grants the permission with: quire acl add {principal} {right} {flag} {prefix}"
             )
         }
     };
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(error.code, ErrorCode::NotAuthorized);
         assert_eq!(
             error.message,
-            "\"billing\" may not produce to topic \"bill.eu\"; an administrator gives the right with: \
+            "\"billing\" may not produce to topic \"bill.eu\"; an administrator grants the permission with: \
              quire acl add billing produce --prefix bill.eu"
         );
         assert!(check_topic(&image, "admin", Operation::Administer, "").is_ok());
@@ -258,7 +258,8 @@ mod tests {
     fn the_command_that_gives_a_right_can_be_copied() {
         let told = |principal: &str, operation, name: &str| {
             let refused = check_topic(&Image::default(), principal, operation, name).expect_err("no right");
-            let (what, command) = refused.message.split_once("; an administrator gives the right with: ")?;
+            let (what, command) =
+                refused.message.split_once("; an administrator grants the permission with: ")?;
             Some((what.to_owned(), command.to_owned()))
         };
         let expected = |what: &str, command: &str| Some((what.to_owned(), command.to_owned()));

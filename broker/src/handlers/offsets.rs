@@ -112,7 +112,7 @@ pub(crate) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestErr
         return Err(not_leader(standing.leader));
     }
     if !standing.is_settled {
-        let message = "the leader has just begun, and does not know yet how far the log is committed";
+        let message = "the leader is new, and its high watermark is not confirmed yet";
         return Err(RequestError::new(ErrorCode::Unavailable, message));
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(super) async fn keep(uplink: Arc<Uplink>, shard: usize, router: Router, dial
         let (send, recv) = match dial.dial(leader, shard).await {
             Ok(stream) => stream,
             Err(why) => {
-                tracing::debug!(%leader, shard, why, "a leader can not be reached");
+                tracing::debug!(%leader, shard, why, "a leader cannot be reached");
                 tokio::time::sleep(pause).await;
                 pause = (2 * pause).min(limits::REDIAL_PAUSE_MAX);
                 continue;

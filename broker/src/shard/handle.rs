@@ -238,7 +238,7 @@ impl PartitionHandle {
         if !matches!(*self.state(), PartitionState::Corrupt { .. }) {
             let what = match &error {
                 ReadError::Corrupt { offset, segment, position, what } => {
-                    format!("offset {offset} can not be read; {segment}, byte {position}: {what}")
+                    format!("offset {offset} cannot be read; {segment}, byte {position}: {what}")
                 }
                 other => other.to_string(),
             };
@@ -421,7 +421,7 @@ impl Shared {
 pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
     let message = match leader {
         Some(leader) => format!("broker {leader} leads the partition"),
-        None => "nobody leads the partition at the moment".to_owned(),
+        None => "the partition has no leader at the moment".to_owned(),
     };
     RequestError::new(ErrorCode::NotLeader, message)
 }

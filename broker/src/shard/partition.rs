@@ -75,7 +75,7 @@ enum Role {
 fn outdated_leadership(led: LeaderEpoch, logged: LeaderEpoch) -> Option<String> {
     (led < logged).then(|| {
         format!(
-            "it was written in leader epoch {logged}, but the metadata knows only {led}: it waits until the metadata here \
+            "it was written in leader epoch {logged}, but the metadata has only {led}: it waits until the metadata here \
              has caught up; if it does not, the metadata directory is older than the log: restore a newer one"
         )
     })

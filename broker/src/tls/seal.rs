@@ -45,7 +45,7 @@ pub(crate) enum UnsealError {
     #[error("this broker does not hold the key that the authority's key is sealed under")]
     NeedsKey,
     /// It has the wrong one.
-    #[error("the authority's key can not be unsealed: the passphrase or the key is another one")]
+    #[error("the authority's key cannot be unsealed: the passphrase or the key is another one")]
     Wrong,
 }
 

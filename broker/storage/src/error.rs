@@ -16,7 +16,7 @@ use crate::poison::PoisonReason;
 pub enum OpenError {
     /// There is no log where one is known to be.
     #[error(
-        "{directory} holds no log, but this broker kept one there: mount or restore it; it is not begun anew, which \
+        "{directory} holds no log, but this broker kept one there: mount or restore it; it is not recreated, which \
          would hide what is lost"
     )]
     Missing {

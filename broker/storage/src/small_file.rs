@@ -40,7 +40,7 @@ pub enum LoadError {
     #[error("damaged: {0}")]
     Damaged(&'static str),
     /// Written by another version of the software.
-    #[error("version {found}, of which this version (which knows {known}) can not tell the meaning")]
+    #[error("version {found}, of which this version (which knows {known}) cannot tell the meaning")]
     Version {
         /// The version in the file.
         found: u16,

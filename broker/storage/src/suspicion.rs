@@ -127,10 +127,7 @@ impl Suspicion {
 impl fmt::Display for Suspicion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = [
-            (
-                self.is_unclean,
-                "it was not closed in order or has begun anew, and its last records may be missing",
-            ),
+            (self.is_unclean, "it was not closed cleanly or was reset, and its last records may be missing"),
             (self.has_lost_writes, "a sync failed or a write was lost"),
             (self.is_damaged, "records are damaged"),
         ];

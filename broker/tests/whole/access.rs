@@ -113,7 +113,7 @@ async fn a_right_holds_for_its_operation_and_prefix_until_it_is_taken_away() -> 
     let refused = failure(refused)?;
     assert_eq!(
         refused.message,
-        "\"anonymous\" may not produce to topic \"flights\"; an administrator gives the right with: \
+        "\"anonymous\" may not produce to topic \"flights\"; an administrator grants the permission with: \
          quire acl add anonymous produce --prefix flights"
     );
     admin.rpc(change(AclOperation::Manage, "own.", false)).await?;

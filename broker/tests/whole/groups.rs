@@ -274,7 +274,7 @@ async fn a_group_is_nobodys_who_may_not_join_it() -> Result<()> {
         };
         ensure!(error.error_code() == ErrorCode::NotAuthorized, "{body:?}");
         let told = format!(
-            "\"anonymous\" may not {what} group \"billing\"; an administrator gives the right with: \
+            "\"anonymous\" may not {what} group \"billing\"; an administrator grants the permission with: \
              quire acl add anonymous join --group billing"
         );
         ensure!(error.message == told, "{}", error.message);
@@ -310,7 +310,7 @@ async fn who_joins_a_group_needs_a_right_to_it_and_one_to_what_it_consumes() -> 
     let refused = says(&nobody, join("m1", &[TOPIC])).await?.err().context("it may not consume")?;
     ensure!(
         refused.message
-            == "\"anonymous\" may not consume topic \"flights\"; an administrator gives the right with: \
+            == "\"anonymous\" may not consume topic \"flights\"; an administrator grants the permission with: \
                 quire acl add anonymous consume --prefix flights",
         "{}",
         refused.message

@@ -67,7 +67,7 @@ async fn a_group_takes_whoever_may_join_it_and_consume_its_topics() {
     let two = Two::start().await;
     two.give(AclOperation::Consume, "t").await;
     let told = refusal(&two.nobody, "billing").await;
-    let missing = "\"anonymous\" may not join group \"billing\"; an administrator gives the right with: \
+    let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
                    quire acl add anonymous join --group billing";
     assert!(told.contains(missing), "{told}");
     let described = two.nobody.admin().describe_group("billing").await.expect_err("it may not know");
@@ -76,7 +76,7 @@ async fn a_group_takes_whoever_may_join_it_and_consume_its_topics() {
     two.give(AclOperation::Join, "billing").await;
     two.admin.admin().remove_acl(Two::right(AclOperation::Consume, "t")).await.expect("taken away");
     let told = refusal(&two.nobody, "billing").await;
-    let missing = "\"anonymous\" may not consume topic \"t\"; an administrator gives the right with: \
+    let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
                    quire acl add anonymous consume --prefix t";
     assert!(told.contains(missing), "{told}");
 

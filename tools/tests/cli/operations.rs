@@ -54,7 +54,7 @@ fn an_operator_sees_the_cluster_and_who_may_do_what() {
     assert!(home.stdout(&["acl", "list"]).contains("bill.*"));
     home.stdout(&["acl", "remove", "billing", "produce", "--prefix", "bill."]);
     let again = home.failure(&["acl", "remove", "billing", "produce", "--prefix", "bill."], 1);
-    assert!(again.contains("no such right was given"), "{again}");
+    assert!(again.contains("no such permission was granted"), "{again}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
         return Ok(Vec::new());
     }
     if image.acls.len() >= limits::ACLS_MAX {
-        return Err(Refusal::TooMany { what: "rights", max: limits::ACLS_MAX });
+        return Err(Refusal::TooMany { what: "permissions", max: limits::ACLS_MAX });
     }
     Ok(vec![Record::AclAdded(acl)])
 }

@@ -216,7 +216,7 @@ pub struct Token {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// A second cluster id.
-    #[error("the cluster is {have} and can not become {given}")]
+    #[error("the cluster is {have} and cannot become {given}")]
     Cluster {
         /// The id it has.
         have: Arc<str>,

@@ -31,7 +31,7 @@ pub enum Refusal {
         why: String,
     },
     /// A partition count out of range.
-    #[error("{given} partitions: expected {min} to {max}{}", if *min > 1 { ", since a partition count can not shrink" } else { "" })]
+    #[error("{given} partitions: expected {min} to {max}{}", if *min > 1 { ", since a partition count cannot shrink" } else { "" })]
     PartitionCount {
         /// The count asked for.
         given: u32,
@@ -179,7 +179,7 @@ pub enum Refusal {
         given: u32,
     },
     /// A broker that can not be in sync.
-    #[error("broker {broker} can not be in sync with partition {partition}: {why}")]
+    #[error("broker {broker} cannot be in sync with partition {partition}: {why}")]
     Ineligible {
         /// The partition.
         partition: TopicPartition,
@@ -189,7 +189,7 @@ pub enum Refusal {
         why: &'static str,
     },
     /// An unclean election of a partition that has a leader.
-    #[error("partition {partition} is led by broker {leader}: nothing is to be elected")]
+    #[error("partition {partition} is led by broker {leader}: no election is needed")]
     HasLeader {
         /// The partition.
         partition: TopicPartition,
@@ -229,7 +229,7 @@ pub enum Refusal {
         why: &'static str,
     },
     /// A right that nobody has.
-    #[error("no such right was given; see: quire acl list")]
+    #[error("no such permission was granted; see: quire acl list")]
     UnknownAcl,
     /// More than the metadata keeps.
     #[error("the cluster keeps at most {max} {what}")]
@@ -246,7 +246,7 @@ pub enum Refusal {
     #[error("the token is unknown, was used already, or has expired; make another one: quire cluster token")]
     InvalidToken,
     /// An authority that can not be kept.
-    #[error("an authority of {given} bytes can not be kept")]
+    #[error("an authority of {given} bytes cannot be kept")]
     AuthorityLength {
         /// How many.
         given: usize,

@@ -62,7 +62,9 @@ impl Groups {
         self.check_vacant(&request.group)?;
         for offset in &request.offsets {
             if !self.topics.has(offset.partition) {
-                return Err(GroupRefusal::Invalid("a partition whose offset is to be reset does not exist"));
+                return Err(GroupRefusal::Invalid(
+                    "cannot reset the offset of a partition that does not exist",
+                ));
             }
             if offset.offset > Offset::MAX {
                 return Err(GroupRefusal::Invalid("an offset is at most 9223372036854775807"));

@@ -46,7 +46,7 @@ pub(crate) enum NotRedeemed {
         "the cluster knows no such token: it was mistyped, or forgotten after it expired; make a new one with 'quire cluster token'"
     )]
     Unknown,
-    #[error("the cluster can not take a broker now: {0}; try again")]
+    #[error("the cluster cannot take a broker now: {0}; try again")]
     Unavailable(String),
 }
 

@@ -40,7 +40,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 pub enum JoinError {
     /// Nobody answers there.
     #[error(
-        "{at} can not be reached: {why}; give the address that clients of a broker of the cluster connect to"
+        "{at} cannot be reached: {why}; give the address that clients of a broker of the cluster connect to"
     )]
     Unreachable {
         /// Where.
@@ -78,7 +78,7 @@ pub enum JoinError {
         message: String,
     },
     /// The answer makes no sense.
-    #[error("the cluster's answer can not be used: {0}")]
+    #[error("the cluster's answer cannot be used: {0}")]
     Answer(String),
 }
 
@@ -143,7 +143,7 @@ async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> 
             let code = code.unwrap_or(ErrorCode::Internal);
             Err(JoinError::Refused { code, message: refusal.message })
         }
-        None => Err(JoinError::Answer("it says nothing that this version knows".to_owned())),
+        None => Err(JoinError::Answer("this version does not support it".to_owned())),
     }
 }
 

@@ -51,8 +51,10 @@ impl Accepted {
     pub(super) fn close_where(&self, is_meant: impl Fn(&PeerIdentity) -> bool) {
         for (identity, connection) in self.lock().values() {
             if is_meant(identity) {
-                connection
-                    .close(close_code(ErrorCode::NotAuthorized), b"this broker is not welcome any more");
+                connection.close(
+                    close_code(ErrorCode::NotAuthorized),
+                    b"the broker was removed, or its certificate was revoked",
+                );
             }
         }
     }
@@ -137,7 +139,7 @@ async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, 
     };
     connection.set_send_window(window::send_window_bytes(connection.rtt()));
     let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, greet(shared, lane, &connection)).await;
-    if let Err(why) = greeted.unwrap_or_else(|_| Err("no hello came".to_owned())) {
+    if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
         tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");
         return connection.close(close_code(ErrorCode::InvalidRequest), b"the hello exchange failed");
     }
@@ -248,7 +250,7 @@ async fn receive(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::B
     let bytes = message::read_body(recv, length).await?;
     let request = peer::Request::decode(bytes).map_err(|error| error.to_string())?;
     match request.body {
-        Some(request::Body::Hello(_)) => Err("hello was said before".to_owned()),
+        Some(request::Body::Hello(_)) => Err("hello was already sent".to_owned()),
         Some(body) => Ok(body),
         None => Err("the request asks for nothing this broker knows".to_owned()),
     }

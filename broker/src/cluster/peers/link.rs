@@ -113,7 +113,7 @@ impl Link {
     async fn connect(&self, shared: &Shared) -> Result<Connection, String> {
         let address = shared.address_of(self.broker).ok_or("its address is not known")?;
         let found = lookup_host((address.host.as_str(), address.port));
-        let found = found.await.map_err(|error| format!("{address} can not be looked up: {error}"))?;
+        let found = found.await.map_err(|error| format!("{address} cannot be looked up: {error}"))?;
         let mut why = format!("{address} has no address that can be reached from {}", shared.address);
         let family = |found: &SocketAddr| found.is_ipv4() == shared.address.is_ipv4();
         for found in found.filter(family).take(ADDRESSES_TRIED) {

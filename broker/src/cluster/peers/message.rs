@@ -39,7 +39,7 @@ pub(super) async fn exchange(
     let _ = send.finish();
     let bytes = read(recv, limits::PEER_MESSAGE_BYTES_MAX).await?;
     let response = peer::Response::decode(bytes).map_err(|error| format!("it is malformed: {error}"))?;
-    response.body.ok_or_else(|| "it answers with something this version does not know".to_owned())
+    response.body.ok_or_else(|| "this version does not support its response".to_owned())
 }
 
 /// Reads the length that stands before a message, held against `bytes_max`.

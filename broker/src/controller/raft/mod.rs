@@ -155,7 +155,7 @@ pub enum FormatError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The disk refused.
-    #[error("the metadata directory can not be made: {0}")]
+    #[error("the metadata directory cannot be made: {0}")]
     Io(#[from] io::Error),
 }
 
@@ -164,7 +164,7 @@ pub enum FormatError {
 pub enum RaftOpenError {
     /// It is not a node's directory.
     #[error(
-        "{} was never made a metadata directory, or its files are gone: a node that lost them can not come back as the \
+        "{} was never made a metadata directory, or its files are gone: a node that lost them cannot come back as the \
          one it was; remove the broker's whole data directory and have it join again", dir.display()
     )]
     NotFormatted {
@@ -173,18 +173,18 @@ pub enum RaftOpenError {
     },
     /// A small file is missing or damaged.
     #[error(
-        "{0}; a node that can not tell what it promised must not take part: restore the directory from before the \
+        "{0}; a node that lost votes or entries must not rejoin the quorum: restore the directory from before the \
          damage only if nothing ran since, or else remove the broker's whole data directory and have it join again"
     )]
     File(#[from] FileError),
     /// The log is damaged.
     #[error(
-        "{0}; a node that can not tell what it promised must not take part: remove the broker's whole data directory \
+        "{0}; a node that lost votes or entries must not rejoin the quorum: remove the broker's whole data directory \
          and have it join again"
     )]
     Journal(#[from] JournalError),
     /// The snapshot can not be understood.
-    #[error("the metadata snapshot can not be read: {0}")]
+    #[error("the metadata snapshot cannot be read: {0}")]
     Snapshot(String),
     /// The log begins behind the snapshot's end.
     #[error("the metadata log begins behind its snapshot: the snapshot in {} is gone or old", dir.display())]
@@ -199,7 +199,7 @@ pub enum RaftOpenError {
     #[error("the timing of the metadata log is impossible: {0}")]
     Timing(String),
     /// The engine does not start.
-    #[error("the metadata log can not be started: {0}")]
+    #[error("the metadata log cannot be started: {0}")]
     Engine(String),
 }
 
@@ -528,7 +528,7 @@ impl Node {
         let answer = match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => return Attempt::unknown("the broker is shutting down"),
-            Err(_) => return Attempt::unknown("the quorum did not take it in time"),
+            Err(_) => return Attempt::unknown("the quorum did not commit it in time"),
         };
         match answer.result {
             Ok(response) => Attempt::Made(response, answer.applied),
@@ -546,7 +546,7 @@ impl Node {
         match self.call(node, member, body, time).await {
             Ok(wire_form::response::Body::Propose(response)) => service::read_proposed(response),
             Ok(wire_form::response::Body::Unserved(unserved)) => Attempt::NotMade(unserved.why),
-            Ok(_) => Attempt::unknown("an answer to another question"),
+            Ok(_) => Attempt::unknown("an unexpected response"),
             Err(TransportError::Unreachable(what)) => Attempt::NotMade(what),
             Err(TransportError::Unanswered(what)) => Attempt::unknown(&what),
         }
@@ -564,7 +564,7 @@ impl Node {
         let unreadable = |what: String| TransportError::Unanswered(what);
         let response: wire_form::Response =
             wire::decode(&answer).map_err(|error| unreadable(error.to_string()))?;
-        response.body.ok_or_else(|| unreadable("an answer without content".to_owned()))
+        response.body.ok_or_else(|| unreadable("an empty response".to_owned()))
     }
 
     /// Until this node's image shows what was decided elsewhere. The change is made in any case.

@@ -38,7 +38,7 @@ pub trait Transport: Debug + Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// It certainly was not delivered.
-    #[error("it can not be reached: {0}")]
+    #[error("it cannot be reached: {0}")]
     Unreachable(String),
     /// It may have been delivered, and carried out.
     #[error("no answer came: {0}")]
@@ -94,7 +94,7 @@ impl Link {
         match response.body {
             Some(wire::response::Body::Unserved(wire::Unserved { why })) => Err(unreachable(&why)),
             Some(body) => Ok(body),
-            None => Err(unreachable("an answer without content")),
+            None => Err(unreachable("an empty response")),
         }
     }
 }
@@ -105,7 +105,7 @@ fn unreachable(why: &str) -> CallError {
 }
 
 fn unexpected() -> CallError {
-    unreachable("an answer to another question")
+    unreachable("an unexpected response")
 }
 
 impl RaftNetworkV2<Types> for Link {

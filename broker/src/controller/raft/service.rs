@@ -50,7 +50,7 @@ impl Node {
         if request.to != self.id && !matches!(request.body, Some(Body::Join(_))) {
             return Err(Unserved(format!("this is node {}, not {}", self.id, request.to)));
         }
-        let Some(body) = request.body else { return Err(Unserved("a request without content".to_owned())) };
+        let Some(body) = request.body else { return Err(Unserved("an empty request".to_owned())) };
         Ok(match body {
             Body::Append(request) => {
                 let response = self.raft.append_entries(convert::to_append(request)?).await?;
@@ -169,17 +169,17 @@ pub(super) fn read_proposed(response: form::ProposeResponse) -> Attempt {
     match response.result {
         Some(Form::Response(bytes)) => match Response::decode(&bytes) {
             Ok(response) => Attempt::Made(response, applied),
-            Err(what) => Attempt::unknown(&format!("the answer can not be read: {what}")),
+            Err(what) => Attempt::unknown(&format!("the answer cannot be read: {what}")),
         },
         Some(Form::Refusal(bytes)) => match Refusal::decode(&bytes) {
             Ok(refusal) => Attempt::Failed(ProposeError::Refused(refusal)),
-            Err(what) => Attempt::unknown(&format!("the refusal can not be read: {what}")),
+            Err(what) => Attempt::unknown(&format!("the refusal cannot be read: {what}")),
         },
         Some(Form::IsNotMade(_)) => {
             Attempt::NotMade("the node asked is not the active controller".to_owned())
         }
         Some(Form::Unknown(what)) => Attempt::unknown(&what),
-        None => Attempt::unknown("an answer without content"),
+        None => Attempt::unknown("an empty response"),
     }
 }
 
@@ -221,7 +221,7 @@ impl Node {
                     asked = convert::to_member(leader).map_err(|error| error.to_string())?;
                 }
                 form::response::Body::Unserved(unserved) => return Err(unserved.why),
-                _ => return Err("an answer to another question".to_owned()),
+                _ => return Err("an unexpected response".to_owned()),
             }
         }
         Err("the nodes asked name each other as leader".to_owned())

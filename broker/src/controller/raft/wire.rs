@@ -38,7 +38,7 @@ pub(crate) enum Malformed {
     #[error("{0} is out of range")]
     Range(&'static str),
     /// A record that can not be read.
-    #[error("a record of it can not be read: {0}")]
+    #[error("a record of it cannot be read: {0}")]
     Record(#[from] DecodeError),
 }
 

@@ -132,7 +132,7 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection) {
             },
             () = &mut hello_deadline, if !session.is_greeted() => {
                 if session.is_greeted() { continue }
-                connection.close(close_code(ErrorCode::TimedOut), b"no hello came");
+                connection.close(close_code(ErrorCode::TimedOut), b"hello timed out");
                 return;
             }
         }

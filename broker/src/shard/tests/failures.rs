@@ -344,11 +344,11 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
     }
     let mut under_way = Stream::new(Acks::All);
     rig.produce(&under_way, "written before the damage is known");
-    let damaged = || Event::Damaged { partition: PARTITION, what: "offset 2 can not be read".to_owned() };
+    let damaged = || Event::Damaged { partition: PARTITION, what: "offset 2 cannot be read".to_owned() };
     rig.round([damaged(), damaged()]);
     rig.run_all();
     assert_eq!(under_way.outcomes(), [Ok(5)], "what was written is still acknowledged");
-    let what = "offset 2 can not be read".to_owned();
+    let what = "offset 2 cannot be read".to_owned();
     assert_eq!(*rig.handle().state(), PartitionState::Corrupt { what });
 
     let mut refused = Stream::new(Acks::All);
@@ -374,7 +374,7 @@ fn damage_found_in_a_log_closed_clean_before_takes_the_mark_off() {
     let mut rig = Rig::warm(TopicConfig::default());
     assert_eq!(close(&mut rig), 1);
     let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
-    rig.apply(Event::Damaged { partition: PARTITION, what: "offset 0 can not be read".to_owned() });
+    rig.apply(Event::Damaged { partition: PARTITION, what: "offset 0 cannot be read".to_owned() });
     assert_eq!(close(&mut rig), 0);
 
     let dir = store(&rig.disk).partition_dir(PARTITION);
@@ -401,7 +401,7 @@ async fn a_handle_tells_the_shard_of_damage_before_the_client() {
         panic!("the shard is told")
     };
     assert_eq!(partition, PARTITION);
-    assert_eq!(what, "offset 7 can not be read; 0.log, byte 64: the checksum differs");
+    assert_eq!(what, "offset 7 cannot be read; 0.log, byte 64: the checksum differs");
 }
 
 #[test]
@@ -450,9 +450,9 @@ fn metadata_older_than_the_log_is_told_and_reads_go_on() {
     rig.disk.heal();
     let mut rig = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     let PartitionState::Outdated { what } = (*rig.handle().state()).clone() else {
-        panic!("it can not lead in an epoch that has passed")
+        panic!("it cannot lead in an epoch that has passed")
     };
-    assert!(what.contains("leader epoch 1, but the metadata knows only 0"), "{what}");
+    assert!(what.contains("leader epoch 1, but the metadata has only 0"), "{what}");
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.outcomes(), [Err(ErrorCode::StorageFailed)]);
@@ -494,7 +494,7 @@ fn a_replica_that_is_behind_on_leaderships_is_not_distrusted_for_it() {
     let mut rig = Rig::unopened(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     rig.shared.configure(Arc::new(behind.clone()), Arc::default());
     rig.open();
-    assert_eq!(rig.shard.take_outgoing().len(), 0, "nobody is told that it can not be trusted");
+    assert_eq!(rig.shard.take_outgoing().len(), 0, "nobody is told that it cannot be trusted");
     // It did not lead in the leadership that it did not know; it does in the next one.
     behind.leader_epoch = LeaderEpoch(2);
     rig.apply(Event::Configure {

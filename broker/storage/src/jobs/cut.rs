@@ -37,7 +37,7 @@ use crate::{small_file, unwritten};
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// What is noted of a log that begins anew.
-const BEGUN_ANEW: &str = "noting that the replica begins anew";
+const BEGUN_ANEW: &str = "recording that the replica is reset";
 
 /// What a cut needs.
 #[derive(Debug)]

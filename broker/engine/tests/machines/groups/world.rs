@@ -662,7 +662,7 @@ impl World {
                 let assigned = answer.assignment.as_ref().map_or(0, Partitions::len);
                 if heartbeat.reads_max.is_some_and(|max| assigned > max as usize) {
                     return Err(format!(
-                        "{} is assigned {assigned} partitions, and can not read them",
+                        "{} is assigned {assigned} partitions, and cannot read them",
                         answer.member
                     ));
                 }

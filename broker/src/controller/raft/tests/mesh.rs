@@ -292,5 +292,5 @@ pub(super) async fn create_surely(node: &RaftMetadata, name: &str) {
             Err(_) => {}
         }
     }
-    panic!("{name} can not be made");
+    panic!("{name} cannot be made");
 }

@@ -96,7 +96,7 @@ async fn a_node_that_lost_its_word_does_not_come_back() {
     assert!(error(&bad_vote).starts_with("/data/metadata/vote: damaged"), "{}", error(&bad_vote));
     let no_log = fork(3);
     remove_log(&no_log, Path::new("/data/metadata/journal")).expect("it is there");
-    assert!(error(&no_log).starts_with("the metadata log can not be opened"), "{}", error(&no_log));
+    assert!(error(&no_log).starts_with("the metadata log cannot be opened"), "{}", error(&no_log));
     let no_node = fork(4);
     no_node.remove(Path::new("/data/metadata/node")).expect("it is there");
     assert!(error(&no_node).contains("its files are gone"), "{}", error(&no_node));

@@ -20,7 +20,7 @@ use crate::handlers::producers;
 pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, RequestError> {
     let context = &caller.context;
     Ok(match asked {
-        Asked::Hello(_) => return Err(RequestError::invalid("hello was said before")),
+        Asked::Hello(_) => return Err(RequestError::invalid("hello was already sent")),
         Asked::DescribeCluster(_) => Answered::DescribeCluster(cluster::describe(context)),
         Asked::ListTopics(_) => Answered::ListTopics(topics::list(caller)),
         Asked::DescribeTopics(asked) => Answered::DescribeTopics(topics::describe(caller, asked)?),

@@ -299,7 +299,7 @@ fn a_kill_keeps_the_page_cache_and_ends_handles_and_locks() {
     assert!(file.sync_data().is_err_and(|error| Stopped::is_cause_of(&error)));
     let held = disk.lock(Path::new("/lock")).expect("the holder is dead");
     drop(lock);
-    assert!(disk.lock(Path::new("/lock")).is_err(), "a dead holder can not give back another's lock");
+    assert!(disk.lock(Path::new("/lock")).is_err(), "a dead holder cannot give back another's lock");
     drop(held);
     assert_eq!(content(&disk, "/f"), Some(b"a".to_vec()));
     disk.crash(&CRUEL);
