@@ -99,7 +99,7 @@ fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Sy
     let start = Instant::now();
     for _ in 0..count {
         // A batch arrives in memory of its own; the copy stands for it and is not Quire's cost alone.
-        let mut batches = vec![NewBatch { header, bytes: bytes.to_vec() }];
+        let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
         let at = AppendContext {
             leader_epoch: LeaderEpoch(0),
             may_set_back: false,

@@ -120,7 +120,7 @@ impl Appender {
         let permit = Arc::clone(&self.memory).acquire_many_owned(batch.len() as u32).await;
         let request = ProduceRequest {
             header,
-            batch,
+            batch: batch[..].into(),
             leader_epoch: self.leader_epoch,
             acks: Acks::All,
             permit: permit.expect("never closed"),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
@@ -25,7 +26,7 @@ pub(crate) struct Appender<'a> {
 /// A batch that passed [`check`], and the memory that it occupies until it is answered.
 pub(crate) struct Batch {
     pub(crate) header: BatchHeader,
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) bytes: BytesMut,
     pub(crate) permit: OwnedSemaphorePermit,
 }
 

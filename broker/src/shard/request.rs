@@ -1,5 +1,6 @@
 //! What the holder of a partition's handle can ask of its shard.
 
+use bytes::BytesMut;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
@@ -21,7 +22,7 @@ pub struct ProduceRequest {
     /// The batch's header, parsed from it and checked.
     pub header: BatchHeader,
     /// The whole batch.
-    pub batch: Vec<u8>,
+    pub batch: BytesMut,
     /// The leadership that its stream was opened in.
     pub leader_epoch: LeaderEpoch,
     /// When it is answered. All requests of one stream have the same.

@@ -16,7 +16,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quire_protocol::batch::{self, BatchHeader, TimestampType};
 use quire_protocol::frame::{self, Chain, Digest, FrameHeader, Placement};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
@@ -81,7 +81,7 @@ pub struct NewBatch {
     /// Parsed from `bytes`.
     pub header: BatchHeader,
     /// The whole batch.
-    pub bytes: Vec<u8>,
+    pub bytes: BytesMut,
 }
 
 /// What the leader knows when it appends.

@@ -180,7 +180,7 @@ impl Desk {
         let memory = Arc::new(Semaphore::new(1));
         self.wants.push(Want::Append(ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
-            batch,
+            batch: batch[..].into(),
             leader_epoch: appending.leader_epoch,
             acks: Acks::All,
             permit: memory.try_acquire_owned().expect("it is free"),

@@ -52,8 +52,8 @@ pub(super) struct Contents {
 /// The journal can not be read, and this node must not take part without it.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// It can not be opened.
-    #[error("the metadata log can not be opened: {0}")]
+    /// It cannot be opened.
+    #[error("the metadata log cannot be opened: {0}")]
     Open(#[from] OpenError),
     /// It is damaged.
     #[error("the metadata log is damaged: {0}")]
@@ -492,5 +492,5 @@ fn encode(record: &wire::JournalRecord, now: Timestamp) -> NewBatch {
     builder.push(&record, now).expect("an entry of the log is far below a batch's limit");
     let bytes = Vec::from(builder.finish().expect("an uncompressed batch is always finished"));
     let header = BatchHeader::parse(&bytes).expect("a batch just built is well-formed");
-    NewBatch { header, bytes }
+    NewBatch { header, bytes: bytes[..].into() }
 }

@@ -98,7 +98,8 @@ mod tests {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&Record::default(), Timestamp(5)).expect("it fits");
         let bytes = builder.finish().expect("nothing to compress").to_vec();
-        let batch = NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes };
+        let batch =
+            NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes: bytes[..].into() };
         let context = AppendContext {
             leader_epoch: LeaderEpoch(0),
             may_set_back: false,

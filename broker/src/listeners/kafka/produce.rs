@@ -102,7 +102,7 @@ pub(super) async fn start<'a>(
         asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
     // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
     let passed = checker.passed;
-    let (collected, slots) = Collected::new(passed.len());
+    let (collected, slots) = Collected::new(passed.len(), Some(memory));
     send(passed, slots).await;
     // The client's time limits the wait for other replicas only.
     let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
@@ -135,7 +135,7 @@ struct Checker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
-    /// What the request occupies; each batch takes its part along.
+    /// What the request occupies. It is held as a whole, and no batch takes a part along.
     memory: &'b mut OwnedSemaphorePermit,
     first_batches: &'b mut FirstBatches,
     passed: Vec<(Appender<'a>, Batch)>,
@@ -193,9 +193,8 @@ impl Checker<'_, '_> {
             )
             .into());
         }
-        let permit = self.memory.split(bytes.len()).expect("the batch is a part of the request");
-        self.passed
-            .push((Appender::new(caller, partition, acks), Batch { header, bytes: bytes.to_vec(), permit }));
+        let permit = self.memory.split(0).expect("nothing is taken");
+        self.passed.push((Appender::new(caller, partition, acks), Batch { header, bytes, permit }));
         Ok(config.timestamp_type)
     }
 }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use bytes::BufMut;
+use bytes::{BufMut, BytesMut};
 use quinn::{RecvStream, SendStream};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
@@ -175,7 +175,7 @@ impl Batches<'_> {
         recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| End::Gone)?;
         let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
         let (_receiving, permit) = self.appender.reserve(len).await?;
-        let mut batch = Vec::with_capacity(len);
+        let mut batch = BytesMut::with_capacity(len);
         batch.extend_from_slice(&prefix.bytes);
         read_rest(recv, &mut batch, len).await?;
         let header = check_of_stream(&batch, self.header.producer)?;
@@ -199,7 +199,7 @@ fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usiz
 }
 
 /// Copies once, from the network's buffers into the batch.
-async fn read_rest(recv: &mut RecvStream, batch: &mut Vec<u8>, len: usize) -> Result<(), End> {
+async fn read_rest(recv: &mut RecvStream, batch: &mut BytesMut, len: usize) -> Result<(), End> {
     while batch.len() < len {
         let missing = len - batch.len();
         match recv.read_buf(&mut (&mut *batch).limit(missing)).await {

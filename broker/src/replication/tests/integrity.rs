@@ -296,7 +296,10 @@ fn open_log(disk: &SimDisk, id: TopicPartition) -> Log {
 
 fn write(log: &mut Log, leader_epoch: LeaderEpoch, batches: impl Iterator<Item = Vec<u8>>) {
     for bytes in batches {
-        let mut batches = vec![NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes }];
+        let mut batches = vec![NewBatch {
+            header: BatchHeader::check(&bytes).expect("just built"),
+            bytes: bytes[..].into(),
+        }];
         let at = AppendContext {
             leader_epoch,
             may_set_back: false,

@@ -376,7 +376,7 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
     let request = ProduceRequest {
         header: BatchHeader::check(&batch).expect("just built"),
         permit: permit.expect("never closed"),
-        batch,
+        batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks,
         reply: reply.into(),

@@ -20,7 +20,7 @@ impl Rig {
         let mut builder = BatchBuilder::new(Compression::None);
         let (key, value) = (Some(key.to_owned().into()), Some(vec![b'x'; len].into()));
         builder.push(&Record { key, value, ..Record::default() }, Timestamp(1)).expect("a small record fits");
-        request.batch = Vec::from(builder.finish().expect("nothing to compress"));
+        request.batch = builder.finish().expect("nothing to compress")[..].into();
         request.header = BatchHeader::check(&request.batch).expect("just built");
         Event::Produce(id, request)
     }

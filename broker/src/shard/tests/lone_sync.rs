@@ -21,7 +21,7 @@ fn sync_of(bytes: usize) -> (TopicPartition, Task) {
         high_watermark: Offset::ZERO,
         timestamp_type: TimestampType::CreateTime,
     };
-    let mut batches = vec![NewBatch { header, bytes }];
+    let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
     while let Err(refused) = log.append(batches, at) {
         batches = refused.batches;
         let job = log.next_job(Want { sync: false }).expect("space is to be made");

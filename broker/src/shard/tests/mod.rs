@@ -176,7 +176,7 @@ impl Rig {
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
             permit: self.budget.clone().try_acquire_many_owned(batch.len() as u32).expect("a large budget"),
-            batch,
+            batch: batch[..].into(),
             leader_epoch: self.handle().leader_epoch(),
             acks: stream.acks,
             reply: stream.reply.clone().into(),

@@ -190,7 +190,7 @@ fn what_the_disk_refused_can_be_sent_again() {
         builder.push(&record, Timestamp(1)).expect("it fits");
         let built = builder.finish_numbered(Some((producer(0), Sequence(sequence)))).expect("no compression");
         request.header = BatchHeader::check(&built).expect("just built");
-        request.batch = built.into();
+        request.batch = built[..].into();
         rig.apply(Event::Produce(id, request));
         rig.run_all();
         match refused.outcomes()[..] {

@@ -145,7 +145,7 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
             permit: budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed"),
-            batch,
+            batch: batch[..].into(),
             leader_epoch: handle.leader_epoch(),
             acks: Acks::All,
             reply: reply.clone().into(),
@@ -298,7 +298,7 @@ async fn what_comes_after_the_end_is_told_so() {
     let request = ProduceRequest {
         header: BatchHeader::check(&batch).expect("just built"),
         permit: budget.try_acquire_many_owned(1).expect("free"),
-        batch,
+        batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks: Acks::All,
         reply: mpsc::channel(1).0.into(),
@@ -367,7 +367,7 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
         high_watermark: Offset::ZERO,
         timestamp_type: TimestampType::CreateTime,
     };
-    log.append(vec![NewBatch { header, bytes }], at).expect_err("there is no segment yet");
+    log.append(vec![NewBatch { header, bytes: bytes[..].into() }], at).expect_err("there is no segment yet");
     let job = log.next_job(Want { sync: false }).expect("one is to be made");
     let (events, done) = crossbeam_channel::unbounded();
     queue.submit(PARTITION, Task::Job(job), &back(events));

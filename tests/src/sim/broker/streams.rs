@@ -212,7 +212,7 @@ impl Running {
         let permit = Arc::clone(&self.memory).try_acquire_owned().expect("there is room");
         let request = ProduceRequest {
             header: BatchHeader::check(batch).expect("streams do not damage what they carry"),
-            batch: batch.to_vec(),
+            batch: batch[..].into(),
             leader_epoch: producing.header.leader_epoch,
             acks: producing.header.acks,
             permit,

@@ -47,7 +47,7 @@ pub fn new_batch(records: usize, len: usize, tag: u8, timestamp: Timestamp) -> N
         builder.push(&record, Timestamp(timestamp.0 + number as i64)).expect("small records fit");
     }
     let bytes = builder.finish().expect("nothing to compress").to_vec();
-    NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes }
+    NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes: bytes[..].into() }
 }
 
 /// A frame as it must be on disk.
@@ -136,7 +136,7 @@ impl Harness {
 
     /// Appends once.
     pub fn try_append(&mut self, batches: Vec<NewBatch>) -> Result<(), AppendError> {
-        let contents: Vec<_> = batches.iter().map(|batch| batch.bytes.clone()).collect();
+        let contents: Vec<_> = batches.iter().map(|batch| batch.bytes.to_vec()).collect();
         let end = self.log.end_offset();
         match self.log.append(batches, self.context()) {
             Ok(headers) => {
@@ -148,7 +148,7 @@ impl Harness {
             Err(error) => {
                 assert_eq!(self.log.end_offset(), end, "all or nothing");
                 if self.disk.is_stopped() && self.in_doubt.is_empty() {
-                    self.in_doubt = error.batches.iter().map(|batch| batch.bytes.clone()).collect();
+                    self.in_doubt = error.batches.iter().map(|batch| batch.bytes.to_vec()).collect();
                 }
                 Err(error)
             }

@@ -170,7 +170,7 @@ impl Keyed {
             let numbering = BatchHeader::check(&bytes).expect("built").numbering().expect("consistent");
             self.sent.push((base, producer, numbering.expect("numbered")));
         }
-        NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes }
+        NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes: bytes[..].into() }
     }
 
     pub fn hand_out(&mut self, want: Want) {
