@@ -99,9 +99,10 @@ pub fn member_name(member: &GroupMember) -> String {
     member.instance_id.clone().unwrap_or_else(|| short(&member.id))
 }
 
-/// As much of a member's id as distinguishes it.
+/// As much of a member's id as distinguishes it. That of a classic member is its client's name, which many share, and 32 drawn digits.
 fn short(id: &str) -> String {
-    id.chars().take(8).collect()
+    let drawn = id.rsplit_once('-').map(|(_, drawn)| drawn).filter(|drawn| drawn.len() == 32);
+    drawn.unwrap_or(id).chars().take(8).collect()
 }
 
 fn who(member: &GroupMember) -> String {
@@ -231,6 +232,9 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
     for member in members {
         one_member(now, member, findings);
     }
+    if let Some(finding) = without_assignment(now) {
+        return findings.push(finding);
+    }
     if now.group.summary.state == GroupState::Reconciling {
         let since = now.group.since.map(|since| format!(" for {}", time::show_took(since)));
         add(
@@ -271,6 +275,22 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Why the partitions of a classic group's members say nothing.
+fn without_assignment(now: &Look) -> Option<Finding> {
+    let group = Some(&now.group).filter(|group| group.protocol == "classic")?;
+    let since = group.since.unwrap_or_default();
+    match group.summary.state {
+GroupState::Reconciling => Some(Finding {
+weight: if since >= UNCOMMITTED_FROM { Weight::Slow } else { Weight::Note },
+what: format!("the group has been rebalancing for {}: all members must join again", time::show_took(since)),
+todo: "a member joins at its next poll, or is removed after its max.poll.interval.ms: check which one is busy".into(), }),
+GroupState::Stable if group.summary.topics.is_empty() => Some(Finding {
+weight: Weight::Note,
+what: "its members are not consumers, or subscribe to no topic".into(),
+todo: "nothing to do if they share other work, as Kafka Connect's workers do".into(), }),
+_ => None, }
+}
+
 fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
     if member.is_away {
         let left = member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default());
@@ -291,6 +311,7 @@ fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
         let has_others = now.group.members.iter().any(|other| other.id != member.id && !is_silent(other));
         let next = match has_others {
             true => "the other members get its partitions".to_owned(),
+            false if now.group.protocol == "classic" => "its partitions wait for a new one".to_owned(),
             false => format!(
                 "its partitions wait for a new one: quire consume {} --group {}",
                 member.topics.first().map_or("TOPIC", String::as_str),

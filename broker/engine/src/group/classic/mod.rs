@@ -153,8 +153,8 @@ impl Rounds {
     }
 
     /// When a member was alive last.
-    pub(super) fn heard(&self, group: &str, member: &str) -> Option<Time> {
-        Some(self.groups.get(group)?.members.get(member)?.heard)
+    pub(super) fn heard(&self, now: Time, group: &str, member: &str) -> Option<Time> {
+        Some(self.groups.get(group)?.members.get(member)?.alive_at(now))
     }
 }
 

@@ -33,6 +33,11 @@ pub(super) struct Presence {
 }
 
 impl Presence {
+    /// When the member was alive last.
+    pub(super) fn alive_at(&self, now: Time) -> Time {
+        if self.join.is_some() || self.sync.is_some() { now } else { self.heard }
+    }
+
     fn of(now: Time) -> Presence {
         Presence { heard: now, join: None, sync: None, is_new: false, syncs_since: None }
     }

@@ -79,7 +79,7 @@ impl Coordinator {
         let since = self.rounds.since(group).filter(|_| is_rebalancing);
         description.rebalancing_for = description.rebalancing_for.or(since.map(|since| now.since(since)));
         for member in description.members.iter_mut().filter(|member| member.classic.is_some()) {
-            member.silent_for = self.rounds.heard(group, &member.member).map(|heard| now.since(heard));
+            member.silent_for = self.rounds.heard(now, group, &member.member).map(|heard| now.since(heard));
         }
     }
 }

@@ -290,6 +290,12 @@ fn members_that_wait_for_others_do_not_time_out() {
         assert_eq!(office.beat(&members[1], generation), rebalancing());
     }
     assert_eq!(office.desk.removed.len(), 0);
+    let waiting = office.describe().members.into_iter().find(|member| member.member == members[0]);
+    assert_eq!(
+        waiting.and_then(|member| member.silent_for),
+        Some(Duration::ZERO),
+        "nor is it shown as silent"
+    );
     let rejoins = office.join(again(&members[1]));
     office.joined(joins);
     office.joined(rejoins);
