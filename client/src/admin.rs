@@ -1,6 +1,7 @@
 //! Topics and the cluster: create, look at, change, delete.
 
 mod cluster;
+mod defaults;
 mod groups;
 mod logs;
 mod trim;
@@ -19,6 +20,7 @@ pub use cluster::{
 
 pub use users::{Authority, User};
 
+pub use defaults::TopicDefaults;
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
     MemberPartition, ProgressLog, RemovedMember,

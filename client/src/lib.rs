@@ -132,8 +132,8 @@ pub use admin::{
     Acl, AclOperation, Admin, Authority, Broker, BrokerState, BrokerStatus, ClusterDescription,
     ClusterReport, ClusterStatus, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
     GroupState, GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove,
-    ProgressLog, RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDescription, TopicSummary,
-    UnwritableBroker, User, WrongClock,
+    ProgressLog, RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription,
+    TopicSummary, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use clock::now;

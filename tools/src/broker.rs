@@ -54,6 +54,9 @@ pub struct BrokerArgs {
     /// Listen for the other brokers of a cluster here; overrides the file
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     peer_listen: Option<SocketAddr>,
+    /// Listen for Kafka's clients here, on loopback; they have the permissions of "anonymous"
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
+    kafka: Option<SocketAddr>,
     /// Serve no metrics and health
     #[arg(long, conflicts_with = "admin")]
     no_admin: bool,
@@ -99,6 +102,13 @@ impl BrokerArgs {
         if let Some(listen) = self.peer_listen {
             config.cluster.peer_listen = listen;
             config.cluster.is_expected = true;
+        }
+        if let Some(listen) = self.kafka {
+            config
+                .additions_mut()
+                .kafka
+                .listen_at(listen)
+                .map_err(|error| Failure::usage(error.to_string()))?;
         }
         config.admin_listen = self.admin.or(config.admin_listen).filter(|_| !self.no_admin);
         config.first_start = match &self.join {
@@ -163,6 +173,11 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         .map_or_else(|| embedded::from_here(broker.address()).to_string(), |at| at.to_string());
     let profile = KeptProfile::save(&broker, &data, &address);
     announce(args, &broker, &data, &address).await?;
+    if let Some(kafka) = broker.kafka_address() {
+        output::note(&format!(
+            "Kafka's clients are served on {kafka}; 'quire acl add' gives them permissions"
+        ));
+    }
     tell_service_manager(NotifyState::Ready);
     tokio::select! {
         () = stop.stop() => {}

@@ -1,6 +1,7 @@
 //! `quire cluster`: what concerns the brokers rather than the records.
 
 pub mod authority;
+pub mod defaults;
 pub mod elect;
 pub mod operations;
 pub mod rebalance;
@@ -42,6 +43,8 @@ pub enum ClusterCommand {
     /// Show or replace the authority that signs certificates
     #[command(subcommand)]
     Authority(authority::AuthorityCommand),
+    /// Show or change what new topics get: partitions, replicas, retention and other settings
+    Defaults(defaults::DefaultsArgs),
     /// Move leaderships away from a broker
     Drain(operations::DrainArgs),
     /// Remove a broker that holds nothing, for good
@@ -95,6 +98,7 @@ pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Fail
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
         ClusterCommand::Status(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
+        ClusterCommand::Defaults(args) => defaults::run(client, args).await,
         ClusterCommand::Drain(args) => operations::drain(client, args).await,
         ClusterCommand::Remove(args) => operations::remove(client, args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(client, args).await,

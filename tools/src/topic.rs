@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
+use quire_protocol::topic_config::inert;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
@@ -56,7 +57,7 @@ pub struct CreateArgs {
     /// Succeed if a topic is there already, and leave it as it is
     #[arg(long)]
     if_not_exists: bool,
-    /// How many partitions; they can be added later, not removed [default: 1]
+    /// How many partitions; they can be added later, not removed [default: the cluster's, or 1]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
     /// How many brokers hold each partition [default: the cluster's]
@@ -160,14 +161,26 @@ pub async fn run(choice: &Choice, command: &TopicCommand) -> Result<Exit, Failur
 }
 
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
+    let partitions = match args.partitions {
+        Some(partitions) => partitions,
+        None => default_partitions(client).await?,
+    };
     for name in &args.topics {
-        create_one(client, args, name).await?;
+        create_one(client, args, name, partitions).await?;
     }
     Ok(())
 }
 
-async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<(), Failure> {
-    let mut topic = NewTopic::new(name).partitions(args.partitions.unwrap_or(1)).validate_only(args.dry_run);
+async fn default_partitions(client: &Client) -> Result<u32, Failure> {
+    match client.admin().topic_defaults().await {
+        // An older broker knows no defaults.
+        Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => Ok(1),
+        defaults => Ok(defaults?.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1)),
+    }
+}
+
+async fn create_one(client: &Client, args: &CreateArgs, name: &str, partitions: u32) -> Result<(), Failure> {
+    let mut topic = NewTopic::new(name).partitions(partitions).validate_only(args.dry_run);
     if let Some(replicas) = args.replicas {
         topic = topic.replicas(replicas);
     }
@@ -401,7 +414,13 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
 fn settings(topic: &TopicDescription, palette: Palette) -> String {
     let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);
     for (key, value) in &topic.config {
-        let origin = if topic.overrides.contains_key(key) { "set for this topic" } else { "" };
+        let origin = if topic.overrides.contains_key(key) {
+            "set for this topic"
+        } else if inert::find(key).is_some() {
+            "has no effect"
+        } else {
+            ""
+        };
         table.row(vec![key.clone(), value.clone(), origin.to_owned()]);
     }
     table.render(palette)

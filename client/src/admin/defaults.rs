@@ -1,0 +1,50 @@
+//! The cluster's defaults for new topics.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
+
+use super::{Admin, other_answer};
+use crate::error::Error;
+
+/// What a topic gets unless its creator says otherwise: topic settings, `partitions` and `replicas`.
+///
+/// [`NewTopic`](super::NewTopic) always has a partition count of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicDefaults {
+    /// Those that were set for the cluster.
+    pub overrides: BTreeMap<String, String>,
+    /// All of them, as a topic would get them now.
+    pub values: BTreeMap<String, String>,
+}
+
+impl Admin {
+    /// The defaults for new topics.
+    ///
+    /// # Errors
+    /// If the broker is too old to have any, or as every request.
+    pub async fn topic_defaults(&self) -> Result<TopicDefaults, Error> {
+        self.change_topic_defaults([], []).await
+    }
+
+    /// Sets some defaults, and returns others to the built-in ones. Topics that exist stay as they are.
+    ///
+    /// # Errors
+    /// If a name or a value is wrong, the client is no administrator, or as every request.
+    pub async fn change_topic_defaults(
+        &self,
+        set: impl IntoIterator<Item = (String, String)>,
+        unset: impl IntoIterator<Item = String>,
+    ) -> Result<TopicDefaults, Error> {
+        let asked =
+            TopicDefaultsRequest { set: set.into_iter().collect(), unset: unset.into_iter().collect() };
+        let connection = self.client.brokers().any().await?;
+        match connection.rpc("topic defaults", request::Body::TopicDefaults(asked)).await? {
+            response::Body::TopicDefaults(answer) => {
+                Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
+            }
+            _ => Err(other_answer(&connection, "topic defaults")),
+        }
+    }
+}
