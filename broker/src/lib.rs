@@ -97,6 +97,7 @@ pub use cluster::join::ask::JoinError;
 pub use cluster::peers::PeersOpenError;
 pub use config::Config;
 pub use identity::DataDirectoryError;
+pub use listeners::kafka::probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
 pub use running::{ClientCredentials, StartError, TokenError};

@@ -57,7 +57,7 @@ pub enum Command {
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record
     Drill(drill::DrillArgs),
-    /// status, token, profile, drain, remove, rebalance, elect, recover
+    /// status, token, profile, defaults, drain, remove, rebalance, elect, recover
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// list, use, show, remove
@@ -71,6 +71,9 @@ pub enum Command {
     /// who may do what
     #[command(subcommand)]
     Acl(acl::AclCommand),
+    /// client-config, check: connect Kafka's clients
+    #[command(subcommand)]
+    Kafka(crate::kafka::KafkaCommand),
     /// measure throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),

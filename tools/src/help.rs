@@ -15,7 +15,7 @@ const INDENT: usize = 15;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev"]),
     ("Events", &["produce", "consume", "replay", "topic", "group"]),
-    ("Operations", &["broker", "cluster", "profile", "ping", "user", "acl", "completions"]),
+    ("Operations", &["broker", "cluster", "profile", "ping", "user", "acl", "kafka", "completions"]),
     ("Proof", &["drill", "bench", "log"]),
 ];
 

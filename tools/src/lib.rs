@@ -33,6 +33,7 @@ pub mod demo;
 pub mod dev;
 pub mod drill;
 pub mod group;
+pub mod kafka;
 pub mod log;
 pub mod ping;
 pub mod produce;
@@ -78,6 +79,7 @@ async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
         Command::Profile(command) => profile::run(choice, &command),
         Command::Ping(args) => ping::run(choice, &args).await,
         Command::User(command) => user::run(choice, &command).await,
+        Command::Kafka(command) => kafka::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
         Command::Topic(command) => topic::run(choice, &command).await,
         Command::Group(command) => group::run(choice, &command).await,

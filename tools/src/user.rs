@@ -1,6 +1,6 @@
 //! `quire user`: who may log in.
 
-mod password;
+pub(crate) mod password;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client, Profile, Timestamp, User};

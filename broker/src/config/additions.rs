@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Config, HostPort};
+use super::{Config, HostPort, KafkaSecurity};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -55,7 +55,9 @@ pub struct KafkaListen {
     pub address: SocketAddr,
     /// What clients are told to connect to; `None` tells them the address that they connected to.
     pub advertise: Option<HostPort>,
-    /// Who its clients are: there is no way yet to tell them apart.
+    /// How its clients are protected and identified.
+    pub security: KafkaSecurity,
+    /// Who its clients are, unless they show a certificate or a password.
     pub principal: String,
     /// Whether the broker starts without it where another program has the address.
     pub is_optional: bool,

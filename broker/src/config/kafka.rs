@@ -9,16 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::load::ConfigError;
 use super::raw::{address, advertised, in_range, refused};
-use super::{KafkaConfig, KafkaListen};
+use super::{KafkaConfig, KafkaListen, KafkaSecurity};
 use crate::tls::clients::ANONYMOUS;
 
 /// The name of a listener that is given none.
 const NAMELESS: &str = "kafka";
 /// Clients give up on a group that does not begin within their session.
 const GROUP_DELAY_MS_MAX: u64 = 10_000;
-const PLAINTEXT: &str = "plaintext";
-/// Other kinds of security that Kafka's clients know; they are not served yet.
-const NOT_SERVED: &[&str] = &["tls", "mtls", "sasl_tls", "sasl_plaintext"];
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -69,7 +66,10 @@ impl KafkaConfig {
     /// # Errors
     /// If that opens to other machines what the configuration keeps on loopback.
     pub fn listen_at(&mut self, address: SocketAddr) -> Result<(), ConfigError> {
-        let is_open = self.listen.first().is_some_and(|first| !first.address.ip().is_loopback());
+        let is_open = self
+            .listen
+            .first()
+            .is_some_and(|first| !first.address.ip().is_loopback() || first.security.has_tls());
         if !address.ip().is_loopback() && !is_open {
             let expected = "an address on loopback; for other machines set kafka.listen and kafka.security";
             return Err(refused("--kafka", &address.to_string(), expected));
@@ -86,7 +86,14 @@ impl KafkaListen {
     /// A listener that tells clients the address that they connected to.
     pub(crate) fn new(name: &str, address: SocketAddr, principal: &str) -> KafkaListen {
         let (name, principal) = (name.to_owned(), principal.to_owned());
-        KafkaListen { name, address, advertise: None, principal, is_optional: false }
+        KafkaListen {
+            name,
+            address,
+            advertise: None,
+            security: KafkaSecurity::Plaintext,
+            principal,
+            is_optional: false,
+        }
     }
 }
 
@@ -125,23 +132,20 @@ impl Kafka {
         let mut chosen = Vec::new();
         for given in &self.security {
             let (name, kind) = named(given);
-            of_listener(listen, "kafka.security", given, name)?;
-            if NOT_SERVED.contains(&kind) {
-                let expected =
-                    "NAME=plaintext: Kafka's clients can not use TLS or SASL with this version yet";
-                return Err(refused("kafka.security", given, expected));
+            if chosen.contains(&name) {
+                return Err(refused("kafka.security", given, "one entry for each listener"));
             }
-            if kind != PLAINTEXT {
-                return Err(refused("kafka.security", given, "NAME=plaintext"));
-            }
+            of_listener(listen, "kafka.security", given, name)?.security = kind
+                .parse()
+                .map_err(|kinds| refused("kafka.security", given, format!("NAME= and {kinds}")))?;
             chosen.push(name);
         }
         let open = listen.iter().find(|one| !one.address.ip().is_loopback() && !chosen.contains(&&*one.name));
         match open {
             Some(KafkaListen { name, address, .. }) => {
                 let expected = format!(
-                    "an address on loopback, or kafka.security = [\"{name}={PLAINTEXT}\"]: other machines can connect there, \
-                     without encryption and without a name"
+                    "an address on loopback, or kafka.security = [\"{name}=sasl_tls\"]; with kafka.security = [\"{name}=plaintext\"] other \
+                     machines connect without encryption and without a name"
                 );
                 Err(refused("kafka.listen", &format!("{name}={address}"), expected))
             }
@@ -200,7 +204,12 @@ mod tests {
         let told = parse("listen = [\"0.0.0.0:9092\"]").expect_err("nobody said that it is meant");
         assert!(told.contains("kafka.security = [\"kafka=plaintext\"]"), "{told}");
         assert!(parse("listen = [\"0.0.0.0:9092\"]\nsecurity = [\"kafka=plaintext\"]").is_ok());
-        let told = parse("listen = [\"0.0.0.0:9092\"]\nsecurity = [\"kafka=mtls\"]").expect_err("not served");
-        assert!(told.contains("can not use TLS or SASL with this version yet"), "{told}");
+        let security = |entries| {
+            parse(&format!("listen = [\"0.0.0.0:9092\"]\nsecurity = [{entries}]"))
+                .map(|kafka| kafka.listen[0].security)
+        };
+        assert_eq!(security("'kafka=mtls'"), Ok(KafkaSecurity::Mtls));
+        assert_eq!(security("'SASL_SSL'"), Ok(KafkaSecurity::SaslTls));
+        assert!(security("'kafka=kerberos'").is_err() && security("'mtls', 'plaintext'").is_err());
     }
 }

@@ -6,6 +6,7 @@ mod kafka;
 mod load;
 mod places;
 mod raw;
+mod security;
 
 use std::fmt;
 use std::io;
@@ -21,6 +22,7 @@ use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub use load::ConfigError;
 pub use places::{InvalidListen, from_home, listen_address};
+pub use security::KafkaSecurity;
 
 /// A broker's checked configuration. `config/quire.toml` has every option with its default and its cost.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::logins::{Issued, LoginRequest, UserChange};
+use quire_engine::controller::logins::{Issued, LoginRequest, Password, UserChange};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{Timestamp, limits};
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -39,6 +39,7 @@ enum Proof {
     Cluster(Arc<Parsed>),
     /// A certificate of an external authority, which expires then.
     External(Timestamp),
+    Password(Arc<Password>),
 }
 
 impl Login {
@@ -77,10 +78,16 @@ impl Login {
         if is_valid { Ok(login) } else { Err(REVOKED) }
     }
 
+    /// The client that has proven to know this password. `None` unless it is still the user's.
+    pub(crate) fn by_password(image: &Image, user: &str, password: Arc<Password>) -> Option<Login> {
+        Some(Login { principal: user.to_owned(), proof: Proof::Password(password) })
+            .filter(|login| login.is_valid(image))
+    }
+
     /// When its certificate expires.
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
         match &self.proof {
-            Proof::None => None,
+            Proof::None | Proof::Password(_) => None,
             Proof::Cluster(certificate) => Some(certificate.expires_at),
             Proof::External(expires_at) => Some(*expires_at),
         }
@@ -100,7 +107,11 @@ impl Login {
             changes.mark_unchanged();
             let image = context.metadata.image();
             if !self.is_valid(&image) {
-                return REVOKED;
+                return if matches!(self.proof, Proof::Password(_)) {
+                    "the password was changed or revoked"
+                } else {
+                    REVOKED
+                };
             }
             if image.logins().user(&self.principal).is_some_and(|user| user.is_seen_anew(authority::now())) {
                 self.record(context, UserChange::Seen);
@@ -146,6 +157,10 @@ impl Login {
     fn is_valid(&self, image: &Image) -> bool {
         match &self.proof {
             Proof::None | Proof::External(_) => true,
+            Proof::Password(password) => image
+                .logins()
+                .user(&self.principal)
+                .is_some_and(|user| user.password.as_ref() == Some(password)),
             Proof::Cluster(certificate) => {
                 certificate.series() == image.logins().series(&self.principal)
                     && !image.is_revoked(&certificate.serial)

@@ -102,6 +102,10 @@ pub(super) fn certificate_names(config: &Config) -> Vec<String> {
     let listen = config.network.listen.ip();
     names.extend((!listen.is_unspecified()).then(|| listen.to_string()));
     names.extend(config.tls.names.iter().cloned());
+    for kafka in config.additions().kafka.listen.iter().filter(|kafka| kafka.security.has_tls()) {
+        names.extend(kafka.advertise.as_ref().map(|advertise| advertise.host.clone()));
+        names.extend(Some(kafka.address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    }
     names.sort();
     names.dedup();
     names

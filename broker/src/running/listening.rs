@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::error::StartError;
-use crate::config::Config;
+use crate::config::{Config, KafkaSecurity};
 use crate::listeners::http::AdminListener;
 use crate::listeners::kafka::KafkaListener;
 
@@ -30,7 +30,10 @@ pub(super) fn bind_kafka(config: &Config) -> Result<Vec<(KafkaListener, SocketAd
             bound => bound.map_err(listening)?,
         };
         let address = listener.address().map_err(listening)?;
-        if !address.ip().is_loopback() {
+        if !address.ip().is_loopback() && listen.security == KafkaSecurity::SaslPlaintext {
+            tracing::warn!(%address, "the connections of Kafka's clients are not encrypted here");
+        }
+        if !address.ip().is_loopback() && listen.security == KafkaSecurity::Plaintext {
             tracing::warn!(
                 %address, principal = listen.principal,
                 "Kafka's clients are neither encrypted nor authenticated here: everybody who reaches the port has this \

@@ -13,5 +13,6 @@ pub(crate) mod peers;
 pub(crate) mod renewal;
 pub(crate) mod seal;
 pub(crate) mod signer;
+pub(crate) mod tcp;
 pub(crate) mod token;
 pub(crate) mod trust;

@@ -34,6 +34,16 @@ impl Hash {
     }
 
     pub(crate) fn keys(self, password: &[u8], salt: &[u8], iterations: NonZeroU32) -> ScramKeys {
+        self.client_keys(password, salt, iterations).1
+    }
+
+    /// Also the key that only the client has.
+    pub(crate) fn client_keys(
+        self,
+        password: &[u8],
+        salt: &[u8],
+        iterations: NonZeroU32,
+    ) -> (hmac::Tag, ScramKeys) {
         let stretch = match self {
             Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             Hash::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
@@ -42,9 +52,8 @@ impl Hash {
         let mut salted = vec![0; function.output_len()];
         pbkdf2::derive(stretch, iterations, salt, password, &mut salted);
         let salted = hmac::Key::new(self.hmac(), &salted);
-        ScramKeys {
-            stored: digest::digest(function, hmac::sign(&salted, b"Client Key").as_ref()).as_ref().to_vec(),
-            server: hmac::sign(&salted, b"Server Key").as_ref().to_vec(),
-        }
+        let client = hmac::sign(&salted, b"Client Key");
+        let stored = digest::digest(function, client.as_ref()).as_ref().to_vec();
+        (client, ScramKeys { stored, server: hmac::sign(&salted, b"Server Key").as_ref().to_vec() })
     }
 }

@@ -15,7 +15,7 @@ use crate::flags::path;
 use crate::question;
 
 #[derive(Debug, Args)]
-pub(super) struct Source {
+pub(crate) struct Source {
     /// Read the password from this file, or with - from standard input
     #[arg(long, value_name = "FILE", value_parser = path())]
     password_file: Option<PathBuf>,
@@ -29,6 +29,17 @@ pub(super) struct Password {
 impl Source {
     pub(super) fn is_given(&self) -> bool {
         self.password_file.is_some()
+    }
+
+    /// A password that exists already.
+    pub(crate) fn read_known(&self) -> Result<String, Failure> {
+        if self.is_given() {
+            return Ok(self.read()?.text);
+        }
+        if !question::can_be_asked() {
+            return Err(Failure::usage("a password is needed").hint("give --password-file FILE"));
+        }
+        ask("password: ").map_err(|error| Failure::failed(format!("no password was read: {error}")))
     }
 
     pub(super) fn read(&self) -> Result<Password, Failure> {

@@ -20,11 +20,12 @@ Events
 
 Operations
   broker       run a broker from a config file
-  cluster      status, token, profile, drain, remove, rebalance, elect, recover
+  cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
   profile      list, use, show, remove
   ping         ask every broker for an answer
   user         who may log in
   acl          who may do what
+  kafka        client-config, check: connect Kafka's clients
   completions  print completions for a shell
 
 Proof

@@ -10,6 +10,7 @@ mod drill;
 mod errors;
 mod groups;
 mod help;
+mod kafka;
 mod logs;
 mod operations;
 mod profiles;

@@ -45,7 +45,7 @@ impl Client {
     pub(super) fn endpoint(&self, image: &Image, broker: BrokerId) -> Option<Endpoint> {
         let registered = self.registered(image, broker)?;
         let host = match image.brokers().len() == 1 && self.listener.listen.advertise.is_none() {
-            true => text(&self.arrived_at.ip().to_canonical().to_string()),
+            true => text(&self.arrived_at),
             false => text(&registered.host),
         };
         let rack = Some(image.broker(broker)?.rack.as_str()).filter(|rack| !rack.is_empty()).map(text);

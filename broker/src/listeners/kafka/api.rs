@@ -13,7 +13,7 @@ use super::frames::{Close, Request};
 use super::shape::{self, Shape};
 use super::{
     commits, configs, epochs, fetch, group_admin, groups, members, metadata, offsets, producers, replicas,
-    shapes, topics, versions,
+    sasl, shapes, topics, versions,
 };
 use crate::handlers::reading::ColdRead;
 
@@ -33,7 +33,7 @@ pub(super) struct Api {
 pub(super) const PRODUCE: i16 = 0;
 pub(super) const FETCH: i16 = 1;
 const LIST_OFFSETS: i16 = 2;
-const METADATA: i16 = 3;
+pub(super) const METADATA: i16 = 3;
 const OFFSET_COMMIT: i16 = 8;
 const OFFSET_FETCH: i16 = 9;
 const FIND_COORDINATOR: i16 = 10;
@@ -43,6 +43,7 @@ const LEAVE_GROUP: i16 = 13;
 const SYNC_GROUP: i16 = 14;
 const DESCRIBE_GROUPS: i16 = 15;
 const LIST_GROUPS: i16 = 16;
+pub(super) const SASL_HANDSHAKE: i16 = 17;
 pub(super) const API_VERSIONS: i16 = 18;
 const CREATE_TOPICS: i16 = 19;
 const DELETE_TOPICS: i16 = 20;
@@ -51,6 +52,7 @@ const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
 const DESCRIBE_CONFIGS: i16 = 32;
 const ALTER_CONFIGS: i16 = 33;
 const DESCRIBE_LOG_DIRS: i16 = 35;
+pub(super) const SASL_AUTHENTICATE: i16 = 36;
 const CREATE_PARTITIONS: i16 = 37;
 const DELETE_GROUPS: i16 = 42;
 const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
@@ -78,6 +80,7 @@ pub(super) static APIS: &[Api] = &[
     api(SYNC_GROUP, "SyncGroup", 0, 5, &shapes::SYNC_GROUP),
     api(DESCRIBE_GROUPS, "DescribeGroups", 0, 6, &shapes::DESCRIBE_GROUPS),
     api(LIST_GROUPS, "ListGroups", 0, 5, &shapes::LIST_GROUPS),
+    api(SASL_HANDSHAKE, "SaslHandshake", 0, 1, &shapes::SASL_HANDSHAKE),
     api(API_VERSIONS, "ApiVersions", 0, 4, &shapes::API_VERSIONS),
     api(CREATE_TOPICS, "CreateTopics", 2, 7, &shapes::CREATE_TOPICS),
     api(DELETE_TOPICS, "DeleteTopics", 1, 6, &shapes::DELETE_TOPICS),
@@ -86,6 +89,7 @@ pub(super) static APIS: &[Api] = &[
     api(DESCRIBE_CONFIGS, "DescribeConfigs", 1, 4, &shapes::DESCRIBE_CONFIGS),
     api(ALTER_CONFIGS, "AlterConfigs", 0, 2, &shapes::ALTER_CONFIGS),
     api(DESCRIBE_LOG_DIRS, "DescribeLogDirs", 1, 4, &shapes::DESCRIBE_LOG_DIRS),
+    api(SASL_AUTHENTICATE, "SaslAuthenticate", 0, 2, &shapes::SASL_AUTHENTICATE),
     api(CREATE_PARTITIONS, "CreatePartitions", 0, 3, &shapes::CREATE_PARTITIONS),
     api(DELETE_GROUPS, "DeleteGroups", 0, 2, &shapes::DELETE_GROUPS),
     api(INCREMENTAL_ALTER_CONFIGS, "IncrementalAlterConfigs", 0, 1, &shapes::INCREMENTAL_ALTER_CONFIGS),
@@ -165,7 +169,8 @@ pub(super) struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    fn of(mut bytes: BytesMut) -> Self {
+    /// The first four bytes become its length.
+    pub(super) fn of(mut bytes: BytesMut) -> Self {
         let length = (bytes.len() - 4) as i32;
         bytes[..4].copy_from_slice(&length.to_be_bytes());
         Answer { pieces: vec![bytes.freeze()], cold_read: None, control: None }
@@ -215,17 +220,12 @@ pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answ
 
 async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>, Close> {
     let head = Head::of(asked);
-    if !head.api.is_served(head.version) {
-        return match head.api.key {
-            API_VERSIONS => head.encode_as(0, &versions::unsupported()),
-            _ => Err(Close::refused(format!("{} version {} is not served", head.api.name, head.version))),
-        };
-    }
     match head.api.key {
-        API_VERSIONS => {
-            versions::note(client, &decode(asked)?);
-            head.encode(&versions::offer())
+        API_VERSIONS => versions::answer(asked),
+        _ if !head.api.is_served(head.version) => {
+            Err(Close::refused(format!("{} version {} is not served", head.api.name, head.version)))
         }
+        SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::out_of_place(asked),
         METADATA => head.encode(&metadata::describe(client, decode(asked)?, head.version).await),
         DESCRIBE_CLUSTER => head.encode(&metadata::describe_cluster(client, &decode(asked)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(asked)?).await),

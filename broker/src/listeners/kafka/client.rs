@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quire_engine::controller::image::KafkaAddress;
 use quire_storage::disk::Disk;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, Semaphore};
+use tokio_rustls::TlsAcceptor;
 
 use super::fetch::interest::Interest;
 use super::produce::first_batches::FirstBatches;
@@ -20,6 +21,9 @@ use crate::metrics::KafkaApiMetrics;
 pub(super) struct Listener {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
+    pub(super) tls: Option<TlsAcceptor>,
+    /// One permit for each password that is being checked, on any listener.
+    pub(super) plain_checks: Arc<Semaphore>,
     /// By API key.
     pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
     /// Holds the data directory.
@@ -32,8 +36,8 @@ pub(super) struct Client {
     pub(super) listener: Arc<Listener>,
     /// Where it is.
     pub(super) address: SocketAddr,
-    /// Where its connection arrived.
-    pub(super) arrived_at: SocketAddr,
+    /// The name or address by which it reached this broker.
+    pub(super) arrived_at: String,
     /// Whether another request waits for the current one to be answered.
     pub(super) hurry: Hurry,
     pub(super) interest: Mutex<Interest>,
@@ -44,10 +48,11 @@ impl Client {
     pub(super) fn new(
         context: Arc<Context>,
         listener: Arc<Listener>,
+        principal: String,
         address: SocketAddr,
-        arrived_at: SocketAddr,
+        arrived_at: String,
     ) -> Client {
-        let caller = Caller::new(context, listener.listen.principal.clone(), address.ip());
+        let caller = Caller::new(context, principal, address.ip());
         Client {
             caller,
             listener,

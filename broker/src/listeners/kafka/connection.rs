@@ -15,8 +15,7 @@ use std::pin::Pin;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use quire_protocol::limits;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::api::{self, Answer};
@@ -27,6 +26,8 @@ use crate::metrics::KafkaApiMetrics;
 
 /// Most pieces of an answer that are written with one call; more is the kernel's limit.
 const PIECES_MAX: usize = 256;
+/// With so much unanswered (bytes), a connection starts no other request: more would take memory, and sync no faster.
+const OVERLAP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// `None` if the request has no answer.
 type Answering<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Close>> + Send + 'a>>;
@@ -34,13 +35,17 @@ type Answering<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Clos
 /// A request that was started.
 struct Started<'a> {
     is_produce: bool,
+    len: usize,
     answer: Answering<'a>,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
 }
 
 /// Serves a client until it leaves, or the broker stops.
-pub(super) async fn serve(mut stream: TcpStream, client: Client) {
+pub(super) async fn serve(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    client: &Client,
+) -> Result<(), Close> {
     let produce_bytes = client.caller.context.config.memory.produce_bytes;
     let budget = Budget {
         records: client.caller.context.memory.produce.clone(),
@@ -49,16 +54,14 @@ pub(super) async fn serve(mut stream: TcpStream, client: Client) {
             .min(produce_bytes),
         control: client.caller.context.memory.rpc.clone(),
     };
-    match exchange(&mut stream, &client, Requests::new(budget)).await {
-        Ok(()) | Err(Close::Gone) => tracing::debug!(address = %client.address, "Kafka client disconnected"),
-        Err(Close::Refused(why)) => {
-            tracing::warn!(address = %client.address, why, "closed the connection of a Kafka client");
-        }
-    }
+    exchange(stream, client, Requests::new(budget)).await
 }
 
-async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Requests) -> Result<(), Close> {
-    let (mut from, mut to) = stream.split();
+async fn exchange(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    client: &Client,
+    mut requests: Requests,
+) -> Result<(), Close> {
     let mut started = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
@@ -68,12 +71,13 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
             client.hurry.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
-            metrics.received_bytes.increment(request.body.len() as u64);
+            let len = request.body.len();
+            metrics.received_bytes.increment(len as u64);
             let answer: Answering<'_> = match is_produce {
                 true => Box::pin(produce::start(client, request).await?),
                 false => Box::pin(async move { api::answer(client, request).await.map(Some) }),
             };
-            started.push_back(Started { is_produce, answer, metrics, at });
+            started.push_back(Started { is_produce, len, answer, metrics, at });
         }
         let is_idle = started.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
@@ -81,10 +85,10 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
         }
         tokio::select! {
             answer = first(&mut started) => {
-                write_ready(&mut to, answer?, &mut started).await?;
+                write_ready(stream, answer?, &mut started).await?;
                 last = Instant::now();
             }
-            request = requests.next(&mut from), if waiting.is_none() && !stopping.is_requested() => {
+            request = requests.next(stream), if waiting.is_none() && !stopping.is_requested() => {
                 let request = request?;
                 // One that waits for records would keep this one waiting.
                 client.hurry.set(!started.is_empty() && request.api.key != api::FETCH);
@@ -99,7 +103,9 @@ async fn exchange(stream: &mut TcpStream, client: &Client, mut requests: Request
 fn may_start(request: &Request, started: &VecDeque<Started<'_>>) -> bool {
     let is_produce = request.api.key == api::PRODUCE;
     let overlaps = is_produce && started.front().is_some_and(|first| first.is_produce);
-    started.is_empty() || (overlaps && started.len() < limits::PRODUCE_WINDOW_BATCHES as usize)
+    let has_room = started.len() < limits::PRODUCE_WINDOW_BATCHES as usize
+        && started.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
+    started.is_empty() || (overlaps && has_room)
 }
 
 /// Takes the oldest request out once it is answered. Cancel-safe.
@@ -130,9 +136,13 @@ async fn write_ready<'a>(
     write(to, answer).await.and(outcome)
 }
 
-async fn write(to: &mut (impl AsyncWrite + Unpin), answer: Answer<'_>) -> Result<(), Close> {
+pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), answer: Answer<'_>) -> Result<(), Close> {
     let Answer { pieces, cold_read: _cold_read, control: _control } = answer;
-    let written = timeout(limits::CONSUME_STALL_MAX, write_all(to, pieces)).await;
+    let written = timeout(limits::CONSUME_STALL_MAX, async {
+        write_all(to, pieces).await?;
+        to.flush().await
+    })
+    .await;
     match written {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Close::Gone),

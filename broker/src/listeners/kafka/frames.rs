@@ -49,6 +49,12 @@ pub(super) enum Close {
     Refused(String),
 }
 
+impl From<std::io::Error> for Close {
+    fn from(_: std::io::Error) -> Close {
+        Close::Gone
+    }
+}
+
 impl Close {
     pub(super) fn refused(why: impl Into<String>) -> Close {
         Close::Refused(why.into())
@@ -154,11 +160,7 @@ async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<u
 fn begin(budget: &Budget, start: &[u8; START_LEN]) -> Result<Rest, Close> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
-    if let Some(other) = other_protocol(start) {
-        return Err(Close::refused(format!(
-            "this is a port for Kafka's protocol, and the client speaks {other}"
-        )));
-    }
+    check_protocol(start)?;
     let Some(api) = api::find(key) else {
         return Err(Close::refused(format!("the client sent a request with the unknown API key {key}")));
     };
@@ -184,19 +186,21 @@ fn begin(budget: &Budget, start: &[u8; START_LEN]) -> Result<Rest, Close> {
     Ok(rest)
 }
 
-/// What a client speaks that has the wrong port.
-fn other_protocol(start: &[u8; START_LEN]) -> Option<&'static str> {
-    match start {
-        [0x16, 3, ..] => Some("TLS, which is not served here: set security.protocol to PLAINTEXT"),
-        [b'G', b'E', b'T', b' ', ..] | [b'P', b'O', b'S', b'T', ..] | [b'H', b'E', b'A', b'D', ..] => {
-            Some("HTTP")
+/// Refuses a client that has the wrong port, by its first bytes.
+pub(super) fn check_protocol(start: &[u8]) -> Result<(), Close> {
+    match start.first_chunk::<4>() {
+        Some([0x16, 3, ..]) => Err(Close::refused(
+            "this listener has no TLS: set security.protocol to PLAINTEXT or SASL_PLAINTEXT",
+        )),
+        Some(b"GET " | b"POST" | b"HEAD") => {
+            Err(Close::refused("this is a port for Kafka's protocol, and the client speaks HTTP"))
         }
-        _ => None,
+        _ => Ok(()),
     }
 }
 
 /// Reads the rest of the header.
-fn parse(
+pub(super) fn parse(
     api: &'static Api,
     version: i16,
     mut body: BytesMut,

@@ -1,15 +1,14 @@
 //! Accepts connections, as many as there may be.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_protocol::limits;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::client::{Client, Listener};
-use super::connection;
+use super::client::Listener;
+use super::entry;
 use crate::handlers::context::Context;
 
 /// Serves clients until the broker stops. Dropping the future cuts them off.
@@ -43,25 +42,13 @@ pub(super) async fn serve(
             context.metrics.connections_refused.increment(1);
             continue;
         };
-        let Ok(client) = welcome(&stream, address, &listener, &context) else { continue };
+        let (listener, context) = (Arc::clone(&listener), Arc::clone(&context));
         let alive = (context.connections.enter(), context.streams.enter());
         connections.spawn(async move {
             let _held = (slot, alive);
-            connection::serve(stream, client).await;
+            entry::serve(stream, address, listener, context).await;
         });
     }
     drop(socket);
     while connections.join_next().await.is_some() {}
-}
-
-fn welcome(
-    stream: &TcpStream,
-    address: SocketAddr,
-    listener: &Arc<Listener>,
-    context: &Arc<Context>,
-) -> std::io::Result<Client> {
-    // Answers are written whole: nothing is gained by holding back their ends.
-    stream.set_nodelay(true)?;
-    tracing::debug!(%address, listener = listener.listen.name, "Kafka client connected");
-    Ok(Client::new(Arc::clone(context), Arc::clone(listener), address, stream.local_addr()?))
 }

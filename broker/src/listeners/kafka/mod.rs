@@ -3,6 +3,8 @@
 //! | file | |
 //! |---|---|
 //! | `listener.rs` | accepts connections |
+//! | `entry.rs`, `sasl.rs`, `scram.rs` | TLS and logins |
+//! | `probe.rs` | the client of `quire kafka check` |
 //! | `connection.rs` | requests in, answers out, in order |
 //! | `frames.rs` | what a request is made of; limits and memory before anything is received |
 //! | `api.rs` | the table of what is served, and the dispatch |
@@ -18,6 +20,7 @@ mod commits;
 mod configs;
 mod connection;
 mod consumer_protocol;
+mod entry;
 mod epochs;
 mod errors;
 mod fetch;
@@ -30,9 +33,12 @@ mod metadata;
 mod offsets;
 mod operations;
 mod partitions;
+pub(crate) mod probe;
 mod produce;
 mod producers;
 mod replicas;
+mod sasl;
+mod scram;
 mod shape;
 mod shapes;
 mod topics;
@@ -48,9 +54,10 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::config::{Config, KafkaListen};
+use crate::config::{Config, KafkaListen, KafkaSecurity};
 use crate::handlers::context::Context;
 use crate::threads;
+use crate::tls::tcp;
 
 /// Connections that may wait to be accepted: after a restart all clients come at once.
 const BACKLOG: u32 = 4096;
@@ -102,9 +109,22 @@ pub(crate) fn serve(
     let mut tasks =
         vec![threads::spawn_task("kafka-addresses", addresses::keep_known(Arc::clone(context), advertised))];
     let slots = Arc::new(Semaphore::new(context.config.additions().kafka.connections_max));
+    let (own, plain_checks) = (&context.certificates.tls, Arc::new(Semaphore::new(sasl::PLAIN_CHECKS_MAX)));
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
-        let listener = Arc::new(client::Listener { listen, advertised, metrics, disk: Arc::clone(disk) });
+        let is_mutual = listen.security == KafkaSecurity::Mtls;
+        let tls = listen
+            .security
+            .has_tls()
+            .then(|| tcp::server_config(&own.trust, &own.certificate, is_mutual).into());
+        let listener = Arc::new(client::Listener {
+            listen,
+            advertised,
+            tls,
+            plain_checks: Arc::clone(&plain_checks),
+            metrics,
+            disk: Arc::clone(disk),
+        });
         tasks.push(threads::spawn_task(
             "kafka",
             listener::serve(socket, listener, Arc::clone(&slots), Arc::clone(context)),

@@ -54,8 +54,11 @@ pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<
     if name.is_empty() {
         entries.retain(|entry| entry.source == SOURCE_CLUSTER);
     } else if name == own.to_string() {
+        let built_in = Config::new("data");
         entries.extend(OPTIONS.iter().map(|(name, _, kind, value)| {
-            plain(name, value(&context.config), *kind, SOURCE_FILE, "Set in quire.toml.")
+            let source =
+                if value(&context.config) == value(&built_in) { SOURCE_DEFAULT } else { SOURCE_FILE };
+            plain(name, value(&context.config), *kind, source, "An option of quire.toml.")
         }));
         entries.extend(fixed(own));
     } else {

@@ -7,13 +7,21 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::shape::{Field, Kind, Shape, int8, int16, int32, list, text, uuid};
+use super::super::shape::{Field, Kind, Shape, bytes, int8, int16, int32, list, text, uuid};
 
 /// Versions 0-4.
 pub(in crate::listeners::kafka) static API_VERSIONS: Shape = Shape {
     flexible_from: 3,
     fields: &[text("client_software_name").since(3), text("client_software_version").since(3)],
 };
+
+/// Versions 0-1.
+pub(in crate::listeners::kafka) static SASL_HANDSHAKE: Shape =
+    Shape { flexible_from: i16::MAX, fields: &[text("mechanism")] };
+
+/// Versions 0-2.
+pub(in crate::listeners::kafka) static SASL_AUTHENTICATE: Shape =
+    Shape { flexible_from: 2, fields: &[bytes("auth_bytes")] };
 
 static METADATA_REQUEST_TOPIC: &[Field] = &[uuid("topic_id").since(10), text("name").nullable_from(10)];
 /// Versions 0-13.

@@ -1,0 +1,48 @@
+//! How the clients of a Kafka listener are protected and identified.
+
+use std::str::FromStr;
+
+/// How the clients of a Kafka listener are protected and identified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KafkaSecurity {
+    /// Not at all.
+    Plaintext,
+    /// Encrypted; clients are anonymous.
+    Tls,
+    /// Encrypted; clients show a certificate.
+    Mtls,
+    /// Encrypted; clients log in with a password.
+    SaslTls,
+    /// Not encrypted; clients prove that they know a password.
+    SaslPlaintext,
+}
+
+impl KafkaSecurity {
+    /// Whether connections are encrypted.
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::Mtls | Self::SaslTls)
+    }
+
+    /// Whether clients log in with a password.
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslTls | Self::SaslPlaintext)
+    }
+}
+
+impl FromStr for KafkaSecurity {
+    /// The names that there are.
+    type Err = &'static str;
+
+    /// Kafka's names are read too.
+    fn from_str(name: &str) -> Result<KafkaSecurity, &'static str> {
+        match name.to_ascii_lowercase().as_str() {
+            "plaintext" => Ok(Self::Plaintext),
+            "tls" | "ssl" => Ok(Self::Tls),
+            "mtls" => Ok(Self::Mtls),
+            "sasl_tls" | "sasl_ssl" => Ok(Self::SaslTls),
+            "sasl_plaintext" => Ok(Self::SaslPlaintext),
+            _ => Err("one of plaintext, tls, mtls, sasl_tls and sasl_plaintext"),
+        }
+    }
+}

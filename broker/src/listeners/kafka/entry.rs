@@ -1,0 +1,127 @@
+//! From an accepted socket to a known client: TLS, then SASL, as the listener demands.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use quire_protocol::limits;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::client::{Client, Listener};
+use super::frames::Close;
+use super::{connection, sasl};
+use crate::config::KafkaSecurity;
+use crate::handlers::context::Context;
+use crate::handlers::login::Login;
+use crate::tls::peers::broker_named;
+
+/// The first byte of a TLS hello.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// A connection, with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+struct Entered {
+    stream: Box<dyn Stream>,
+    login: Login,
+    /// The name or address by which the client reached this broker.
+    host: String,
+}
+
+/// Serves a client until it leaves, its login is revoked, or the broker stops.
+pub(super) async fn serve(
+    socket: TcpStream,
+    address: SocketAddr,
+    listener: Arc<Listener>,
+    context: Arc<Context>,
+) {
+    let name = &listener.listen.name;
+    match run(socket, address, &listener, &context).await {
+        Ok(()) | Err(Close::Gone) => tracing::debug!(%address, listener = name, "Kafka client disconnected"),
+        Err(Close::Refused(why)) => {
+            tracing::warn!(%address, listener = name, why, "closed the connection of a Kafka client")
+        }
+    }
+}
+
+async fn run(
+    socket: TcpStream,
+    address: SocketAddr,
+    listener: &Arc<Listener>,
+    context: &Arc<Context>,
+) -> Result<(), Close> {
+    let mut stopping = context.stopping.clone();
+    // Boxed: an idle connection must not carry the room for it.
+    let entering = timeout(limits::HELLO_TIME_MAX, Box::pin(enter(socket, listener, context)));
+    let entered = tokio::select! {
+        entered = entering => entered.unwrap_or_else(|_| Err(Close::refused("the client did not log in in time"))),
+        () = stopping.requested() => return Ok(()),
+    };
+    if matches!(entered, Err(Close::Refused(_))) {
+        context.metrics.handshakes_failed.increment(1);
+    }
+    let Entered { mut stream, login, host } = entered?;
+    tracing::debug!(%address, principal = login.principal, "Kafka client connected");
+    let client =
+        Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
+    let ended = tokio::select! {
+        ended = connection::serve(&mut stream, &client) => ended,
+        why = login.ended(context) => Err(Close::refused(why)),
+    };
+    // TLS says goodbye, if that needs no waiting.
+    let _ = stream.shutdown().now_or_never();
+    ended
+}
+
+async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Result<Entered, Close> {
+    // Answers are written whole: nothing is gained by holding back their ends.
+    socket.set_nodelay(true)?;
+    let mut host = socket.local_addr()?.ip().to_canonical().to_string();
+    let (security, mut login) = (listener.listen.security, Login::unproven(&listener.listen.principal));
+    let mut stream: Box<dyn Stream> = match &listener.tls {
+        None => Box::new(socket),
+        Some(acceptor) => {
+            expect_tls(&socket).await?;
+            let stream = acceptor
+                .accept(socket)
+                .await
+                .map_err(|error| Close::refused(format!("the TLS handshake failed: {error}")))?;
+            let session = stream.get_ref().1;
+            // The client has accepted the certificate for this name, which it may not for an address.
+            host = session.server_name().map_or(host, str::to_owned);
+            if security == KafkaSecurity::Mtls {
+                login = Login::by_certificate(context, session.peer_certificates().unwrap_or_default())
+                    .await
+                    .map_err(Close::refused)?;
+            }
+            Box::new(stream)
+        }
+    };
+    if security.has_sasl() {
+        login = sasl::log_in(&mut stream, listener, context).await?;
+    }
+    if login.has_expired() {
+        return Err(Close::refused(format!(
+            "the certificate of {:?} has expired; 'quire user renew' makes a new one",
+            login.principal
+        )));
+    }
+    if broker_named(&login.principal).is_some() {
+        return Err(Close::refused("a broker's certificate is not that of a user"));
+    }
+    Ok(Entered { stream, login, host })
+}
+
+/// A client without TLS gets no alert: it would read that as the length of a huge answer.
+async fn expect_tls(socket: &TcpStream) -> Result<(), Close> {
+    let mut first = [0];
+    match (socket.peek(&mut first).await?, first) {
+        (0, _) => Err(Close::Gone),
+        (_, [TLS_HANDSHAKE]) => Ok(()),
+        _ => Err(Close::refused("this listener needs TLS: set security.protocol to SSL or SASL_SSL")),
+    }
+}

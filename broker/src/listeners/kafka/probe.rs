@@ -1,0 +1,182 @@
+//! Connects to a listener as Kafka's clients do, and says what stands in their way.
+
+use std::io;
+
+use bytes::{Buf, Bytes};
+use quire_protocol::limits;
+use rustls::{CertificateError, Error as RustlsError};
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::entry::Stream;
+use super::{api, errors, scram};
+use crate::config::HostPort;
+use crate::tls::password::Hash;
+use crate::tls::tcp;
+
+const NOT_KAFKA: &str =
+    "the answer is not in Kafka's protocol: is this the right port, and does the listener need TLS?";
+
+/// How to connect.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct KafkaProbe {
+    /// With TLS: the trusted authorities, as PEM.
+    pub authority: Option<String>,
+    /// With mutual TLS: certificate and key, as PEM.
+    pub identity: Option<(String, String)>,
+    /// With SASL: user and password.
+    pub login: Option<(String, String)>,
+}
+
+/// What a broker says about its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KafkaView {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The broker that answers.
+    pub broker: i32,
+    /// Where clients are sent to.
+    pub brokers: Vec<(i32, HostPort)>,
+}
+
+impl std::fmt::Debug for KafkaProbe {
+    /// Without secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KafkaProbe").finish_non_exhaustive()
+    }
+}
+
+impl KafkaProbe {
+    /// Connects, logs in, and asks for the brokers.
+    ///
+    /// # Errors
+    /// A sentence about what failed, and what to do.
+    pub async fn look(&self, at: &HostPort) -> Result<KafkaView, String> {
+        let looking = async {
+            let mut stream = self.connect(at).await?;
+            let closed = match (&self.authority, &self.identity) {
+                (None, _) => "the listener may need TLS",
+                (Some(_), None) => "the listener may need a client certificate",
+                (Some(_), Some(_)) => "the client certificate may be revoked, expired or of another cluster",
+            };
+            ask(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
+            if let Some((user, password)) = &self.login {
+                log_in(&mut stream, user, password).await?;
+            }
+            // About no topics.
+            let answer =
+                ask(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
+                    .await?;
+            Ok(view(answer).ok_or(NOT_KAFKA)?)
+        };
+        timeout(limits::HELLO_TIME_MAX, looking)
+            .await
+            .unwrap_or_else(|_| Err("no answer in time: check the address and the firewall".to_owned()))
+    }
+
+    async fn connect(&self, at: &HostPort) -> Result<Box<dyn Stream>, String> {
+        let socket = TcpStream::connect((at.host.as_str(), at.port))
+            .await
+            .map_err(|error| format!("cannot connect: {error}"))?;
+        let Some(authority) = &self.authority else { return Ok(Box::new(socket)) };
+        let identity = self.identity.as_ref().map(|(certificate, key)| (certificate.as_str(), key.as_str()));
+        // The error could quote a key.
+        let config = tcp::client_config(authority, identity)
+            .map_err(|_| "the client's certificates or its key cannot be used")?;
+        let name =
+            ServerName::try_from(at.host.clone()).map_err(|_| "no certificate can have this host name")?;
+        Ok(Box::new(
+            TlsConnector::from(config).connect(name, socket).await.map_err(|error| about_tls(&error))?,
+        ))
+    }
+}
+
+fn about_tls(error: &io::Error) -> String {
+    let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(RustlsError::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        )) => "add the host to kafka.advertise or tls.names",
+        Some(RustlsError::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => "the profile is of another cluster, or lacks the certificate's authority",
+        Some(RustlsError::InvalidCertificate(_)) => "check the clocks, and 'quire cluster status'",
+        _ => "the listener may have no TLS",
+    };
+    format!("the TLS handshake failed: {error}; {advice}")
+}
+
+async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Result<(), String> {
+    let mut answer =
+        ask(stream, (api::SASL_HANDSHAKE, 1), b"\0\x0dSCRAM-SHA-512", "the listener takes no password")
+            .await?;
+    if answer.try_get_i16() != Ok(errors::NONE) {
+        return Err("the listener takes no password".to_owned());
+    }
+    let first = scram::greet(user);
+    let (last, expected) =
+        scram::prove(Hash::Sha512, password, &first, &exchange(stream, &first).await?).ok_or(NOT_KAFKA)?;
+    if exchange(stream, &last).await? != expected {
+        return Err("the broker does not know the password that it accepted".to_owned());
+    }
+    Ok(())
+}
+
+/// Sends one SASL token, and returns the broker's.
+async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
+    let mut answer =
+        ask(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed").await?;
+    match (answer.try_get_i16(), take_text(&mut answer), answer.try_get_i32()) {
+        (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        (Ok(_), Some(why), _) => Err(format!("the login failed: {why}")),
+        _ => Err(NOT_KAFKA.to_owned()),
+    }
+}
+
+/// `closed` says what it means if the broker closes the connection.
+async fn ask(
+    stream: &mut Box<dyn Stream>,
+    (key, version): (i16, i16),
+    body: &[u8],
+    closed: &str,
+) -> Result<Bytes, String> {
+    let closed = |_: io::Error| format!("the broker closed the connection: {closed}; its log says why");
+    let correlation = [0, 0, 0, 1];
+    let request =
+        [&key.to_be_bytes()[..], &version.to_be_bytes(), &correlation, b"\0\x05quire", body].concat();
+    stream.write_all(&with_length(&request)).await.map_err(closed)?;
+    stream.flush().await.map_err(closed)?;
+    let length = Some(stream.read_u32().await.map_err(closed)?)
+        .filter(|length| *length as usize <= limits::RPC_BYTES_MAX)
+        .ok_or(NOT_KAFKA)?;
+    let mut answer = Vec::new();
+    stream.take(length.into()).read_to_end(&mut answer).await.map_err(closed)?;
+    Ok(Bytes::copy_from_slice(answer.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
+}
+
+/// Reads version 2 of the answer to Metadata. Each broker names itself as the controller.
+fn view(mut answer: Bytes) -> Option<KafkaView> {
+    let mut brokers = Vec::new();
+    for _ in 0..answer.try_get_i32().ok()? {
+        let (id, host, port) =
+            (answer.try_get_i32().ok()?, take_text(&mut answer)?, answer.try_get_i32().ok()?);
+        let _rack = take_text(&mut answer)?;
+        brokers.push((id, HostPort { host, port: port.try_into().ok()? }));
+    }
+    Some(KafkaView { cluster: take_text(&mut answer)?, broker: answer.try_get_i32().ok()?, brokers })
+}
+
+/// Fit for a terminal. Null is empty.
+fn take_text(bytes: &mut Bytes) -> Option<String> {
+    let length = bytes.try_get_i16().ok()?.max(0) as usize;
+    (length <= bytes.len())
+        .then(|| String::from_utf8_lossy(&bytes.split_to(length)).replace(char::is_control, "?"))
+}
+
+fn with_length(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}

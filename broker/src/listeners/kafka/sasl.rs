@@ -1,0 +1,233 @@
+//! SaslHandshake and SaslAuthenticate: a login with name and password. Until it is done, only these and ApiVersions are served, one at a
+//! time, and none may be longer than a hello.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use bytes::{Buf, Bytes};
+use kafka_protocol::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use quire_engine::controller::logins::{Password, ScramKeys};
+use quire_protocol::limits;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+use super::api::{self, Answer, Head};
+use super::client::Listener;
+use super::connection::write;
+use super::frames::{self, Close, Request};
+use super::scram::{self, Challenge, First};
+use super::{errors, versions};
+use crate::handlers::context::Context;
+use crate::handlers::login::Login;
+use crate::threads::blocking;
+use crate::tls::password::{Hash, ITERATIONS, SALT_LEN};
+
+/// Passwords of PLAIN that are checked at once: each takes milliseconds of a processor.
+pub(super) const PLAIN_CHECKS_MAX: usize = 4;
+/// A failure is answered after so long, which slows guessing and clients that retry at once.
+const FAILURE_DELAY: Duration = Duration::from_millis(100);
+/// Each mechanism with its hash function, if it is SCRAM.
+const MECHANISMS: [(&str, Option<Hash>); 3] =
+    [("SCRAM-SHA-512", Some(Hash::Sha512)), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("PLAIN", None)];
+const NO_LOGIN: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
+
+/// Why there is no login.
+enum Failed {
+    /// The client gets this sentence.
+    Answered(&'static str),
+    Closed(Close),
+}
+
+impl From<&'static str> for Failed {
+    fn from(why: &'static str) -> Failed {
+        Failed::Answered(why)
+    }
+}
+
+impl From<Close> for Failed {
+    fn from(close: Close) -> Failed {
+        Failed::Closed(close)
+    }
+}
+
+/// One login under way.
+struct Dialogue<'a, S> {
+    stream: &'a mut S,
+    listener: &'a Listener,
+    context: &'a Context,
+    /// After version 0 of the handshake, tokens come with a length alone.
+    is_bare: bool,
+    /// The request that carried the last token.
+    head: Option<Head>,
+    /// For the log, if the name is a user's: another one may be a password in the wrong place.
+    user: Option<Arc<str>>,
+}
+
+pub(super) async fn log_in(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    listener: &Listener,
+    context: &Context,
+) -> Result<Login, Close> {
+    let mut dialogue = Dialogue { stream, listener, context, is_bare: false, head: None, user: None };
+    let outcome = match dialogue.handshake().await? {
+        Some(hash) => dialogue.scram(hash).await,
+        None => dialogue.plain().await,
+    };
+    let why = match outcome {
+        Ok(login) => return Ok(login),
+        Err(Failed::Closed(close)) => return Err(close),
+        Err(Failed::Answered(why)) => why,
+    };
+    tokio::time::sleep(FAILURE_DELAY).await;
+    if let Some(head) = dialogue.head {
+        let answer = SaslAuthenticateResponse::default()
+            .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
+            .with_error_message(Some(why.into()));
+        // The failure is logged also if the client has left.
+        let _ = write(dialogue.stream, head.encode(&answer)?).await;
+    }
+    Err(Close::refused(format!(
+        "the login of {} failed: {why}",
+        dialogue.user.as_deref().unwrap_or("an unknown user")
+    )))
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
+    /// Agrees on the mechanism. PLAIN shows the password, so it needs TLS.
+    async fn handshake(&mut self) -> Result<Option<Hash>, Close> {
+        let mut request = self.request().await?;
+        while request.api.key == api::API_VERSIONS {
+            write(self.stream, versions::answer(&mut request)?).await?;
+            request = self.request().await?;
+        }
+        let head = expect(&request, api::SASL_HANDSHAKE)?;
+        let asked: SaslHandshakeRequest = api::decode(&mut request)?;
+        let offered: Vec<_> = MECHANISMS
+            .into_iter()
+            .filter(|(_, hash)| hash.is_some() || self.listener.tls.is_some())
+            .collect();
+        let chosen =
+            offered.iter().find(|(name, _)| *name == asked.mechanism.as_str()).map(|(_, hash)| *hash);
+        let answer = SaslHandshakeResponse::default()
+            .with_error_code(if chosen.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM })
+            .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
+        write(self.stream, head.encode(&answer)?).await?;
+        self.is_bare = head.version == 0;
+        chosen.ok_or_else(|| Close::refused("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
+    }
+
+    async fn scram(&mut self, hash: Hash) -> Result<Login, Failed> {
+        let token = self.token().await?;
+        let first = First::parse(&token)?;
+        let password = self.password_of(&first.user);
+        let challenge = Challenge::new(&first, &password, &scram::nonce());
+        self.send(challenge.message.clone()).await?;
+        let signature = challenge.verify(hash, &self.token().await?)?;
+        self.accept(&first.user, password, signature).await
+    }
+
+    async fn plain(&mut self) -> Result<Login, Failed> {
+        let token = self.token().await?;
+        let [acts_as, user, given] = token.split('\0').collect::<Vec<_>>()[..] else {
+            return Err("the PLAIN message is malformed".into());
+        };
+        if !acts_as.is_empty() && acts_as != user {
+            return Err(scram::OTHER_USER.into());
+        }
+        let password = self.password_of(user);
+        let turn = Arc::clone(&self.listener.plain_checks).acquire_owned().await;
+        let (given, known) = (given.to_owned(), Arc::clone(&password));
+        let keys = blocking(move || {
+            // Held by the check itself, which goes on if the client leaves.
+            let _turn = turn;
+            Hash::Sha256.keys(given.as_bytes(), &known.salt, known.iterations)
+        });
+        verify_slices_are_equal(&keys.await.stored, &password.sha256.stored).map_err(|_| scram::WRONG)?;
+        self.accept(user, password, String::new()).await
+    }
+
+    async fn accept(&mut self, user: &str, password: Arc<Password>, last: String) -> Result<Login, Failed> {
+        let login = Login::by_password(&self.context.metadata.image(), user, password).ok_or(scram::WRONG)?;
+        self.send(last).await?;
+        Ok(login)
+    }
+
+    /// A name without a password gets one that nothing matches, with a salt that is the same each time and on each broker. So neither the
+    /// answers nor their time show which users exist.
+    fn password_of(&mut self, name: &str) -> Arc<Password> {
+        let image = self.context.metadata.image();
+        let secret = blake3::derive_key(
+            "quire salts of unknown users",
+            image.authority().map_or(&[], |sealed| sealed),
+        );
+        let salt = blake3::keyed_hash(&secret, name.as_bytes()).as_bytes()[..SALT_LEN].to_vec();
+        let [sha256, sha512] = [32, 64].map(|len| ScramKeys { stored: vec![0; len], server: vec![0; len] });
+        let decoy = Arc::new(Password { salt, iterations: ITERATIONS, sha256, sha512 });
+        let user = image.logins().user(name);
+        self.user = user.map(|user| Arc::clone(&user.name));
+        user.and_then(|user| user.password.clone()).unwrap_or(decoy)
+    }
+
+    async fn token(&mut self) -> Result<String, Failed> {
+        let bytes = if self.is_bare {
+            self.frame().await?
+        } else {
+            let mut request = self.request().await?;
+            self.head = Some(expect(&request, api::SASL_AUTHENTICATE)?);
+            api::decode::<SaslAuthenticateRequest>(&mut request)?.auth_bytes
+        };
+        Ok(String::from_utf8(bytes.into()).map_err(|_| "the SASL message is not UTF-8")?)
+    }
+
+    async fn send(&mut self, token: String) -> Result<(), Close> {
+        let answer = match self.head {
+            Some(head) => head.encode(
+                &SaslAuthenticateResponse::default().with_error_message(None).with_auth_bytes(token.into()),
+            )?,
+            None => Answer::of([&[0; 4], token.as_bytes()].concat()[..].into()),
+        };
+        write(self.stream, answer).await
+    }
+
+    async fn request(&mut self) -> Result<Request, Close> {
+        let mut frame = self.frame().await?;
+        let (Ok(Some(api)), Ok(version)) = (frame.try_get_i16().map(api::find), frame.try_get_i16()) else {
+            return Err(Close::refused(NO_LOGIN));
+        };
+        frames::parse(api, version, frame.into(), None)
+    }
+
+    async fn frame(&mut self) -> Result<Bytes, Close> {
+        let length = self.stream.read_u32().await?;
+        frames::check_protocol(&length.to_be_bytes())?;
+        if length as usize > limits::HELLO_BYTES_MAX {
+            return Err(Close::refused(NO_LOGIN));
+        }
+        let mut frame = vec![0; length as usize];
+        self.stream.read_exact(&mut frame).await?;
+        Ok(frame.into())
+    }
+}
+
+fn expect(request: &Request, key: i16) -> Result<Head, Close> {
+    if request.api.key == key && request.api.is_served(request.version) {
+        return Ok(Head::of(request));
+    }
+    Err(Close::refused(format!("client {:?} sent {}, but {NO_LOGIN}", request.client_id, request.api.name)))
+}
+
+/// The answer where no login is expected: on a listener without SASL, or a second time.
+pub(super) fn out_of_place(request: &mut Request) -> Result<Answer<'static>, Close> {
+    api::checked(request)?;
+    let (head, error) = (Head::of(request), errors::ILLEGAL_SASL_STATE);
+    match head.api.key {
+        api::SASL_HANDSHAKE => head.encode(&SaslHandshakeResponse::default().with_error_code(error)),
+        _ => head.encode(
+            &SaslAuthenticateResponse::default()
+                .with_error_code(error)
+                .with_error_message(Some("no login is expected here".into())),
+        ),
+    }
+}

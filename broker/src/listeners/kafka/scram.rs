@@ -1,0 +1,126 @@
+//! The messages of SCRAM (RFC 5802), without channel binding.
+//!
+//! ```text
+//! client   n,,n=USER,r=NONCE
+//! broker   r=NONCE+MORE,s=SALT,i=ITERATIONS
+//! client   c=biws,r=NONCE+MORE,p=PROOF
+//! broker   v=SIGNATURE
+//! ```
+
+use std::num::NonZeroU32;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::{digest, hmac};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use quire_engine::controller::logins::Password;
+
+use crate::random::random;
+use crate::tls::password::Hash;
+
+pub(super) const WRONG: &str = "the user name or the password is wrong";
+pub(super) const OTHER_USER: &str = "a user cannot act as another one";
+const MALFORMED: &str = "the SCRAM message is malformed";
+/// Most iterations that a client computes for a broker.
+const ITERATIONS_MAX: u32 = 16_384;
+
+/// The client's first message.
+#[derive(Debug)]
+pub(super) struct First<'a> {
+    pub(super) user: String,
+    /// What comes before the user, and the rest.
+    header: &'a str,
+    bare: &'a str,
+    nonce: &'a str,
+}
+
+/// The broker's answer to it.
+pub(super) struct Challenge<'a> {
+    pub(super) message: String,
+    first: &'a First<'a>,
+    password: &'a Password,
+    nonce: String,
+}
+
+impl<'a> First<'a> {
+    /// Extensions behind the nonce are ignored.
+    pub(super) fn parse(message: &'a str) -> Result<First<'a>, &'static str> {
+        let ["n" | "y", acts_as, bare] = message.splitn(3, ',').collect::<Vec<_>>()[..] else {
+            return Err(MALFORMED);
+        };
+        let [user, nonce] = attributes(bare, ["n=", "r="]).ok_or(MALFORMED)?;
+        if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(user) {
+            return Err(OTHER_USER);
+        }
+        let user = user.replace("=2C", ",").replace("=3D", "=");
+        Ok(First { user, header: &message[..message.len() - bare.len()], bare, nonce })
+    }
+}
+
+impl<'a> Challenge<'a> {
+    pub(super) fn new(first: &'a First<'a>, password: &'a Password, own_nonce: &str) -> Challenge<'a> {
+        let nonce = format!("{}{own_nonce}", first.nonce);
+        let message = format!("r={nonce},s={},i={}", STANDARD.encode(&password.salt), password.iterations);
+        Challenge { message, first, password, nonce }
+    }
+
+    /// Checks the client's last message, and returns the broker's.
+    pub(super) fn verify(&self, hash: Hash, last: &str) -> Result<String, &'static str> {
+        let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED)?;
+        let [binding, nonce] = attributes(proven, ["c=", "r="]).ok_or(MALFORMED)?;
+        let proof = STANDARD.decode(proof).map_err(|_| MALFORMED)?;
+        let keys = match hash {
+            Hash::Sha256 => &self.password.sha256,
+            Hash::Sha512 => &self.password.sha512,
+        };
+        // librdkafka before 2.6.1 puts its own nonce in front once more.
+        let is_ours = nonce == self.nonce || nonce.strip_prefix(self.first.nonce) == Some(&self.nonce);
+        if !is_ours || binding != STANDARD.encode(self.first.header) || proof.len() != keys.stored.len() {
+            return Err(MALFORMED);
+        }
+        let said = [self.first.bare, &self.message, proven].join(",");
+        let client_key = xor(&proof, sign(hash, &keys.stored, &said).as_ref());
+        let stored = digest::digest(hash.hmac().digest_algorithm(), &client_key);
+        verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG)?;
+        Ok(format!("v={}", STANDARD.encode(sign(hash, &keys.server, &said))))
+    }
+}
+
+/// A client's first message.
+pub(super) fn greet(user: &str) -> String {
+    format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), nonce())
+}
+
+/// A client's last message, and the answer that it expects. `None` if the challenge is malformed.
+pub(super) fn prove(hash: Hash, password: &str, first: &str, challenge: &str) -> Option<(String, String)> {
+    let first = First::parse(first).ok()?;
+    let [nonce, salt, iterations] =
+        attributes(challenge, ["r=", "s=", "i="]).filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
+    let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)?;
+    let (client_key, keys) = hash.client_keys(password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
+    let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
+    let said = [first.bare, challenge, &proven].join(",");
+    let proof = STANDARD.encode(xor(client_key.as_ref(), sign(hash, &keys.stored, &said).as_ref()));
+    Some((format!("{proven},p={proof}"), format!("v={}", STANDARD.encode(sign(hash, &keys.server, &said)))))
+}
+
+pub(super) fn nonce() -> String {
+    format!("{:032x}", u128::from_le_bytes(random()))
+}
+
+/// The values of a message's first attributes, if they have these names and none is empty.
+fn attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
+    let values = message
+        .split(',')
+        .zip(names)
+        .map(|(field, name)| field.strip_prefix(name).filter(|value| !value.is_empty()));
+    values.collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+fn sign(hash: Hash, key: &[u8], said: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hash.hmac(), key), said.as_bytes())
+}
+
+fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
+    one.iter().zip(other).map(|(one, other)| one ^ other).collect()
+}

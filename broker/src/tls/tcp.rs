@@ -1,0 +1,58 @@
+//! TLS over TCP, for Kafka's clients. Version 1.2 is allowed here alone, because older Java and .NET have no other.
+
+use std::sync::Arc;
+
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::{ClientConfig, ServerConfig};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::clients::{BrokerCertificate, Shown, verifier};
+use super::issuers::{self, Issuers, TlsError};
+use super::trust::Trust;
+
+/// The broker's side. It follows changes of the certificate and of what is trusted.
+pub(crate) fn server_config(
+    trust: &Arc<Trust>,
+    certificate: &Arc<BrokerCertificate>,
+    is_mutual: bool,
+) -> Arc<ServerConfig> {
+    let builder = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("there are suites for both versions");
+    let builder = match is_mutual {
+        true => builder.with_client_cert_verifier(verifier(Arc::clone(trust), true)),
+        false => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(Shown {
+        trust: Arc::clone(trust),
+        certificate: Arc::clone(certificate),
+    }));
+    // The fastest suite, whatever the client prefers.
+    config.ignore_client_order = true;
+    // A resumed session would outlive its client's certificate.
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    Arc::new(config)
+}
+
+/// A client's side, with its certificate and key if it shows one. All are PEM.
+pub(crate) fn client_config(
+    authority: &str,
+    identity: Option<(&str, &str)>,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(Issuers::new(authority)?.roots);
+    let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>()?;
+    Ok(Arc::new(builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?))
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(issuers::provider());
+    provider
+        .cipher_suites
+        .extend(aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().filter(|suite| suite.tls13().is_none()));
+    Arc::new(provider)
+}

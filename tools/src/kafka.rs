@@ -1,0 +1,163 @@
+//! `quire kafka`: helps Kafka's clients to connect.
+
+mod snippets;
+
+use clap::{Args, Subcommand};
+use futures_util::future::join_all;
+use quire_broker::KafkaProbe;
+use quire_broker::config::{HostPort, KafkaSecurity};
+use serde_json::json;
+
+use crate::choice::Choice;
+use crate::failure::{Exit, Failure};
+use crate::flags::JsonArg;
+use crate::output;
+use crate::user::password;
+use snippets::Library;
+
+/// Stands in settings where the password belongs.
+const PLACEHOLDER: &str = "PASSWORD";
+
+/// What to do for Kafka's clients.
+#[derive(Debug, Subcommand)]
+pub enum KafkaCommand {
+    /// Print the settings of a client library, with the certificates of the profile
+    ClientConfig(ConfigArgs),
+    /// Connect as a client does, also to each broker that it is sent to; exit code 1 if one fails
+    Check(CheckArgs),
+}
+
+/// A listener, and how clients get in.
+#[derive(Debug, Args)]
+struct Target {
+    /// A listener for Kafka's clients
+    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:9092")]
+    listener: HostPort,
+    /// As in kafka.security: plaintext, tls, mtls, sasl_tls or sasl_plaintext [default: sasl_tls with --user, else plaintext]
+    #[arg(long, value_name = "KIND")]
+    security: Option<KafkaSecurity>,
+    /// The user that logs in with a password
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+}
+
+/// Whose settings to print.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quire kafka client-config log-1:9092 --for java --user billing
+  quire kafka client-config --for python --security mtls --profile ./app.toml")]
+pub struct ConfigArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The client library
+    #[arg(long = "for", value_name = "LIBRARY")]
+    library: Library,
+}
+
+/// What to check.
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    password: password::Source,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// Does it.
+///
+/// # Errors
+/// If the flags contradict each other, the profile cannot be read, or the listener does not serve the client.
+pub async fn run(choice: &Choice, command: &KafkaCommand) -> Result<Exit, Failure> {
+    match command {
+        KafkaCommand::ClientConfig(args) => client_config(choice, args).map(|()| Exit::Done),
+        KafkaCommand::Check(args) => check(choice, args).await,
+    }
+}
+
+fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
+    // The default profile is most often the administrator's.
+    if args.target.security == Some(KafkaSecurity::Mtls) && choice.named().is_none() {
+        return Err(Failure::usage("these settings contain a profile's key")
+            .hint("name the profile: --profile ./USER.toml"));
+    }
+    let access = args.target.access(choice, || Ok(PLACEHOLDER.to_owned()))?;
+    if access.login.is_some() {
+        output::note(&format!("replace {PLACEHOLDER} with the user's password"));
+    }
+    output::print(&args.library.settings(&args.target.listener.to_string(), &access))
+}
+
+async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
+    let (probe, first) = (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
+    let view = probe.look(first).await.map_err(|why| Failure::failed(format!("{first}: {why}")))?;
+    let looks = join_all(view.brokers.iter().map(|(_, at)| probe.look(at))).await;
+    let mut exit = Exit::Done;
+    for ((id, at), look) in view.brokers.iter().zip(looks) {
+        let problem = match look {
+            Ok(other) if other.cluster != view.cluster => {
+                Some("a broker of another cluster answers there".to_owned())
+            }
+            Ok(other) if other.broker != *id => Some(format!("broker {} answers there", other.broker)),
+            look => look.err(),
+        };
+        match args.output.json {
+            true => {
+                output::print_json(&json!({ "broker": id, "address": at.to_string(), "problem": problem }))?
+            }
+            false => {
+                output::print(&format!("broker {id} at {at}: {}\n", problem.as_deref().unwrap_or("answers")))?
+            }
+        }
+        if problem.is_some() {
+            exit = Exit::Failed;
+        }
+    }
+    if exit == Exit::Failed {
+        output::note(&format!(
+            "{first} sends clients to these addresses; each broker sets its own in kafka.advertise"
+        ));
+    }
+    Ok(exit)
+}
+
+impl Target {
+    fn access(
+        &self,
+        choice: &Choice,
+        password: impl FnOnce() -> Result<String, Failure>,
+    ) -> Result<KafkaProbe, Failure> {
+        let security = self.security.unwrap_or(if self.user.is_some() {
+            KafkaSecurity::SaslTls
+        } else {
+            KafkaSecurity::Plaintext
+        });
+        if security.has_sasl() != self.user.is_some() {
+            return Err(Failure::usage(
+                "--user is needed for sasl_tls and sasl_plaintext, and for no other security",
+            ));
+        }
+        let mut access = KafkaProbe::default();
+        if security.has_tls() {
+            let profile = choice.load()?;
+            profile.check()?;
+            let fields = json!(profile);
+            // Profiles may indent their PEM blocks; other readers do not allow that.
+            let pem = |name: &str| {
+                let text = fields[name].as_str().map(str::trim).filter(|text| !text.is_empty());
+                let text = text.ok_or_else(|| Failure::usage(format!("the profile has no {name}")))?;
+                Ok::<String, Failure>(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+            };
+            access.authority = Some(pem("authority")?);
+            if security == KafkaSecurity::Mtls {
+                access.identity = Some((pem("certificate")?, pem("key")?));
+            }
+        }
+        if let Some(user) = &self.user {
+            access.login = Some((user.clone(), password()?));
+        }
+        Ok(access)
+    }
+}

@@ -1,0 +1,144 @@
+//! The settings of each client library, as its users paste them.
+
+use clap::ValueEnum;
+use quire_broker::KafkaProbe;
+use serde_json::{Value, json};
+
+const MECHANISM: &str = "SCRAM-SHA-512";
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(super) enum Library {
+    /// A properties file, also for Apache's tools
+    Java,
+    /// librdkafka's properties, as arguments of kcat
+    Librdkafka,
+    /// The argument of new Kafka()
+    Kafkajs,
+    /// The options of kgo.NewClient()
+    FranzGo,
+    /// The dictionary for confluent-kafka
+    Python,
+}
+
+impl Library {
+    pub(super) fn settings(self, address: &str, access: &KafkaProbe) -> String {
+        let text = match self {
+            Library::Java => {
+                let lines = java(address, access)
+                    .into_iter()
+                    .map(|(key, value)| format!("{key}={}", as_property(&value)));
+                lines.collect::<Vec<_>>().join("\n")
+            }
+            Library::Librdkafka => {
+                let words = librdkafka(address, access)
+                    .into_iter()
+                    .map(|(key, value)| format!("-X '{key}={}'", value.replace('\'', "'\\''")));
+                words.collect::<Vec<_>>().join(" \\\n")
+            }
+            Library::Python => format!("{:#}", Value::from_iter(librdkafka(address, access))),
+            Library::Kafkajs => format!("{:#}", kafkajs(address, access)),
+            Library::FranzGo => franz_go(address, access),
+        };
+        text + "\n"
+    }
+}
+
+type Properties = Vec<(&'static str, String)>;
+
+fn common(address: &str, access: &KafkaProbe) -> Properties {
+    let protocol = match (&access.login, &access.authority) {
+        (None, None) => "PLAINTEXT",
+        (None, Some(_)) => "SSL",
+        (Some(_), None) => "SASL_PLAINTEXT",
+        (Some(_), Some(_)) => "SASL_SSL",
+    };
+    let mut all = vec![("bootstrap.servers", address.into()), ("security.protocol", protocol.into())];
+    all.extend(access.login.is_some().then(|| ("sasl.mechanism", MECHANISM.into())));
+    all
+}
+
+fn java(address: &str, access: &KafkaProbe) -> Properties {
+    let mut all = common(address, access);
+    if let Some((user, password)) = &access.login {
+        let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
+        all.push((
+            "sasl.jaas.config",
+            format!("{module} required username={} password={};", json!(user), json!(password)),
+        ));
+    }
+    if let Some(authority) = access.authority.clone() {
+        all.extend([("ssl.truststore.type", "PEM".into()), ("ssl.truststore.certificates", authority)]);
+    }
+    if let Some((certificate, key)) = access.identity.clone() {
+        all.extend([
+            ("ssl.keystore.type", "PEM".into()),
+            ("ssl.keystore.certificate.chain", certificate),
+            ("ssl.keystore.key", key),
+        ]);
+    }
+    all
+}
+
+/// Java reads such files as Latin-1, with escapes.
+fn as_property(value: &str) -> String {
+    let escaped = value.encode_utf16().map(|unit| match u8::try_from(unit) {
+        Ok(b'\n') => "\\n".to_owned(),
+        Ok(b'\\') => "\\\\".to_owned(),
+        Ok(plain @ b' '..=b'~') => char::from(plain).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    });
+    escaped.collect()
+}
+
+fn librdkafka(address: &str, access: &KafkaProbe) -> Properties {
+    let mut all = common(address, access);
+    if let Some((user, password)) = access.login.clone() {
+        all.extend([("sasl.username", user), ("sasl.password", password)]);
+    }
+    all.extend(access.authority.clone().map(|authority| ("ssl.ca.pem", authority)));
+    if let Some((certificate, key)) = access.identity.clone() {
+        all.extend([("ssl.certificate.pem", certificate), ("ssl.key.pem", key)]);
+    }
+    all
+}
+
+fn kafkajs(address: &str, access: &KafkaProbe) -> Value {
+    let mut all = json!({ "brokers": [address] });
+    if let Some((user, password)) = &access.login {
+        all["sasl"] =
+            json!({ "mechanism": MECHANISM.to_lowercase(), "username": user, "password": password });
+    }
+    if let Some(authority) = &access.authority {
+        all["ssl"]["ca"] = json!([authority]);
+    }
+    if let Some((certificate, key)) = &access.identity {
+        all["ssl"]["cert"] = json!(certificate);
+        all["ssl"]["key"] = json!(key);
+    }
+    all
+}
+
+/// Texts in JSON are valid in Go.
+fn franz_go(address: &str, access: &KafkaProbe) -> String {
+    let mut lines = vec![format!("opts := []kgo.Opt{{kgo.SeedBrokers({})}}", json!(address))];
+    if let Some((user, password)) = &access.login {
+        lines.push(format!("login := scram.Auth{{User: {}, Pass: {}}}", json!(user), json!(password)));
+        lines.push("opts = append(opts, kgo.SASL(login.AsSha512Mechanism()))".into());
+    }
+    if let Some(authority) = &access.authority {
+        lines.push("config := &tls.Config{RootCAs: x509.NewCertPool()}".into());
+        lines.push(format!("config.RootCAs.AppendCertsFromPEM([]byte({}))", json!(authority)));
+        if let Some((certificate, key)) = &access.identity {
+            lines.push(format!(
+                "identity, err := tls.X509KeyPair([]byte({}), []byte({}))",
+                json!(certificate),
+                json!(key)
+            ));
+            lines.push(
+                "if err != nil {\n\tpanic(err)\n}\nconfig.Certificates = []tls.Certificate{identity}".into(),
+            );
+        }
+        lines.push("opts = append(opts, kgo.DialTLSConfig(config))".into());
+    }
+    lines.join("\n")
+}

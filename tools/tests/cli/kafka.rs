@@ -1,0 +1,231 @@
+//! What Kafka's clients cost a broker's process, and what the commands show of them.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::support::{Dev, Home, Running, path};
+
+const API_VERSIONS: u8 = 18;
+
+fn connect(dev: &Dev) -> TcpStream {
+    let stream = TcpStream::connect(dev.ready["kafka"].as_str().expect("it says where")).expect("it listens");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it is not zero");
+    stream
+}
+
+/// Sends a request of version 0.
+fn send(mut stream: &TcpStream, key: u8, fields: &[&[u8]]) {
+    let request = [&[0, key, 0, 0, 0, 0, 0, 1][..], &text("consumer-billing"), &fields.concat()].concat();
+    stream.write_all(&bytes(&request)).expect("it reads");
+}
+
+/// The body of the next answer.
+fn receive(mut stream: &TcpStream) -> Vec<u8> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).expect("it answers");
+    let mut answer = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut answer).expect("it answers");
+    answer.split_off(4)
+}
+
+fn ask(stream: &TcpStream, key: u8, fields: &[&[u8]]) -> Vec<u8> {
+    send(stream, key, fields);
+    receive(stream)
+}
+
+fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+fn bytes(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+/// The broker's memory without files (KiB), and its processor time (hundredths of a second).
+fn usage(dev: &Dev) -> (u64, u64) {
+    let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", dev.broker.id())).expect("it runs");
+    let number = |word: &str| word.parse::<u64>().expect("a number");
+    let memory = read("status").split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).map(number);
+    (
+        memory.expect("the kernel counts it"),
+        read("stat").split_whitespace().skip(13).take(2).map(number).sum(),
+    )
+}
+
+#[test]
+fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("it may be raised");
+    let dev = Dev::start();
+    let (before, _) = usage(&dev);
+    let (mut idle, mut waits) = (Vec::new(), Vec::new());
+    for count in 0..5000 {
+        let (began, stream) = (Instant::now(), connect(&dev));
+        if count % 50 == 0 {
+            ask(&stream, API_VERSIONS, &[]);
+            waits.push(began.elapsed());
+        }
+        send(&stream, API_VERSIONS, &[]);
+        idle.push(stream);
+    }
+    idle.iter().for_each(|stream| drop(receive(stream)));
+    let (after, time_before) = usage(&dev);
+    std::thread::sleep(Duration::from_secs(2));
+    let (each, busy, fastest) =
+        (after.saturating_sub(before) * 1024 / 5000, usage(&dev).1 - time_before, waits[1..].iter().min());
+    println!(
+        "{each} bytes a connection; {busy}0 ms of processor in 2 s; answered within {fastest:?} while others connect"
+    );
+    assert!(each < 32 * 1024 && busy <= 10);
+    // The fastest, so that a busy machine does not count.
+    assert!(fastest < Some(&Duration::from_millis(10)));
+}
+
+#[test]
+fn group_commands_work_on_classic_groups() {
+    let dev = Dev::start();
+    dev.home.stdout(&["topic", "create", "flights"]);
+    let (stream, one) = (connect(&dev), &1_u32.to_be_bytes()[..]);
+    let subscription = [&[0, 0], one, &text("flights")].concat();
+    let assignment = [&subscription, one, &[0; 4]].concat();
+    // Joins, and assigns itself the partition; returns the member's id with its length.
+    let enter = |group: &str, kind: &str| {
+        let group = text(group);
+        let mut tries = (0..3000).map(|_| {
+            ask(&stream, 10, &[&group]);
+            std::thread::sleep(Duration::from_millis(20));
+            ask(
+                &stream,
+                11,
+                &[
+                    &group,
+                    &600_000_u32.to_be_bytes(),
+                    &text(""),
+                    &text(kind),
+                    one,
+                    &text("range"),
+                    &bytes(&subscription),
+                ],
+            )
+        });
+        let joined = tries.find(|answer| answer[..2] == [0, 0]).expect("the coordinator starts");
+        let (generation, member) = (&joined[2..6], &joined[13..15 + usize::from(joined[14])]);
+        assert_eq!(
+            ask(&stream, 14, &[&group, generation, member, one, member, &bytes(&assignment)])[..2],
+            [0, 0]
+        );
+        member.to_vec()
+    };
+    let member = enter("billing", "consumer");
+    enter("workers", "connect");
+    let listed = dev.home.stdout(&["group", "list"]);
+    assert!(
+        listed.contains("billing") && listed.contains("workers") && listed.contains("flights"),
+        "{listed}"
+    );
+    let described = dev.home.stdout(&["group", "describe", "billing"]);
+    let drawn = String::from_utf8_lossy(&member["..consumer-billing-".len()..][..8]);
+    assert!(described.contains("protocol classic") && described.contains(&*drawn), "{described}");
+    let explained = dev.home.answer(&["group", "explain", "workers"]);
+    assert!(
+        explained.contains("its members are not consumers") && !explained.contains("no member has"),
+        "{explained}"
+    );
+    let reset = ["group", "reset", "billing", "--topic", "flights", "--to", "beginning"];
+    dev.home.failure(&reset, 1);
+    ask(&stream, 13, &[&text("billing"), &member]);
+    dev.home.stdout(&reset);
+}
+
+#[test]
+fn new_topics_get_the_clusters_defaults() {
+    let dev = Dev::start();
+    let shown = dev
+        .home
+        .json(&["cluster", "defaults", "--set", "partitions=3", "--set", "retention.ms=1h", "--json"])
+        .remove(0);
+    assert_eq!(shown["overrides"], serde_json::json!({"partitions": "3", "retention.ms": "3600000"}));
+    assert_eq!(shown["values"]["replicas"], "1");
+    let created =
+        dev.home.json(&["topic", "create", "flights", "--config", "flush.ms=5", "--json"]).remove(0);
+    assert_eq!(created["partitions"].as_array().map(Vec::len), Some(3));
+    assert_eq!(created["overrides"], serde_json::json!({"retention.ms": "3600000"}));
+    assert!(dev.home.stdout(&["topic", "describe", "flights", "--settings"]).contains("has no effect"));
+    let table = dev.home.stdout(&["cluster", "defaults", "--unset", "partitions"]);
+    assert_eq!(table.matches("set for this cluster").count(), 1, "{table}");
+    let refused = dev.home.quire(&["cluster", "defaults", "--set", "retention.mss=1"]).assert().failure();
+    assert!(crate::support::text(&refused.get_output().stderr).contains("did you mean \"retention.ms\""));
+}
+
+/// A broker with these lines under `[kafka]`, a profile for it, and the address of its listener.
+fn broker(lines: &str) -> (Home, Running, String) {
+    let home = Home::new();
+    let (config, data) = (home.file("quire.toml", format!("[kafka]\n{lines}")), home.path().join("broker"));
+    let free = "127.0.0.1:0";
+    let mut broker = home.spawn(&[
+        "broker",
+        "-c",
+        path(&config),
+        "--data",
+        path(&data),
+        "--no-admin",
+        "--listen",
+        free,
+        "--kafka",
+        free,
+    ]);
+    let address = (0..100).find_map(|_| {
+        Some(broker.error_line().split_once("clients are served on ")?.1.split(';').next()?.to_owned())
+    });
+    home.stdout(&["cluster", "profile", "--data", path(&data)]);
+    (home, broker, address.expect("it says where"))
+}
+
+#[test]
+fn check_says_what_a_client_lacks_and_client_config_has_it() {
+    let (home, mut broker, at) = broker("listen = ['127.0.0.1:0']\nsecurity = ['sasl_tls']");
+    let (right, wrong) = (home.file("right", "pencil"), home.file("wrong", "pen"));
+    home.stdout(&["user", "create", "billing", "--password-file", path(&right)]);
+    let checked = home.stdout(&["kafka", "check", &at, "--user", "billing", "--password-file", path(&right)]);
+    assert_eq!(checked, format!("broker 1 at {at}: answers\n"));
+    for (flags, said, logged) in [
+        (&[][..], "may need TLS", "this listener needs TLS"),
+        (
+            &["--security", "tls"],
+            "needs a user and a password",
+            "sent Metadata, but this listener needs a login",
+        ),
+        (
+            &["--user", "billing", "--password-file", path(&wrong)],
+            "the password is wrong",
+            "the login of billing failed",
+        ),
+    ] {
+        let refused = home.failure(&[&["kafka", "check", &at], flags].concat(), 1);
+        assert!(refused.contains(said), "{refused}");
+        let line = (0..100)
+            .map(|_| broker.error_line())
+            .find(|line| line.contains("closed the connection"))
+            .expect("it is logged");
+        assert!(line.contains(logged) && line.contains("127.0.0.1"), "{line}");
+    }
+    for library in ["java", "librdkafka", "kafkajs", "franz-go", "python"] {
+        let settings = home.stdout(&["kafka", "client-config", &at, "--for", library, "--user", "billing"]);
+        assert!(
+            [&at, "billing", "BEGIN CERTIFICATE"].iter().all(|part| settings.contains(part))
+                && !settings.contains("PRIVATE KEY")
+        );
+    }
+    home.failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
+}
+
+#[test]
+fn check_finds_a_wrong_advertised_address() {
+    let (_other_home, _other, elsewhere) = broker("");
+    let (home, _broker, at) = broker(&format!("listen = ['127.0.0.1:0']\nadvertise = ['{elsewhere}']"));
+    let expected = format!("broker 1 at {elsewhere}: a broker of another cluster answers there\n");
+    home.quire(&["kafka", "check", &at]).assert().code(1).stdout(expected);
+}
