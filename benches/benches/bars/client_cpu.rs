@@ -4,7 +4,7 @@
 //! Both encrypt the same values and hand them to the kernel in the same datagrams. What is left is what the client does:
 //! batches, checksums, acknowledgements, and what this bench does to make a record.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::{BrokerProcess, TOPIC};
 use quire_benches::payload::Records;
@@ -30,9 +30,9 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
         let quic = BareQuic::start(&Tuning::default()).await?;
         for _ in 0..settings.pairs {
             let quire = run(settings, record_bytes, count).await?;
-            let before = cpu_seconds()?;
+            let before = cpu_seconds();
             quic.transfer(Direction::Up, bytes, 1).await?;
-            let bare = cpu_seconds()? - before;
+            let bare = cpu_seconds() - before;
             let a_record = |used: f64| used / count as f64;
             pairs.push(Pair { quire: a_record(quire), bare: Some(a_record(bare)) });
         }
@@ -59,14 +59,16 @@ async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> 
     let records = Records::new(record_bytes as usize);
     producer.send(TOPIC, records.record(0)).await?;
     let _warm = page_cache::settle(count * record_bytes).await?;
-    let before = cpu_seconds()?;
+    let before = cpu_seconds();
     for number in 0..count {
         let _delivery = producer.enqueue_to(TOPIC, PartitionIndex(0), records.record(number)).await?;
     }
     producer.flush().await?;
-    Ok(cpu_seconds()? - before)
+    Ok(cpu_seconds() - before)
 }
 
-fn cpu_seconds() -> Result<f64> {
-    Ok(quire::bench::process::usage_of_self().context("there is no /proc")?.cpu_seconds)
+/// Of all threads of this process, to the nanosecond: the ticks of `/proc` are too coarse for short runs.
+fn cpu_seconds() -> f64 {
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }
