@@ -89,6 +89,9 @@ pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
 /// Why a broker did not start.
 pub fn explain_start(error: &StartError) -> Failure {
     let what = match error {
+        StartError::DataDirectory(DataDirectoryError::Io { path, source }) => {
+            return Failure::folder(path, source).context("cannot use the data directory");
+        }
         StartError::Listen { address, source } => {
             format!("the broker cannot listen on {address}: {}", describe_io(source))
         }
@@ -132,6 +135,13 @@ mod tests {
         let report =
             ShutdownReport { connections: 2, partitions: 1, clean: true, took: Duration::from_millis(41) };
         assert_eq!(stopping(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
+    }
+
+    #[test]
+    fn a_folder_that_may_not_be_written_is_named_with_a_way_out() {
+        let error = DataDirectoryError::Io { path: "/data".into(), source: io::Error::from_raw_os_error(13) };
+        let said = explain_start(&StartError::DataDirectory(error)).to_string();
+        assert!(said.contains("/data: permission denied\n  run as a user who may write there"), "{said}");
     }
 
     #[test]
