@@ -210,12 +210,12 @@ mod tests {
     #[test]
     fn what_is_no_size_is_refused_with_the_reason() {
         for (text, part) in [
-            ("", "is no size"),
+            ("", "is not a size"),
             ("0", "at least 1 byte"),
             ("1GiB", "at most"),
             ("5..3", "the smaller size first"),
             ("100:9,10000", "no :WEIGHT"),
-            ("100:0", "no weight"),
+            ("100:0", "not a weight"),
         ] {
             let error = text.parse::<RecordSize>().expect_err(text);
             assert!(error.contains(part), "{text}: {error}");

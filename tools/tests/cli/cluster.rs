@@ -117,6 +117,11 @@ pub fn address(home: &Home, broker: u32) -> String {
     all.split(',').next().expect("its own comes first").to_owned()
 }
 
+/// How many brokers `quire cluster profile` says it wrote. On a slow machine, a warning before that names addresses too.
+fn reached(said: &str) -> usize {
+    said.split_once(" reaches ").expect(said).1.matches("127.0.0.1:").count()
+}
+
 /// How many brokers the profile in the data directory of this one names.
 fn named(home: &Home, broker: u32) -> usize {
     let profile = std::fs::read_to_string(data(home, broker).join("client-profile.toml"));
@@ -143,7 +148,7 @@ fn a_profile_names_every_broker_so_that_none_of_them_is_needed() {
         .expect("it is ours");
     let renewed = home.quire(&["--profile", "cluster", "cluster", "profile"]).assert().success();
     let told = text(&renewed.get_output().stderr);
-    assert_eq!(told.matches("127.0.0.1:").count(), 3, "{told}");
+    assert_eq!(reached(&told), 3, "{told}");
     assert_eq!(text_of(&old).matches("127.0.0.1:").count(), 3);
 
     three.kill(1);
@@ -195,7 +200,7 @@ fn three_commands_make_a_cluster_that_keeps_every_record_three_times() {
 
     let ran = home.quire(&["cluster", "profile", "--data", path(&data(&home, 3))]).assert().success();
     let noted = text(&ran.get_output().stderr).to_owned();
-    assert_eq!(noted.matches("127.0.0.1:").count(), 3, "whoever of them is gone: {noted}");
+    assert_eq!(reached(&noted), 3, "whoever of them is gone: {noted}");
 
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
     let records: String = (0..300).map(|number| format!("{number}\n")).collect();

@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(refused(b"\xff\xfe"), "no text: byte 0");
         assert!(
             refused("{\"format\":1}")
-                .starts_with("a report of 'quire bench' that is not whole: missing field")
+                .starts_with("a report of 'quire bench' that is incomplete: missing field")
         );
     }
 
