@@ -134,7 +134,7 @@ impl From<&AppendErrorKind> for RequestError {
     fn from(kind: &AppendErrorKind) -> RequestError {
         let code = match kind {
             AppendErrorKind::NoSpaceYet | AppendErrorKind::Exhausted(_) => ErrorCode::Unavailable,
-            AppendErrorKind::DiskFull => ErrorCode::DiskFull,
+            AppendErrorKind::DiskFull | AppendErrorKind::TooManySegments => ErrorCode::DiskFull,
             AppendErrorKind::Poisoned(_) => ErrorCode::StorageFailed,
             AppendErrorKind::Corrupt => ErrorCode::CorruptLog,
             AppendErrorKind::OffsetsExhausted => ErrorCode::LimitExceeded,

@@ -442,11 +442,13 @@ impl Core {
     pub(super) fn lacks(&mut self, what: &AppendErrorKind) {
         let (trouble, state) = match what {
             AppendErrorKind::Exhausted(what) => {
-                (Trouble::Exhausted, PartitionState::Exhausted { what: what.clone() })
+                (Some(Trouble::Exhausted), PartitionState::Exhausted { what: what.clone() })
             }
-            _ => (Trouble::DiskFull, PartitionState::DiskFull),
+            // The broker's other partitions are not affected, and another replica would be as full.
+            AppendErrorKind::TooManySegments => (None, PartitionState::Exhausted { what: what.to_string() }),
+            _ => (Some(Trouble::DiskFull), PartitionState::DiskFull),
         };
-        self.trouble = Some(trouble);
+        self.trouble = trouble;
         if *self.shared.state() != state {
             tracing::error!(partition = %self.shared, error = %what, "cannot append records for now");
             self.shared.publish_state(state);

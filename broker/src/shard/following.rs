@@ -376,7 +376,9 @@ impl Following {
             AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet) => self.awaits_space = true,
             // The leader goes on without it; the log looks for space again as its next job.
             AppendFramesErrorKind::Append(
-                lacking @ (AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_)),
+                lacking @ (AppendErrorKind::DiskFull
+                | AppendErrorKind::Exhausted(_)
+                | AppendErrorKind::TooManySegments),
             ) => {
                 core.lacks(lacking);
                 self.tell(core, now, FollowerInput::Refused);

@@ -522,7 +522,7 @@ impl Leading {
         }
         match &kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
-            AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) => {
+            AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
                 core.lacks(&kind);
                 self.postpone_queued(core, &RequestError::from(&kind));
             }

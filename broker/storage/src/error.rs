@@ -93,6 +93,12 @@ pub enum AppendErrorKind {
     /// The operating system is out of file descriptors or memory. Retriable later: the next append tries again.
     #[error("{0}")]
     Exhausted(String),
+    /// The log has as many segments as its manifest can list. Retriable once some are deleted.
+    #[error(
+        "the partition has reached the limit of {} segments: trim it or lower its retention, and raise segment.bytes",
+        quire_protocol::limits::SEGMENTS_MAX
+    )]
+    TooManySegments,
     /// A write or a sync failed: the log takes nothing more until it was opened again.
     #[error("the log refuses writes since {0}")]
     Poisoned(Arc<PoisonReason>),
@@ -138,7 +144,10 @@ impl AppendErrorKind {
     pub fn is_retriable(&self) -> bool {
         matches!(
             self,
-            AppendErrorKind::NoSpaceYet | AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_)
+            AppendErrorKind::NoSpaceYet
+                | AppendErrorKind::DiskFull
+                | AppendErrorKind::Exhausted(_)
+                | AppendErrorKind::TooManySegments
         )
     }
 }

@@ -219,6 +219,8 @@ pub(crate) enum FailureKind {
     DiskFull,
     /// There was no descriptor or no memory, and everything is as it was before: it may be tried again.
     Exhausted,
+    /// The manifest lists no more segments, and everything is as it was before: it may be tried again.
+    TooManySegments,
     /// What is on disk is not known.
     Fatal,
 }
@@ -398,9 +400,8 @@ impl Place {
 
     fn roll(&self, work: RollWork) -> Result<UpkeepDone, Failure> {
         if work.manifest.is_full() {
-            let error =
-                io::Error::new(io::ErrorKind::StorageFull, "the log has as many segments as it may have");
-            return Err(Failure { operation: "adding a segment", error, kind: FailureKind::DiskFull });
+            let error = io::Error::other("the log has as many segments as it may have");
+            return Err(Failure { operation: "adding a segment", error, kind: FailureKind::TooManySegments });
         }
         let mut manifest = work.manifest.clone();
         if let Some(active) = &work.active {
@@ -525,6 +526,7 @@ pub fn lack_of(error: &io::Error) -> Option<Lack> {
     match FailureKind::of(error) {
         FailureKind::DiskFull => Some(Lack::Space),
         FailureKind::Exhausted => Some(Lack::Resources),
+        FailureKind::TooManySegments => None,
         FailureKind::Fatal => (error.kind() == io::ErrorKind::QuotaExceeded).then_some(Lack::Space),
     }
 }

@@ -82,6 +82,11 @@ impl LogReader {
         self.shared.epochs()
     }
 
+    /// How many segments the log has.
+    pub fn segment_count(&self) -> usize {
+        self.shared.segments().len()
+    }
+
     /// Bytes of frames in the log.
     pub fn size_bytes(&self) -> u64 {
         self.shared.size_bytes()

@@ -553,3 +553,29 @@ fn segment(rig: &Rig) -> PathBuf {
     };
     rig.disk.take_trace().iter().find_map(|event| is_log(&event.operation)).expect("the segment was written")
 }
+
+/// It was reported as a full disk, and the broker handed over all its leaderships.
+#[test]
+fn a_log_that_can_add_no_segment_names_that_limit() {
+    use quire_storage::small_file::{self, Format};
+    const MANIFEST: Format = Format { magic: *b"QMAN", version: 1, body_len_max: 1024 };
+    const NEXT_SERIAL: std::ops::Range<usize> = 30..34;
+    let config = TopicConfig { segment_bytes: limits::SEGMENT_BYTES_MIN, ..TopicConfig::default() };
+    let mut rig = Rig::warm(config.clone());
+    rig.apply(Event::Close { done: oneshot::channel().0 });
+    rig.run_all();
+    // A manifest without serials is full as well, and quicker to make.
+    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let mut manifest = small_file::load(&rig.disk, &dir, "manifest", MANIFEST).expect("intact").to_vec();
+    manifest[NEXT_SERIAL].fill(0xff);
+    small_file::replace(&rig.disk, &dir, "manifest", MANIFEST, &manifest).expect("there is room");
+
+    let (mut rig, mut stream) = (Rig::on(rig.disk.clone(), config), Stream::new(Acks::All));
+    for _ in 0..3 {
+        rig.produce(&stream, &"x".repeat(60_000));
+        rig.run_all();
+    }
+    let error = stream.answers().into_iter().find_map(Result::err).expect("one segment holds no more");
+    assert!(error.message.contains("limit of 65536 segments") && error.code.is_retriable(), "{error:?}");
+    assert_eq!(rig.shard.trouble(), None);
+}

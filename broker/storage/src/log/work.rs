@@ -675,6 +675,7 @@ impl Log {
                 self.put_off_compaction();
                 AppendErrorKind::DiskFull
             }
+            FailureKind::TooManySegments => AppendErrorKind::TooManySegments,
             FailureKind::Exhausted => AppendErrorKind::Exhausted(format!("{operation}: {error}")),
             FailureKind::Fatal => {
                 let reason = self.poison(operation, &error);
