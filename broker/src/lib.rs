@@ -39,14 +39,17 @@ mod controller;
 mod coordinator;
 mod descriptors;
 mod error;
+mod findings;
 mod handlers;
 mod hex;
 mod identity;
 mod listeners;
+mod log_throttle;
 mod metadata_log;
 mod metrics;
 mod net;
 mod process;
+mod progress;
 mod random;
 mod replication;
 mod running;
@@ -100,6 +103,7 @@ pub use identity::DataDirectoryError;
 pub use listeners::kafka::probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
+pub use progress::{StartPhase, StartProgress};
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;
 pub use tls::certificates::CertificatesError;
@@ -175,12 +179,27 @@ impl Broker {
     /// # Errors
     /// If the data directory, the certificates or an address cannot be used.
     pub async fn from_config(config: Config) -> Result<Broker, StartError> {
-        Broker::start(config, Arc::new(OsDisk)).await
+        Broker::from_config_with_progress(config, StartProgress::default()).await
+    }
+
+    /// As [`Broker::from_config`]; a clone of `progress` shows meanwhile how far the start has come.
+    ///
+    /// # Errors
+    /// As [`Broker::from_config`].
+    pub async fn from_config_with_progress(
+        config: Config,
+        progress: StartProgress,
+    ) -> Result<Broker, StartError> {
+        Broker::start(config, Arc::new(OsDisk), progress).await
     }
 
     /// Boxed, so that all that a broker runs is compiled with this crate, and not again with each program that starts one.
-    fn start(config: Config, disk: Arc<dyn Disk>) -> BoxFuture<'static, Result<Broker, StartError>> {
-        Box::pin(async move { Ok(Broker { running: Running::start(config, disk).await? }) })
+    fn start(
+        config: Config,
+        disk: Arc<dyn Disk>,
+        progress: StartProgress,
+    ) -> BoxFuture<'static, Result<Broker, StartError>> {
+        Box::pin(async move { Ok(Broker { running: Running::start(config, disk, progress).await? }) })
     }
 
     /// The UDP address that clients connect to.
@@ -234,6 +253,12 @@ impl Broker {
     /// From the start until it served.
     pub fn ready_in(&self) -> Duration {
         self.running.ready_in()
+    }
+
+    /// Returns the reason once the metadata log has failed. The broker then follows no change of the cluster: shut it down and
+    /// start it again. Cancel-safe.
+    pub async fn failed(&self) -> String {
+        self.running.failed().await
     }
 
     /// Stops: takes no new work, answers what was taken, tells clients, and closes every log.
@@ -359,6 +384,6 @@ impl Builder {
         config.first_start = self.first_start;
         config.rack = self.rack;
         config.cluster.leader_return = self.leader_return.or(config.cluster.leader_return);
-        Broker::start(config, self.disk.unwrap_or_else(|| Arc::new(OsDisk))).await
+        Broker::start(config, self.disk.unwrap_or_else(|| Arc::new(OsDisk)), StartProgress::default()).await
     }
 }

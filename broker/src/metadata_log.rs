@@ -46,7 +46,6 @@ pub struct Quorum {
 
 impl Quorum {
     /// Whether this node is the one that decides.
-    #[allow(dead_code, reason = "for what users are shown of the cluster")]
     pub fn is_leader(&self) -> bool {
         self.leader.is_some_and(|(node, _)| node == self.node)
     }

@@ -2,10 +2,18 @@
 //!
 //! Each broker has a recorder of its own, so that several in one process do not mix. Handles are looked up once.
 
+mod keyed;
+mod page;
+
 use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Level, Metadata, Recorder, SharedString, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use quire_protocol::TopicId;
+
+use crate::log_throttle::LogThrottle;
+use keyed::Keyed;
+pub(crate) use page::Page;
 
 /// One metric's name, unit and help.
 struct Description {
@@ -24,7 +32,7 @@ const CONNECTIONS_REFUSED: Description = Description {
 const HANDSHAKES_FAILED: Description = Description {
     name: "quire_handshakes_failed_total",
     unit: Unit::Count,
-    help: "Handshakes that failed, mostly for want of an acceptable certificate.",
+    help: "Handshakes that failed, mostly because of a missing or invalid certificate.",
 };
 const STREAMS: Description =
     Description { name: "quire_streams", unit: Unit::Count, help: "Streams that are open." };
@@ -78,7 +86,7 @@ const CHAINS_COMPARED: Description = Description {
 const CHAINS_DIFFERENT: Description = Description {
     name: "quire_replica_chains_different_total",
     unit: Unit::Count,
-    help: "Times that a follower's history was not its leader's, so that it was fetched anew.",
+    help: "Times that a follower's history was not its leader's, so that it was refetched.",
 };
 const CONSUME_BYTES: Description = Description {
     name: "quire_consume_bytes_total",
@@ -173,6 +181,11 @@ const CANNOT_WRITE: Description = Description {
     unit: Unit::Count,
     help: "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left; 0 else.",
 };
+const START_TIME: Description = Description {
+    name: "quire_start_time_seconds",
+    unit: Unit::Seconds,
+    help: "When the broker started, since 1970.",
+};
 const READY_SECONDS: Description = Description {
     name: "quire_ready_seconds",
     unit: Unit::Seconds,
@@ -205,7 +218,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
-    pub(crate) handshakes_failed: Counter,
+    handshakes_failed: Counter,
     pub(crate) streams: Gauge,
     pub(crate) produce_batches: Counter,
     pub(crate) produce_records: Counter,
@@ -228,6 +241,15 @@ pub(crate) struct Metrics {
     pub(crate) clock_wrong_by_seconds: Gauge,
     pub(crate) cannot_write: Gauge,
     pub(crate) ready_seconds: Gauge,
+    pub(crate) start_time: Gauge,
+    pub(crate) topic_produce_bytes: Keyed<TopicId>,
+    pub(crate) topic_consume_bytes: Keyed<TopicId>,
+    pub(crate) principal_produce_bytes: Keyed<String>,
+    /// By kind of request and error code.
+    pub(crate) responses: Keyed<(&'static str, &'static str)>,
+    /// By error code.
+    pub(crate) produce_errors: Keyed<&'static str>,
+    handshake_log: LogThrottle,
     pub(crate) shards: Arc<ShardMetrics>,
 }
 
@@ -291,6 +313,13 @@ impl Metrics {
             clock_wrong_by_seconds: registry.gauge(&CLOCK_WRONG_BY_SECONDS),
             cannot_write: registry.gauge(&CANNOT_WRITE),
             ready_seconds: registry.gauge(&READY_SECONDS),
+            start_time: registry.gauge(&START_TIME),
+            topic_produce_bytes: Keyed::new(),
+            topic_consume_bytes: Keyed::new(),
+            principal_produce_bytes: Keyed::new(),
+            responses: Keyed::new(),
+            produce_errors: Keyed::new(),
+            handshake_log: LogThrottle::default(),
             shards: Arc::new(ShardMetrics {
                 appended_records: registry.counter(&LOG_APPENDED_RECORDS),
                 appended_bytes: registry.counter(&LOG_APPENDED_BYTES),
@@ -324,6 +353,15 @@ impl Metrics {
             seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &METADATA),
             received_bytes: counter(&KAFKA_RECEIVED_BYTES),
             sent_bytes: counter(&KAFKA_SENT_BYTES),
+        }
+    }
+
+    /// Counts a client that failed to connect or to authenticate, and logs one of them a minute.
+    pub(crate) fn handshake_failed(&self, address: impl std::fmt::Display, why: &str) {
+        self.handshakes_failed.increment(1);
+        match self.handshake_log.admit() {
+            Some(not_logged) => tracing::warn!(%address, why, not_logged, "a client's handshake failed"),
+            None => tracing::debug!(%address, why, "a client's handshake failed"),
         }
     }
 

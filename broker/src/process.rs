@@ -1,5 +1,10 @@
-//! What the system says of this process: processor time and memory, for dashboards and benchmarks.
+//! What the system says of this process: processor time, memory, files and disk space, for dashboards and benchmarks.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quire_engine::controller::usage::DiskSpace;
+use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 /// What the process used so far (seconds, user and system).
@@ -22,6 +27,39 @@ pub(crate) fn memory() -> Option<Memory> {
     parse(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
+/// The file system that holds `dir`; `None` if it reports no size. Blocking.
+pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
+    let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    Some(DiskSpace { size_bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
+}
+
+/// File descriptors in use, and their limit.
+pub(crate) fn open_files() -> Option<(usize, u64)> {
+    Some((std::fs::read_dir("/proc/self/fd").ok()?.count(), getrlimit(Resource::Nofile).current?))
+}
+
+/// Processor time of the threads whose names start with `prefix`, by the rest of the name.
+pub(crate) fn thread_seconds(prefix: &str) -> BTreeMap<String, f64> {
+    let mut threads = BTreeMap::new();
+    for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
+        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        if let Some((name, seconds)) = parse_thread(&stat)
+            && let Some(rest) = name.strip_prefix(prefix)
+        {
+            *threads.entry(rest.to_owned()).or_default() += seconds;
+        }
+    }
+    threads
+}
+
+/// Name and processor time: fields 2, 14 and 15 of proc_pid_stat(5), the times in hundredths of a second.
+fn parse_thread(stat: &str) -> Option<(&str, f64)> {
+    let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
+    let mut times = rest.split_whitespace().skip(11).map(|ticks| ticks.parse::<f64>().ok());
+    Some((name, (times.next()?? + times.next()??) / 100.0))
+}
+
 fn parse(status: &str) -> Option<Memory> {
     let bytes = |name| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -33,6 +71,11 @@ fn parse(status: &str) -> Option<Memory> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thread_has_user_and_system_time() {
+        assert_eq!(parse_thread("7 (a (b) S 1 1 1 0 -1 64 9 0 3 0 120 30 5 5 20"), Some(("a (b", 1.5)));
+    }
 
     #[test]
     fn memory_is_read_by_its_name() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// How a broker stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,42 @@ pub struct ShutdownReport {
     pub clean: bool,
     /// How long it took.
     pub took: Duration,
+}
+
+/// The waits of one stop. They all count from its beginning, and leave a part of `broker.drain_ms` for closing the logs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StopBudget {
+    began: Instant,
+    whole: Duration,
+}
+
+impl StopBudget {
+    /// A farewell gets this long even when no time is left: a peer that misses it waits for a timeout.
+    const FAREWELL_MIN: Duration = Duration::from_millis(100);
+    const FAREWELL_MAX: Duration = Duration::from_secs(1);
+
+    pub(crate) fn begin(whole: Duration) -> StopBudget {
+        StopBudget { began: Instant::now(), whole }
+    }
+
+    /// The time left to hand over leaderships.
+    pub(crate) fn handover(self) -> Duration {
+        self.until(self.whole / 2)
+    }
+
+    /// The time left for clients to receive their answers.
+    pub(crate) fn answers(self) -> Duration {
+        self.until(self.whole / 4 * 3)
+    }
+
+    /// The time for one last message and its answer.
+    pub(crate) fn farewell(self) -> Duration {
+        (self.until(self.whole) / 3).clamp(StopBudget::FAREWELL_MIN, StopBudget::FAREWELL_MAX)
+    }
+
+    fn until(self, part: Duration) -> Duration {
+        part.saturating_sub(self.began.elapsed())
+    }
 }
 
 /// Tells everything that runs to come to an end.
@@ -85,6 +122,21 @@ impl Drop for UnderwayGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stop_in_which_every_wait_times_out_stays_within_its_budget() {
+        let mut budget = StopBudget::begin(Duration::from_secs(9));
+        let farewell: fn(StopBudget) -> Duration = StopBudget::farewell;
+        let mut waited = Duration::ZERO;
+        for wait in
+            [StopBudget::handover, farewell, StopBudget::answers, farewell, farewell, farewell, farewell]
+        {
+            let time = wait(budget);
+            budget.began -= time;
+            waited += time;
+        }
+        assert!((6..9).contains(&waited.as_secs()), "{waited:?}");
+    }
 
     #[tokio::test]
     async fn idle_waits_for_every_guard() {

@@ -4,6 +4,7 @@ mod cluster;
 mod defaults;
 mod groups;
 mod logs;
+mod reports;
 mod trim;
 mod users;
 
@@ -17,6 +18,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
+pub use reports::{BrokerDetails, BrokerLoad, Finding, RebalancePlan};
 
 pub use users::{Authority, User};
 

@@ -129,11 +129,12 @@ mod streams;
 mod transport;
 
 pub use admin::{
-    Acl, AclOperation, Admin, Authority, Broker, BrokerState, BrokerStatus, ClusterDescription,
-    ClusterReport, ClusterStatus, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
-    GroupState, GroupSummary, Groups, MemberPartition, NewTopic, PartitionDescription, PartitionMove,
-    ProgressLog, RemovedMember, ReplicaLog, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription,
-    TopicSummary, UnwritableBroker, User, WrongClock,
+    Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
+    ClusterDescription, ClusterReport, ClusterStatus, Finding, GroupDescription, GroupMember, GroupOffset,
+    GroupProgress, GroupReport, GroupState, GroupSummary, Groups, MemberPartition, NewTopic,
+    PartitionDescription, PartitionMove, ProgressLog, RebalancePlan, RemovedMember, ReplicaLog,
+    SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, UnwritableBroker, User,
+    WrongClock,
 };
 pub use client::Client;
 pub use clock::now;

@@ -1,12 +1,14 @@
 //! `quire broker`: a broker from a configuration file, for real.
 
+use std::convert::Infallible;
 use std::io::{IsTerminal, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
-use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken};
+use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
 use quire_protocol::limits;
 use sd_notify::NotifyState;
@@ -37,7 +39,7 @@ names an address that other machines reach.
 
 The file overrides the defaults, environment variables QUIRE_<SECTION>_<KEY> override the file, flags override both.
 config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the broker cleanly; systemd is notified when
-it is ready and when it stops (Type=notify).")]
+it is ready and when it stops (Type=notify). Exit code 5 asks for a restart: the metadata log has failed.")]
 pub struct BrokerArgs {
     /// The configuration file [default: the defaults, with --data]
     #[arg(short, long, value_name = "FILE", required_unless_present = "data", value_parser = path())]
@@ -163,8 +165,13 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     signals::ignore_hangup()?;
     let (data, listens_as_told) = (config.data_dir.clone(), config.network.advertise.clone());
     let is_new = embedded::is_new(&data);
-    let starting = Broker::from_config(config);
-    let Some(broker) = embedded::start(starting, &mut stop).await? else { return Ok(Exit::Done) };
+    let progress = StartProgress::default();
+    let starting = Broker::from_config_with_progress(config, progress.clone());
+    let started = tokio::select! {
+        started = embedded::start(starting, &mut stop) => started?,
+        never = report_start(&progress) => match never {},
+    };
+    let Some(broker) = started else { return Ok(Exit::Done) };
     if is_new {
         let absolute = std::path::absolute(&data).unwrap_or_else(|_| data.clone());
         output::note(&format!("new data directory created at {}", absolute.display()));
@@ -178,17 +185,39 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
             "Kafka's clients are served on {kafka}; 'quire acl add' gives them permissions"
         ));
     }
-    tell_service_manager(NotifyState::Ready);
+    tell_service_manager(&[NotifyState::Ready, NotifyState::Status(&progress.phase().to_string())]);
+    let mut failure = None;
     tokio::select! {
+        why = broker.failed() => failure = Some(why),
         () = stop.stop() => {}
         () = end_of_input(), if args.stop_on_eof => {}
         () = KeptProfile::keep(profile) => {}
     }
-    tell_service_manager(NotifyState::Stopping);
+    tell_service_manager(&[NotifyState::Stopping]);
     stop.force_on_next();
     let report = broker.shutdown().await;
     output::note(&embedded::stopping(&report));
+    if let Some(why) = failure {
+        output::note(&format!(
+            "error: the metadata log failed: {why}\n  check the disk, and start the broker again"
+        ));
+        return Ok(Exit::Restart);
+    }
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
+}
+
+/// Reports a slow start to the service manager, and asks it for more time: a restart would not recover logs or bring a quorum sooner.
+async fn report_start(progress: &StartProgress) -> Infallible {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    const EXTENSION_MICROS: u32 = 30_000_000;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let phase = progress.phase().to_string();
+        tell_service_manager(&[
+            NotifyState::Status(&phase),
+            NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS),
+        ]);
+    }
 }
 
 /// What comes is nothing to anybody, and a failure to read is an end as well.
@@ -270,8 +299,8 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
 }
 
 /// Nobody may be listening, which is no failure.
-fn tell_service_manager(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+fn tell_service_manager(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
 }

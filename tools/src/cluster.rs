@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub mod defaults;
+mod details;
 pub mod elect;
 pub mod operations;
 pub mod rebalance;

@@ -23,6 +23,8 @@ pub enum Exit {
     Unreachable = 3,
     /// A broker refused who was asking.
     Refused = 4,
+    /// The broker's metadata log failed: it must be started again.
+    Restart = 5,
     /// Ctrl-C.
     Interrupted = 130,
 }

@@ -77,6 +77,11 @@ impl HeartbeatHandle {
         self.shared.is_heard.subscribe()
     }
 
+    /// Whether another broker answered that this one was removed.
+    pub(super) fn is_removed(&self) -> bool {
+        self.shared.is_removed.load(Ordering::Relaxed)
+    }
+
     /// Returns once the controller takes the broker for there.
     pub(super) async fn unfenced(&self) {
         let _ = self.shared.standing.subscribe().wait_for(|standing| !standing.is_fenced).await;

@@ -14,12 +14,16 @@ mod peer_port;
 pub(crate) mod peers;
 mod pulse;
 mod raft_transport;
+mod rebuilding;
 mod registration;
 mod remembered;
 mod renewing;
 mod returning;
 mod service;
+mod stopping;
 mod upkeep;
+mod usage;
+mod view;
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,9 +46,9 @@ use crate::config::{Config, HostPort};
 use crate::controller::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing,
 };
+use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, ProposeError};
-use crate::net::endpoint::HeldSocket;
 use crate::random::random;
 use crate::replication::Replicas;
 use crate::shard::{Outgoing, Partitions};
@@ -71,6 +75,7 @@ use returning::Standing;
 use service::{Book, Service};
 
 pub(crate) use entry::{EntryError, enter, renew_authority};
+pub(crate) use view::ClusterView;
 
 /// How long a start waits for the cluster before it says so, again and again.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -146,6 +151,7 @@ pub(crate) struct ClusterOptions<'a> {
 pub(crate) struct Cluster {
     pub(crate) metadata: RaftMetadata,
     pub(crate) peers: Peers,
+    pub(crate) view: ClusterView,
     /// Lets further brokers in.
     pub(crate) gate: Arc<Gate>,
     service: Arc<Service>,
@@ -202,6 +208,7 @@ impl Cluster {
         };
         let peers = open_peers(config, &disk, opening).await?;
         peers.set_moved(&config.additions().moved_peers);
+        peers.set_candidates(&config.additions().peers);
         let advertised = peer_address(config, peers.address());
         let remembered = RememberedEpoch { disk: Arc::clone(&disk), dir: config.data_dir.clone() };
         let open = || {
@@ -213,7 +220,7 @@ impl Cluster {
                 seed: u64::from_le_bytes(random()),
                 member: LogMember { broker: identity.broker, host, port },
                 transport: Arc::new(PeerTransport::new(peers.clone())),
-                timing: Timing::default(),
+                timing: Timing::for_round_trip(config.additions().round_trip_max),
                 session: config.cluster.session,
                 leader_return: config.cluster.leader_return,
                 clock_offset_max: config.additions().clock_offset_max,
@@ -262,6 +269,7 @@ impl Cluster {
             metadata: metadata.clone(),
             certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
+            data_dir: config.data_dir.clone(),
         });
         peers.serve(Arc::clone(&service) as _);
         let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
@@ -276,11 +284,23 @@ impl Cluster {
             registration: registered,
             clock,
         };
-        let tasks = vec![
+        let view = ClusterView {
+            findings: Findings::default(),
+            broker: identity.broker,
+            metadata: metadata.clone(),
+            peers: peers.clone(),
+            heartbeat: heartbeat.clone(),
+        };
+        let mut tasks = vec![
+            control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
             control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];
+        if let Some(delay) = config.additions().rebuild_after {
+            tasks.push(control.handle().spawn(rebuilding::run(view.clone(), delay)));
+        }
         let cluster = Cluster {
+            view,
             metadata: metadata.clone(),
             peers,
             gate: Arc::new(gate),
@@ -485,67 +505,6 @@ impl Cluster {
         if timeout(PATIENCE, self.heartbeat.unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
         }
-    }
-
-    /// Has leaderships move to others, and the controller's with them, as far as others can take them in this time.
-    pub(crate) async fn drain(&self, identity: &BrokerIdentity, time: Duration) {
-        let deadline = Instant::now() + time;
-        if self.metadata.image().brokers().filter(|broker| broker.is_active()).count() < 2 {
-            return;
-        }
-        let moved = async {
-            tokio::select! {
-                () = self.heartbeat.drain() => true,
-                () = self.quorum_lost() => false,
-            }
-        };
-        match timeout(time, moved).await {
-            Ok(true) => {}
-            Ok(false) => {
-                tracing::warn!("leaderships stay here: the controllers have no quorum");
-                return;
-            }
-            Err(_) => tracing::warn!("some leaderships were not handed over in time"),
-        }
-        let Some(epoch) = *self.registration.epoch.borrow() else { return };
-        // Out of every in-sync set, or the others wait a session for this broker's word.
-        let goodbye = Request::FenceBroker { broker: identity.broker, epoch };
-        let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(500));
-        match timeout(left, self.metadata.propose(goodbye)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::info!(%error, "the controller rejected the notice of this shutdown"),
-            Err(_) => tracing::info!("the controller did not answer the notice of this shutdown in time"),
-        }
-    }
-
-    /// Returns once there was no leader with a quorum for longer than electing one takes.
-    async fn quorum_lost(&self) {
-        let mut last_seen = Instant::now();
-        while last_seen.elapsed() < 3 * limits::RAFT_ELECTION_TIME_MAX {
-            tokio::time::sleep(limits::RAFT_ELECTION_TIME_MAX / 4).await;
-            if self.metadata.has_quorum() {
-                last_seen = Instant::now();
-            }
-        }
-    }
-
-    /// Leaves the metadata, closes its log, and ends the connections to other brokers. Gives what knows when the peers'
-    /// address is free.
-    pub(crate) async fn close(self) -> (bool, Option<HeldSocket>) {
-        let Cluster { metadata, peers, tasks, control, .. } = self;
-        tasks.iter().for_each(JoinHandle::abort);
-        let closing = control.handle().spawn(async move {
-            metadata.resign(limits::RAFT_ELECTION_TIME_MAX).await;
-            metadata.close().await
-        });
-        let closed = joined(closing).await;
-        if let Err(error) = &closed {
-            tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
-        }
-        peers.close().await;
-        let socket = peers.take_socket();
-        drop((peers, control));
-        (closed.is_ok(), socket)
     }
 }
 

@@ -15,6 +15,7 @@
 mod accept;
 mod lane;
 mod link;
+mod lookup;
 mod message;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::HostPort;
+use crate::log_throttle::LogThrottle;
 use crate::net::endpoint;
 use crate::net::endpoint::HeldSocket;
 use crate::net::endpoint::close_code;
@@ -164,6 +166,7 @@ struct Shared {
     tls: PeerTls,
     links: Mutex<Links>,
     accepted: Accepted,
+    handshake_log: LogThrottle,
     /// Until it is closed: whoever serves may have a handle of this.
     service: Mutex<Option<Arc<dyn PeerService>>>,
 }
@@ -173,6 +176,8 @@ struct Links {
     addresses: BTreeMap<BrokerId, HostPort>,
     /// Addresses that hold, whatever the metadata says, until it says the same.
     moved: BTreeMap<BrokerId, HostPort>,
+    /// Any broker may be at any of these.
+    candidates: Vec<HostPort>,
     links: BTreeMap<(BrokerId, Lane, usize), Arc<Link>>,
 }
 
@@ -212,6 +217,7 @@ impl Peers {
             tls,
             links: Mutex::default(),
             accepted: Accepted::new(),
+            handshake_log: LogThrottle::default(),
             service: Mutex::default(),
         };
         Ok(Peers { shared: Arc::new(shared) })
@@ -235,6 +241,18 @@ impl Peers {
         let mut links = self.shared.links();
         links.addresses.extend(moved.iter().cloned());
         links.moved.extend(moved.iter().cloned());
+    }
+
+    /// Sets where brokers are looked for after they failed to answer at their known addresses.
+    pub(crate) fn set_candidates(&self, candidates: &[HostPort]) {
+        self.shared.links().candidates = candidates.to_vec();
+    }
+
+    /// The smoothed round trip of each open control connection.
+    pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
+        let links = self.shared.links();
+        let control = links.links.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
+        control.filter_map(|((broker, ..), link)| Some((*broker, link.round_trip()?))).collect()
     }
 
     /// Says where a broker is. A connection that works is kept.

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_engine::controller::Refusal;
+use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, request, response};
-use quire_protocol::{BrokerId, limits};
 use tokio::time::{Instant, sleep};
 
 use super::peers::Peers;
@@ -20,12 +20,6 @@ use crate::config::HostPort;
 use crate::controller::raft::{Member, RaftMetadata};
 use crate::metadata_log::ProposeError;
 
-/// How long a start looks for the active controller. If all brokers start at once there is none, and no node asks for votes any
-/// sooner.
-const LOOK_TIME_MAX: Duration = limits::RAFT_ELECTION_TIME_MIN;
-/// The same if other brokers name one that does not answer yet. If it has ended as well, the others may need this node to elect
-/// another.
-const KNOWN_LOOK_TIME_MAX: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the active controller knows of this broker.
@@ -47,9 +41,11 @@ pub(super) async fn ask(
     let (others, entries) = metadata.others();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
     let began = Instant::now();
+    // If all brokers start at once there is no active controller, and no node asks for votes any sooner than this.
+    let search_time = metadata.timing().election_min;
     let mut waited = Waited::new("another process runs with this data directory, or with a copy of it");
     while !others.is_empty() {
-        match ask_all(peers, &others, address).await {
+        match ask_all(peers, &others, address, search_time).await {
             Answer::Known(known) if !known.served_at.is_empty() => {
                 let refusal = Refusal::ServedElsewhere { broker, address: known.served_at };
                 if began.elapsed() >= patience {
@@ -62,8 +58,9 @@ pub(super) async fn ask(
                 let is_put_back = is_other_node || known.entries > entries;
                 return Ok(if is_put_back { Standing::PutBack } else { Standing::AsLeft });
             }
-            Answer::Elsewhere if began.elapsed() < KNOWN_LOOK_TIME_MAX => {}
-            Answer::None if began.elapsed() < LOOK_TIME_MAX => {}
+            // If that controller has ended as well, the others may need this node to elect another.
+            Answer::Elsewhere if began.elapsed() < 2 * search_time => {}
+            Answer::None if began.elapsed() < search_time => {}
             Answer::Unsaid | Answer::Elsewhere | Answer::None => break,
         }
         sleep(LOOK_INTERVAL).await;
@@ -83,7 +80,7 @@ enum Answer {
     None,
 }
 
-async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort) -> Answer {
+async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> Answer {
     let starting = StartingBroker { host: address.host.clone(), port: address.port.into() };
     let question = HeartbeatRequest { starting: Some(starting), ..HeartbeatRequest::default() };
     let mut answers: FuturesUnordered<_> = others
@@ -91,7 +88,7 @@ async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort) -> Answer
         .map(|member| {
             let question = request::Body::Heartbeat(question.clone());
             peers.set_address(member.broker, HostPort { host: member.host.clone(), port: member.port });
-            peers.call(member.broker, question, LOOK_TIME_MAX)
+            peers.call(member.broker, question, time)
         })
         .collect();
     let mut best = Answer::None;

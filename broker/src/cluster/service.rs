@@ -1,5 +1,6 @@
 //! What a cluster's broker does for the others, with what it knows of the metadata.
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
@@ -18,6 +19,7 @@ use quire_protocol::{BrokerId, ErrorCode, Timestamp};
 use super::certificates::Certificates;
 use super::join::admit::{JoinBook, NotRedeemed, check_names};
 use super::peers::PeerService;
+use super::usage;
 use crate::clock::Clock;
 use crate::controller::raft::{Heartbeat, HeartbeatAnswer, RaftMetadata};
 use crate::metadata_log::{Metadata, ProposeError};
@@ -33,6 +35,7 @@ pub(super) struct Service {
     pub(super) certificates: Arc<Certificates>,
     /// What followers follow; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
+    pub(super) data_dir: PathBuf,
 }
 
 impl PeerService for Service {
@@ -56,6 +59,9 @@ impl PeerService for Service {
                 }
                 .boxed()
             }
+            request::Body::Usage(_) => usage::report(self.data_dir.clone(), self.partitions.get().cloned())
+                .map(response::Body::Usage)
+                .boxed(),
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()

@@ -27,6 +27,12 @@ pub struct Additions {
     pub kafka: KafkaConfig,
     /// New addresses of other brokers of the cluster that moved while no broker ran.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
+    /// Where other brokers are looked for when they do not answer at their known addresses.
+    pub peers: Vec<HostPort>,
+    /// The longest round trip between brokers that the metadata quorum must work with.
+    pub round_trip_max: Duration,
+    /// The replicas of a broker that is fenced for so long are rebuilt on other brokers; `None`: never.
+    pub rebuild_after: Option<Duration>,
 }
 
 /// How clients that speak Kafka's protocol are served.
@@ -72,6 +78,9 @@ impl Default for Additions {
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
             kafka: KafkaConfig::default(),
             moved_peers: Vec::new(),
+            peers: Vec::new(),
+            round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,
+            rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
         }
     }
 }

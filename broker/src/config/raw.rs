@@ -49,6 +49,7 @@ pub(super) struct Network {
     pub(super) peer_listen: String,
     pub(super) peer_advertise: String,
     pub(super) moved_peers: Vec<String>,
+    pub(super) peers: Vec<String>,
     pub(super) connections_max: usize,
 }
 
@@ -85,6 +86,8 @@ pub(super) struct Cluster {
     pub(super) replica_lag_ms: u64,
     pub(super) leader_return_ms: u64,
     pub(super) clock_offset_ms_max: u64,
+    pub(super) round_trip_ms_max: u64,
+    pub(super) rebuild_after_ms: u64,
 }
 
 impl Default for Cluster {
@@ -95,6 +98,8 @@ impl Default for Cluster {
             replica_lag_ms: limits::REPLICA_LAG_DEFAULT.as_millis() as u64,
             leader_return_ms: limits::LEADER_RETURN_DEFAULT.as_millis() as u64,
             clock_offset_ms_max: limits::CLOCK_OFFSET_MAX_DEFAULT.as_millis() as u64,
+            round_trip_ms_max: ROUND_TRIP_MS_MIN,
+            rebuild_after_ms: limits::REBUILD_AFTER_DEFAULT.as_millis() as u64,
         }
     }
 }
@@ -105,7 +110,7 @@ impl Default for Broker {
             data_dir: "/var/lib/quire".into(),
             shards: 0,
             rack: String::new(),
-            drain_ms: 10_000,
+            drain_ms: 9000,
             deletion_grace_ms: 60_000,
             offsets_retention_ms: 0,
             scrub_bytes_per_second: 4 * 1024 * 1024,
@@ -122,6 +127,7 @@ impl Default for Network {
             peer_listen: PEER_LISTEN_DEFAULT.into(),
             peer_advertise: String::new(),
             moved_peers: Vec::new(),
+            peers: Vec::new(),
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
         }
     }
@@ -156,6 +162,10 @@ const SCRUB_INTERVAL_MS_MAX: u64 = 365 * 24 * 3_600_000;
 /// A heartbeat may take so long on its way, and its clock seems to be behind by that.
 const CLOCK_OFFSET_MS_MIN: u64 = 1000;
 const CLOCK_OFFSET_MS_MAX: u64 = 24 * 3_600_000;
+const ROUND_TRIP_MS_MIN: u64 = limits::ROUND_TRIP_MAX_DEFAULT.as_millis() as u64;
+/// Connecting to another broker takes up to four round trips.
+const ROUND_TRIP_MS_MAX: u64 = limits::PEER_CONNECT_TIME_MAX.as_millis() as u64 / 4;
+const REBUILD_AFTER_MS_MAX: u64 = 365 * 24 * 3_600_000;
 const REPLICA_LAG_MS_MIN: u64 = 100;
 const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 
@@ -179,7 +189,18 @@ impl Config {
             0,
             OFFSETS_RETENTION_MS_MAX,
         )?;
+        let round_trip_ms = in_range(
+            "cluster.round_trip_ms_max",
+            cluster.round_trip_ms_max,
+            ROUND_TRIP_MS_MIN,
+            ROUND_TRIP_MS_MAX,
+        )?;
+        let rebuild_after_ms =
+            in_range("cluster.rebuild_after_ms", cluster.rebuild_after_ms, 0, REBUILD_AFTER_MS_MAX)?;
         let additions = Additions {
+            peers: peers(&network.peers)?,
+            round_trip_max: Duration::from_millis(round_trip_ms),
+            rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),
             external_tls: super::external::check(&tls)?,
             offsets_retention: Some(Duration::from_millis(offsets_retention_ms))
                 .filter(|time| !time.is_zero()),
@@ -273,6 +294,14 @@ pub(super) fn advertised(option: &'static str, value: &str) -> Result<Option<Hos
         Ok(_) => Ok(Some(parsed)),
         Err(_) => Err(refuse("a host name or an address before the port".to_owned())),
     }
+}
+
+fn peers(values: &[String]) -> Result<Vec<HostPort>, ConfigError> {
+    let option = "network.peers";
+    if let Some(excess) = values.get(limits::PEER_ADDRESSES_MAX) {
+        return Err(refused(option, excess, format!("at most {} entries", limits::PEER_ADDRESSES_MAX)));
+    }
+    values.iter().filter_map(|value| advertised(option, value).transpose()).collect()
 }
 
 fn moved(value: &str) -> Result<(BrokerId, HostPort), ConfigError> {

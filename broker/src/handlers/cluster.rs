@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::{BrokerState, Operation, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance};
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
 
 use super::access;
 use super::caller::Caller;
 use crate::error::{RequestError, unexpected};
+use crate::threads::blocking;
 
 /// Moves leaderships away from a broker. Returns how many it still has.
 ///
@@ -62,17 +63,37 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
 /// Plans what would have to move; changes nothing.
 ///
 /// # Errors
-/// If that is not allowed, or a broker does not exist.
-pub(crate) fn plan(
+/// If that is not allowed, a broker does not exist, or the other brokers cannot take its replicas.
+pub(crate) async fn plan(
     caller: &Caller,
-    without: &BTreeSet<BrokerId>,
-) -> Result<Vec<rebalance::Move>, RequestError> {
+    without: BTreeSet<BrokerId>,
+) -> Result<rebalance::Plan, RequestError> {
     access::check(caller, Operation::Administer, "")?;
     let image = caller.context.metadata.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
-    Ok(rebalance::plan(&image, without, &Default::default()).moves)
+    let usage = caller.context.cluster.usage().await;
+    let serving = image.brokers().filter(|it| image.is_unfenced(it.id) && !without.contains(&it.id)).count();
+    let plan = blocking(move || rebalance::plan(&image, &without, &usage)).await;
+    match plan.stuck.is_empty() {
+        true => Ok(plan),
+        false => Err(too_few_brokers(&plan.stuck, serving)),
+    }
+}
+
+fn too_few_brokers(topics: &[Arc<str>], serving: usize) -> RequestError {
+    let altered = topics.iter().find(|name| !is_internal_topic(name));
+    let others = if topics.len() > 1 { format!(" and {} more", topics.len() - 1) } else { String::new() };
+    let fewer = altered
+        .filter(|_| serving > 0)
+        .map(|name| format!(", or run 'quire topic alter {name} --replicas {serving}'"));
+    let message = format!(
+        "too few serving brokers would remain ({serving}) for the replicas of topic \"{}\"{others}: start or add a broker{}",
+        altered.unwrap_or(&topics[0]),
+        fewer.unwrap_or_default()
+    );
+    RequestError::new(ErrorCode::NotPossible, message)
 }
 
 /// Gives a partition other replicas; `None` cancels that.

@@ -9,6 +9,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::producer_ids::ProducerIds;
 use crate::clock::SystemClock;
+use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::Gate;
 use crate::config::Config;
@@ -24,6 +25,7 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,

@@ -18,6 +18,7 @@ pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod producers;
 pub(crate) mod reading;
+pub(crate) mod resources;
 pub(crate) mod status;
 pub(crate) mod topics;
 pub(crate) mod trim;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use metrics::Counter;
 use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
@@ -21,6 +22,8 @@ pub(crate) struct Appender<'a> {
     pub(crate) partition: PartitionHandle,
     leader_epoch: LeaderEpoch,
     acks: Acks,
+    topic_bytes: Counter,
+    principal_bytes: Counter,
 }
 
 /// A batch that passed [`check`], and the memory that it occupies until it is answered.
@@ -49,7 +52,17 @@ pub(crate) fn open<'a>(
 impl<'a> Appender<'a> {
     /// Appends in the current leader epoch. The caller's permission must have been checked.
     pub(crate) fn new(caller: &'a Caller, partition: PartitionHandle, acks: Acks) -> Appender<'a> {
-        Appender { caller, leader_epoch: partition.leader_epoch(), partition, acks }
+        let metrics = &caller.context.metrics;
+        let topic_bytes = metrics.topic_produce_bytes.of(&partition.id().topic);
+        let principal_bytes = metrics.principal_produce_bytes.of(caller.principal.as_str());
+        Appender {
+            caller,
+            topic_bytes,
+            principal_bytes,
+            leader_epoch: partition.leader_epoch(),
+            partition,
+            acks,
+        }
     }
 
     /// Room for a batch: in the connection's share until it is there, in the broker's memory until it is answered. Who
@@ -78,7 +91,9 @@ impl<'a> Appender<'a> {
         let Batch { header, bytes, permit } = batch;
         let metrics = &self.caller.context.metrics;
         metrics.produce_records.increment(header.record_count.into());
-        metrics.produce_bytes.increment(bytes.len() as u64);
+        for counter in [&metrics.produce_bytes, &self.topic_bytes, &self.principal_bytes] {
+            counter.increment(bytes.len() as u64);
+        }
         let (leader_epoch, acks) = (self.leader_epoch, self.acks);
         let request = ProduceRequest { header, batch: bytes, leader_epoch, acks, permit, reply };
         self.partition.produce(request).await.map_err(|refused| refused.0)

@@ -8,6 +8,7 @@ mod ahead;
 
 use std::sync::Arc;
 
+use metrics::Counter;
 use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{ReadError, Residency, Slice};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -38,6 +39,7 @@ pub(crate) struct Reading<'a> {
     pub(crate) partition: PartitionHandle,
     /// A consumer that reads in separate requests keeps this between them.
     pub(crate) ahead: Ahead,
+    topic_bytes: Counter,
 }
 
 impl<'a> Reading<'a> {
@@ -46,7 +48,8 @@ impl<'a> Reading<'a> {
         cold_reads: &'a Semaphore,
         partition: PartitionHandle,
     ) -> Reading<'a> {
-        Reading { context, cold_reads, partition, ahead: Ahead::default() }
+        let topic_bytes = context.metrics.topic_consume_bytes.of(&partition.id().topic);
+        Reading { context, topic_bytes, cold_reads, partition, ahead: Ahead::default() }
     }
 
     /// Reads committed frames from `next` on, `bytes_max` of them or a single longer one.
@@ -57,12 +60,14 @@ impl<'a> Reading<'a> {
         self.ahead.advance(&self.context.memory.read_aheads, self.partition.reader(), next);
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
         let high_watermark = self.partition.reader().high_watermark();
-        match self.partition.reader().read(next, bytes_max, high_watermark, Residency::Resident) {
+        let read = match self.partition.reader().read(next, bytes_max, high_watermark, Residency::Resident) {
             Ok(slice) => Ok(Read { slice, memory: None }),
             // Boxed: an idle consumer must not carry the room for it.
             Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, high_watermark)).await,
             Err(error) => Err(Box::pin(self.failed(next, error)).await),
-        }
+        }?;
+        self.topic_bytes.increment(read.slice.bytes as u64);
+        Ok(read)
     }
 
     /// Reads on a thread that may wait for the disk.

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Operation};
+use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
 
-use super::access;
 use super::caller::Caller;
 use super::context::Context;
+use super::{access, resources};
 use crate::error::RequestError;
+use crate::findings::Finding;
 use crate::metadata_log::Quorum;
 
 /// The cluster, and this broker's own troubles.
@@ -22,6 +24,8 @@ pub(crate) struct Status {
     pub(crate) cannot_write: Option<String>,
     /// How far this broker's clock is ahead, if it is wrong.
     pub(crate) clock_ahead_ms: Option<i64>,
+    pub(crate) disk: Option<DiskSpace>,
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// Partitions, by their state.
@@ -55,9 +59,11 @@ pub(crate) struct Suspect {
 
 /// # Errors
 /// If the caller is not an administrator.
-pub(crate) fn status(caller: &Caller) -> Result<Status, RequestError> {
+pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
     access::check(caller, Operation::Administer, "")?;
     let context = &caller.context;
+    let disk = resources::disk_space(context).await;
+    resources::check(context, disk);
     let image = context.metadata.image();
     let trouble = context.partitions.health().trouble();
     Ok(Status {
@@ -66,6 +72,8 @@ pub(crate) fn status(caller: &Caller) -> Result<Status, RequestError> {
         suspects: suspects(context, &image),
         cannot_write: trouble.map(|why| format!("{why}: {}", context.config.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
+        disk,
+        findings: context.cluster.findings.all(),
         image,
     })
 }

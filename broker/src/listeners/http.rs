@@ -1,9 +1,10 @@
 //! The admin server: metrics, health, and what topics there are, over HTTP and read-only.
 
+mod scrape;
+
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::State;
@@ -15,22 +16,32 @@ use quire_engine::controller::image::Partition;
 use quire_protocol::{TopicId, TopicPartition};
 use serde::Serialize;
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::handlers::context::Context;
 use crate::handlers::describe;
-use crate::process;
-use crate::shard::PartitionState;
-use crate::shutdown::Stopping;
+use crate::metrics::Page;
+use crate::progress::{StartPhase, StartProgress};
+use crate::shutdown::StopSignal;
 
-/// How often histograms are folded into their buckets.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The running server. It ends when this is dropped.
+pub(crate) struct AdminServer {
+    admin: Admin,
+    end: StopSignal,
+    served: JoinHandle<()>,
+}
 
 /// What the routes answer from.
 #[derive(Clone)]
 struct Admin {
-    context: Arc<Context>,
-    ready: Arc<AtomicBool>,
+    /// Set once the broker is registered.
+    context: Arc<OnceLock<Arc<Context>>>,
+    progress: StartProgress,
 }
+
+/// Status 503, with the reason.
+struct Unavailable(String);
 
 /// A listener that is bound, so that its address is known and taken before anything else starts.
 pub(crate) struct AdminListener(TcpListener);
@@ -44,84 +55,106 @@ impl AdminListener {
         self.0.local_addr()
     }
 
-    /// Serves until it is told to end, which is after the broker has stopped: health is looked at meanwhile, too.
-    /// `ready` is set once clients are served.
-    pub(crate) async fn serve(self, context: Arc<Context>, ready: Arc<AtomicBool>, mut end: Stopping) {
+    /// Serves from before the broker opens its logs until after it has closed them.
+    pub(crate) fn serve(self, progress: StartProgress) -> AdminServer {
+        let admin = Admin { context: Arc::default(), progress };
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
             .route("/topics", get(topics))
-            .with_state(Admin { context, ready });
-        let served = axum::serve(self.0, router).with_graceful_shutdown(async move { end.requested().await });
-        if let Err(error) = served.await {
-            tracing::error!(%error, "the admin server failed");
+            .with_state(admin.clone());
+        let (end, mut ending) = StopSignal::new();
+        let serving =
+            axum::serve(self.0, router).with_graceful_shutdown(async move { ending.requested().await });
+        let served = tokio::spawn(async move {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the admin server failed");
+            }
+        });
+        AdminServer { admin, end, served }
+    }
+}
+
+impl AdminServer {
+    /// Serves the broker's state from now on.
+    pub(crate) fn attach(&self, context: Arc<Context>) {
+        self.admin.context.get_or_init(|| context);
+    }
+
+    /// Answers open requests for at most `time`, and releases the port.
+    pub(crate) async fn close(mut self, time: Duration) {
+        self.end.request();
+        if timeout(time, &mut self.served).await.is_err() {
+            self.served.abort();
+            let _ = self.served.await;
         }
     }
 }
 
-/// Keeps histograms small until the broker stops, whether anybody asks for metrics or not.
-pub(crate) async fn upkeep(context: Arc<Context>) {
-    let mut stopping = context.stopping.clone();
-    let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => context.metrics.upkeep(),
-            () = stopping.requested() => return,
+impl Admin {
+    fn context(&self) -> Result<&Arc<Context>, Unavailable> {
+        self.context.get().ok_or_else(|| self.starting())
+    }
+
+    fn starting(&self) -> Unavailable {
+        Unavailable(format!("starting: {}", self.progress.phase()))
+    }
+
+    fn health(&self) -> Result<(), Unavailable> {
+        match self.context.get().is_some_and(|context| context.metadata.quorum().has_failed) {
+            true => Err(Unavailable("the metadata log failed: start the broker again".to_owned())),
+            false => Ok(()),
         }
+    }
+
+    fn readiness(&self) -> Result<(), Unavailable> {
+        self.health()?;
+        let context = self.context()?;
+        let why = if context.stopping.is_requested() {
+            "stopping"
+        } else if self.progress.phase() != StartPhase::Serving {
+            return Err(self.starting());
+        } else if context.cluster.is_removed() {
+            "removed from the cluster"
+        } else if !*context.is_heard.borrow() {
+            "no controller answers: the cluster has no quorum, or this broker is cut off from it"
+        } else if !context.metadata.image().is_active(context.identity.broker) {
+            "fenced by the controller"
+        } else {
+            return Ok(());
+        };
+        Err(Unavailable(why.to_owned()))
+    }
+}
+
+impl IntoResponse for Unavailable {
+    fn into_response(self) -> Response {
+        (StatusCode::SERVICE_UNAVAILABLE, self.0 + "\n").into_response()
     }
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {
-    observe(&admin.context);
-    let text = admin.context.metrics.render();
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+    let mut page = match admin.context.get() {
+        Some(context) => scrape::scrape(Arc::clone(context)).await,
+        None => Page::after(String::new()),
+    };
+    page.single(
+        "quire_ready",
+        "1 if /readyz answers that the broker is ready.",
+        u8::from(admin.readiness().is_ok()),
+    );
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response()
 }
 
-/// Sets the gauges that are looked up rather than counted.
-fn observe(context: &Context) {
-    let partitions = context.partitions.all();
-    let states = context.partitions.states();
-    let count = |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|state| is_meant(state)).count();
-    let impaired = count(|state| !matches!(state, PartitionState::Online | PartitionState::Opening));
-    let corrupt =
-        count(|state| matches!(state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. }));
-    let bytes: u64 = partitions.iter().map(|partition| partition.reader().size_bytes()).sum();
-    let metrics = &context.metrics;
-    metrics.partitions.set(partitions.len() as f64);
-    metrics.partitions_impaired.set(impaired as f64);
-    metrics.partitions_corrupt.set(corrupt as f64);
-    metrics.log_bytes.set(bytes as f64);
-    metrics.shard_queue_events.set(context.partitions.queued() as f64);
-    metrics.streams.set(context.streams.count() as f64);
-    metrics.connections.set(context.connections.count() as f64);
-    metrics.process_cpu_seconds.set(process::cpu_seconds());
-    metrics.cannot_write.set(f64::from(u8::from(context.partitions.health().trouble().is_some())));
-    metrics.clock_wrong_by_seconds.set(context.clock.wrong_by_ms().unwrap_or(0) as f64 / 1000.0);
-    if let Some(memory) = process::memory() {
-        metrics.process_memory.set(memory.resident as f64);
-        metrics.process_anonymous_memory.set(memory.anonymous as f64);
-    }
-    metrics.produce_memory_free.set(context.memory.produce.available_permits() as f64);
+/// Fails only if a restart would help.
+async fn healthz(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
+    admin.health().map(|()| "ok\n")
 }
 
-/// The process answers, and nothing has happened that only starting it again mends.
-async fn healthz(State(admin): State<Admin>) -> (StatusCode, &'static str) {
-    match admin.context.metadata.quorum().has_failed {
-        true => (StatusCode::SERVICE_UNAVAILABLE, "the metadata log failed: start the broker again\n"),
-        false => (StatusCode::OK, "ok\n"),
-    }
-}
-
-/// Clients are served.
-async fn readyz(State(admin): State<Admin>) -> (StatusCode, &'static str) {
-    if admin.context.stopping.is_requested() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n");
-    }
-    match admin.ready.load(Ordering::Acquire) {
-        true => (StatusCode::OK, "ready\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "starting\n"),
-    }
+/// Whether clients should be sent to this broker.
+async fn readyz(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
+    admin.readiness().map(|()| "ready\n")
 }
 
 #[derive(Serialize)]
@@ -152,12 +185,13 @@ struct ErrorView {
     message: String,
 }
 
-async fn topics(State(admin): State<Admin>) -> Json<Vec<TopicView>> {
-    let image = admin.context.metadata.image();
+async fn topics(State(admin): State<Admin>) -> Result<Json<Vec<TopicView>>, Unavailable> {
+    let context = admin.context()?;
+    let image = context.metadata.image();
     let mut topics: Vec<_> = image.topics().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     let views = topics.into_iter().map(|topic| {
-        let view = |partition: &Arc<Partition>| partition_view(&admin.context, topic.id, partition);
+        let view = |partition: &Arc<Partition>| partition_view(context, topic.id, partition);
         TopicView {
             name: topic.name.to_string(),
             id: topic.id.to_string(),
@@ -166,7 +200,7 @@ async fn topics(State(admin): State<Admin>) -> Json<Vec<TopicView>> {
             partitions: topic.partitions.iter().map(view).collect(),
         }
     });
-    Json(views.collect())
+    Ok(Json(views.collect()))
 }
 
 fn partition_view(context: &Context, topic: TopicId, partition: &Partition) -> PartitionView {

@@ -101,6 +101,12 @@ fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSo
 fn socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     enlarge_buffers(&socket);
+    // Systems differ in their default, and some have no sockets for both families.
+    if listen.is_ipv6()
+        && let Err(error) = socket.set_only_v6(false)
+    {
+        tracing::warn!(%listen, %error, "this address serves IPv6 only");
+    }
     socket.bind(&listen.into())?;
     socket.set_nonblocking(true)?;
     Ok(socket)

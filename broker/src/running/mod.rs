@@ -6,12 +6,12 @@
 mod credentials;
 mod error;
 mod listening;
+mod maintenance;
 mod opening;
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::Endpoint;
@@ -20,22 +20,22 @@ use quire_engine::group::GroupSettings;
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::clock::SystemClock;
+use crate::clock::{Clock, SystemClock};
 use crate::config::{Config, reachable};
 use crate::coordinator::Coordinators;
 use crate::handlers::context::{Context, Memory};
 use crate::handlers::login;
 use crate::handlers::producer_ids::ProducerIds;
-use crate::listeners::http;
+use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::quic::connection;
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::net::endpoint::{self, HeldSocket, close_code};
-use crate::shutdown::{ShutdownReport, StopSignal, Stopping, Underway};
+use crate::progress::{StartPhase, StartProgress};
+use crate::shutdown::{ShutdownReport, StopBudget, StopSignal, Stopping, Underway};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
 use crate::{cluster, descriptors, threads};
@@ -46,7 +46,7 @@ use opening::{ClosedLogs, Logs, Opening};
 pub use credentials::ClientCredentials;
 pub use error::{StartError, TokenError};
 
-/// How long connections are given to take their closing, whatever the drain time.
+/// How long a closed socket may take to be released.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A broker that serves.
@@ -65,18 +65,16 @@ struct Parts {
     socket: HeldSocket,
     stop: StopSignal,
     logs: Logs,
-    admin: Option<Admin>,
+    admin: Option<AdminServer>,
     kafka: Vec<KafkaServer>,
 }
 
-/// The running admin server. It ends when this is dropped.
-struct Admin {
-    end: StopSignal,
-    served: JoinHandle<()>,
-}
-
 impl Running {
-    pub(crate) async fn start(config: Config, disk: Arc<dyn Disk>) -> Result<Running, StartError> {
+    pub(crate) async fn start(
+        config: Config,
+        disk: Arc<dyn Disk>,
+        progress: StartProgress,
+    ) -> Result<Running, StartError> {
         let began = Instant::now();
         descriptors::raise_limit();
         let clock = SystemClock::of_member();
@@ -106,7 +104,9 @@ impl Running {
         let kafka = bind_kafka(&config)?;
         let kafka_address = kafka.first().map(|(_, address)| *address);
 
+        let admin = admin.map(|(listener, _)| listener.serve(progress.clone()));
         let metrics = Metrics::new();
+        metrics.start_time.set(clock.now().wall.0 as f64 / 1000.0);
         let advertised = config.network.advertise.clone().unwrap_or_else(|| reachable(address));
         let opening = Opening {
             config: &config,
@@ -118,17 +118,25 @@ impl Running {
             advertised: &advertised,
             kafka: kafka.iter().map(|(listener, _)| listener.advertised.clone()).collect(),
             metrics: &metrics,
+            progress: &progress,
         };
-        let logs = opening.open().await?;
+        let logs = match opening.open().await {
+            Ok(logs) => logs,
+            Err(error) => {
+                // The caller may try again on the same port.
+                if let Some(admin) = admin {
+                    admin.close(CLOSE_TIME_MAX).await;
+                }
+                return Err(error);
+            }
+        };
         let (stop, stopping) = StopSignal::new();
         let context = Arc::new(context(config, &logs, metrics, stopping));
-        let ready = Arc::new(AtomicBool::new(false));
-        let admin = admin.map(|(listener, _)| {
-            let (end, ending) = StopSignal::new();
-            let served = tokio::spawn(listener.serve(Arc::clone(&context), Arc::clone(&ready), ending));
-            Admin { end, served }
-        });
-        tokio::spawn(http::upkeep(Arc::clone(&context)));
+        progress.enter(StartPhase::OpeningLogs);
+        if let Some(admin) = &admin {
+            admin.attach(Arc::clone(&context));
+        }
+        tokio::spawn(maintenance::run(Arc::clone(&context)));
         threads::spawn_task("accept", connection::accept_all(endpoint.clone(), Arc::clone(&context)));
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
@@ -142,7 +150,7 @@ impl Running {
         };
         context.partitions.all_opened().await;
         running.ready_in = began.elapsed();
-        ready.store(true, Ordering::Release);
+        progress.enter(StartPhase::Serving);
         context.metrics.ready_seconds.set(running.ready_in.as_secs_f64());
         let partitions = context.partitions.all().len();
         let cluster = &context.identity.cluster_id;
@@ -195,6 +203,10 @@ impl Running {
         issued.map_err(|error| TokenError::NotKept(error.to_string()))
     }
 
+    pub(crate) async fn failed(&self) -> String {
+        self.parts().logs.cluster.metadata.failed().await
+    }
+
     fn parts(&self) -> &Parts {
         self.parts.as_ref().expect("taken only by what consumes or drops the broker")
     }
@@ -204,12 +216,13 @@ impl Running {
         let began = Instant::now();
         let Parts { context, endpoint, socket, stop, logs, admin, kafka } =
             self.parts.take().expect("a broker is shut down once");
+        let budget = StopBudget::begin(context.config.drain);
         let connections = context.connections.count();
         tracing::info!(connections, "shutting down");
         // Leaders move away while everything still works: clients follow them.
-        logs.cluster.drain(&context.identity, context.config.drain).await;
+        logs.cluster.drain(budget).await;
         stop.request();
-        if timeout(context.config.drain, context.streams.idle()).await.is_err() {
+        if timeout(budget.answers(), context.streams.idle()).await.is_err() {
             tracing::warn!(
                 streams = context.streams.count(),
                 "some clients did not receive all their answers in time"
@@ -220,11 +233,12 @@ impl Running {
         }
         endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
         // Bounded: a client that is gone acknowledges nothing.
-        let _ = timeout(CLOSE_TIME_MAX, endpoint.wait_idle()).await;
+        let _ = timeout(budget.farewell(), endpoint.wait_idle()).await;
         drop(endpoint);
-        let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } = logs.close().await;
+        let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
+            logs.close(budget).await;
         if let Some(admin) = admin {
-            admin.close().await;
+            admin.close(budget.farewell()).await;
         }
         // It holds the metadata, and that the way to the other brokers.
         drop(context);
@@ -249,27 +263,17 @@ const SHUTTING_DOWN: &[u8] = b"the broker is shutting down";
 impl Drop for Running {
     /// Cuts clients off, and closes the logs on a thread: the runtime may be ending.
     fn drop(&mut self) {
-        let Some(Parts { endpoint, stop, logs, .. }) = self.parts.take() else { return };
+        let Some(Parts { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
+        let budget = StopBudget::begin(context.config.drain);
         stop.request();
         endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
         let close = move || {
             if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() {
-                drop(runtime.block_on(logs.close()));
+                drop(runtime.block_on(logs.close(budget)));
             }
         };
         if let Err(error) = threads::spawn("broker-close".to_owned(), close) {
             tracing::error!(%error, "a broker was dropped, and its logs cannot be closed");
-        }
-    }
-}
-
-impl Admin {
-    /// Answers what was asked, and gives the port back.
-    async fn close(self) {
-        let Admin { end, mut served } = self;
-        end.request();
-        if timeout(CLOSE_TIME_MAX, &mut served).await.is_err() {
-            served.abort();
         }
     }
 }
@@ -312,6 +316,7 @@ fn context(config: Config, logs: &Logs, metrics: Metrics, stopping: Stopping) ->
         stopping,
         gate: Arc::clone(&logs.cluster.gate),
         is_heard: logs.cluster.is_heard(),
+        cluster: logs.cluster.view.clone(),
         clock: logs.clock.clone(),
         certificates: Arc::clone(&logs.cluster.certificates),
         access,

@@ -18,8 +18,10 @@ use crate::identity::DataDirectory;
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::net::endpoint::HeldSocket;
+use crate::progress::{StartPhase, StartProgress};
 use crate::random::random;
 use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
+use crate::shutdown::StopBudget;
 use crate::tls::member::Member;
 
 /// Everything that has files open.
@@ -51,6 +53,7 @@ pub(super) struct Opening<'a> {
     pub(super) advertised: &'a HostPort,
     pub(super) kafka: Vec<KafkaAddress>,
     pub(super) metrics: &'a Metrics,
+    pub(super) progress: &'a StartProgress,
 }
 
 impl Opening<'_> {
@@ -82,6 +85,7 @@ impl Opening<'_> {
         })
         .await?;
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
+        self.progress.enter(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
         let shards = self.start_shards(clock.clone(), metadata, cluster.registration(), outgoing)?;
         let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
@@ -99,6 +103,7 @@ impl Opening<'_> {
             suspects: partitions.suspects(),
             ..self.registration()
         };
+        self.progress.enter(StartPhase::Registering);
         cluster.register(registration, &partitions, self.config.cluster.session).await?;
         cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
         cluster.keep_certificates(self.config, broker, certificate_names(self.config)).await;
@@ -136,9 +141,9 @@ impl Opening<'_> {
 }
 
 impl Logs {
-    pub(super) async fn close(self) -> ClosedLogs {
+    pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
-        let (is_clean, socket_for_brokers) = self.cluster.close().await;
+        let (is_clean, socket_for_brokers) = self.cluster.close(budget).await;
         ClosedLogs {
             partitions: closed.partitions,
             is_clean: is_clean && closed.clean == closed.partitions,

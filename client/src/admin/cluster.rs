@@ -1,6 +1,6 @@
 //! What operators ask: how the cluster is, who is to leave, what is to move, who may do what.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -8,6 +8,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, PartitionIndex};
 use tokio::time::timeout;
 
+use super::reports::{BrokerDetails, BrokerLoad, Finding, RebalancePlan};
 use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, other_answer};
 use crate::connection::Connection;
 use crate::error::Error;
@@ -60,6 +61,10 @@ pub struct ClusterReport {
     pub unwritable: Vec<UnwritableBroker>,
     /// The brokers whose wall clock is wrong.
     pub wrong_clocks: Vec<WrongClock>,
+    /// Version, disk, clock and certificates of each broker that answered; older versions report none.
+    pub details: Vec<BrokerDetails>,
+    /// Further conditions that an operator should know about.
+    pub findings: Vec<Finding>,
 }
 
 impl From<ClusterStatus> for ClusterReport {
@@ -240,7 +245,7 @@ impl Admin {
                 .collect::<Result<_, _>>()?,
         };
         let mut report = ClusterReport::from(status);
-        report.take_own(answered_by, answer);
+        report.take_own(answered_by, answer, SystemTime::now());
         self.ask_the_others(&mut report, answered_by).await;
         Ok(report)
     }
@@ -261,7 +266,7 @@ impl Admin {
                         let connection = self.client.metadata().broker(id).await.ok()?;
                         let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
                         match connection.rpc("cluster status", body).await.ok()? {
-                            response::Body::ClusterStatus(answer) => Some(answer),
+                            response::Body::ClusterStatus(answer) => Some((answer, SystemTime::now())),
                             _ => None,
                         }
                     };
@@ -278,7 +283,7 @@ impl Admin {
         answers.sort_by_key(|(id, _)| *id);
         for (id, answer) in answers {
             match answer {
-                Some(answer) => report.take_own(id, answer),
+                Some((answer, received)) => report.take_own(id, answer, received),
                 None => report.status.unasked.push(id),
             }
         }
@@ -309,15 +314,44 @@ impl Admin {
     /// # Errors
     /// If the principal is no administrator, the broker holds replicas, there is no such broker, or as every request.
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<(), Error> {
-        ask!(self, "remove broker", RemoveBroker, control::RemoveBrokerRequest { broker_id: broker.0 });
-        Ok(())
+        let body = request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: broker.0 });
+        let connection = self.other_than(broker).await?;
+        match connection.rpc("remove broker", body).await? {
+            response::Body::RemoveBroker(_) => Ok(()),
+            _ => Err(other_answer(&connection, "remove broker")),
+        }
+    }
+
+    /// A broker cannot remove itself, because the cluster cuts it off before it has the answer. If no other one is reached, it is
+    /// asked anyway and says so.
+    async fn other_than(&self, broker: BrokerId) -> Result<std::sync::Arc<Connection>, Error> {
+        let (cluster, first) =
+            ask!(self, "describe cluster", DescribeCluster, control::DescribeClusterRequest {});
+        for other in cluster.brokers {
+            if other.id != broker.0
+                && other.state() != control::BrokerState::Fenced
+                && let Ok(connection) = self.client.metadata().broker(BrokerId(other.id)).await
+            {
+                return Ok(connection);
+            }
+        }
+        Ok(first)
     }
 
     /// What would have to move for brokers to hold and lead equally much, those in `without` nothing. Changes nothing.
     ///
     /// # Errors
-    /// If the principal is no administrator, a broker does not exist, or as every request.
+    /// If the principal is no administrator, a broker does not exist, too few brokers would remain for a topic's replicas, or as
+    /// every request.
     pub async fn plan_rebalance(&self, without: &[BrokerId]) -> Result<Vec<PartitionMove>, Error> {
+        Ok(self.plan_rebalance_with_loads(without).await?.moves)
+    }
+
+    /// As [`Admin::plan_rebalance`], with each broker's load before and after.
+    ///
+    /// # Errors
+    /// As [`Admin::plan_rebalance`].
+    pub async fn plan_rebalance_with_loads(&self, without: &[BrokerId]) -> Result<RebalancePlan, Error> {
         let request = control::PlanRebalanceRequest { without: without.iter().map(|id| id.0).collect() };
         let (answer, _) = ask!(self, "plan rebalance", PlanRebalance, request);
         let ids = |ids: Vec<u32>| ids.into_iter().map(BrokerId).collect();
@@ -327,7 +361,10 @@ impl Admin {
             from: ids(planned.from),
             to: ids(planned.to),
         };
-        Ok(answer.moves.into_iter().map(planned).collect())
+        Ok(RebalancePlan {
+            moves: answer.moves.into_iter().map(planned).collect(),
+            loads: answer.loads.into_iter().map(BrokerLoad::new).collect(),
+        })
     }
 
     /// Gives a partition other replicas, the preferred leader first; `None` gives up a reassignment under way. Answers
@@ -416,7 +453,9 @@ impl Admin {
 }
 
 impl ClusterReport {
-    fn take_own(&mut self, broker: BrokerId, answer: control::ClusterStatusResponse) {
+    fn take_own(&mut self, broker: BrokerId, answer: control::ClusterStatusResponse, received: SystemTime) {
+        self.details.extend(answer.details.map(|details| BrokerDetails::new(broker, details, received)));
+        self.findings.extend(answer.findings.into_iter().map(|finding| Finding::new(broker, finding)));
         self.status.suspect_count += answer.suspect_count;
         self.status.suspects.extend(answer.suspects.into_iter().map(|suspect| SuspectReplica {
             broker,

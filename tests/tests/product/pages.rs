@@ -170,8 +170,12 @@ impl Scratch {
         let says = server.read_stderr();
         if words[1] == "broker" {
             let mut message = [0; 256];
-            let length = notified.recv(&mut message).with_context(|| server.failed(&says))?;
-            ensure!(message[..length].starts_with(b"READY=1"), "the service manager is told {message:?}");
+            // A slow start reports its progress first.
+            let began = std::time::Instant::now();
+            while !message.starts_with(b"READY=1") {
+                ensure!(began.elapsed() < READY_TIME_MAX, "the service manager is told {message:?}");
+                notified.recv(&mut message).with_context(|| server.failed(&says))?;
+            }
         } else {
             let ready = says.recv_timeout(READY_TIME_MAX).unwrap_or_default();
             ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failed(&says));

@@ -11,6 +11,7 @@ use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
 
+use super::details::{self, DetailsJson, FindingJson};
 use super::verdict::{Verdict, verdict};
 
 /// A broker to drain.
@@ -45,7 +46,11 @@ pub(super) async fn status(client: &Client, json: bool) -> Result<Exit, Failure>
                 true => palette.good(&verdict.text),
                 false => palette.bad(&verdict.text),
             };
-            output::print(&format!("{text}\n{}", page(&report, palette)))?;
+            output::print(&format!(
+                "{text}\n{}\n{}",
+                page(&report, palette),
+                details::page(&report, palette)
+            ))?;
         }
     }
     Ok(if verdict.is_well { Exit::Done } else { Exit::Failed })
@@ -233,6 +238,7 @@ struct StatusJson<'a> {
     suspect_replicas: Vec<SuspectJson<'a>>,
     /// Brokers whose replicas nobody could be asked about.
     not_asked: Vec<u32>,
+    findings: Vec<FindingJson<'a>>,
 }
 
 #[derive(Serialize)]
@@ -259,6 +265,8 @@ struct BrokerJson<'a> {
     cannot_write: Option<&'a str>,
     /// How far its wall clock is ahead of the other brokers' clocks (less than 0 if it is behind); null while it is right.
     clock_ahead_ms: Option<i64>,
+    /// Null if it did not answer, or runs an older version.
+    details: Option<DetailsJson<'a>>,
 }
 
 impl<'a> StatusJson<'a> {
@@ -279,6 +287,7 @@ impl<'a> StatusJson<'a> {
             replicas: status.replicas,
             cannot_write: why(status.broker.id),
             clock_ahead_ms: ahead_ms(status.broker.id),
+            details: details::of(report, status.broker.id).map(DetailsJson::from),
         };
         let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
         let suspect = |suspect: &'a SuspectReplica| SuspectJson {
@@ -305,6 +314,7 @@ impl<'a> StatusJson<'a> {
             suspect: status.suspect_count,
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
+            findings: report.findings.iter().map(FindingJson::from).collect(),
         }
     }
 }

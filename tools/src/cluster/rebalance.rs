@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quire_client::{BrokerId, Client, ErrorCode, PartitionDescription, PartitionMove};
+use quire_client::{
+    BrokerId, BrokerLoad, Client, ErrorCode, PartitionDescription, PartitionMove, RebalancePlan,
+};
 use serde::Serialize;
 
 use crate::bench::size;
@@ -43,13 +45,14 @@ pub struct RebalanceArgs {
 
 pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Failure> {
     let without: Vec<_> = args.without.iter().map(|id| BrokerId(*id)).collect();
-    let plan = client.admin().plan_rebalance(&without).await?;
+    let RebalancePlan { moves: plan, loads, .. } = client.admin().plan_rebalance_with_loads(&without).await?;
     if args.output.json {
         plan.iter().try_for_each(|planned| output::print_json(&MoveJson::from(planned)))?;
     } else if plan.is_empty() {
         output::print("balanced: nothing to move\n")?;
     } else {
         output::print(&plan_page(&plan, Palette::stdout()))?;
+        output::print(&loads_page(&loads, Palette::stdout()))?;
     }
     if args.execute {
         return execute(client, &plan, args).await;
@@ -200,6 +203,25 @@ fn plan_page(plan: &[PartitionMove], palette: Palette) -> String {
         counted(plan.len() as u64, "move"),
         thousands(copies)
     )
+}
+
+/// Empty for a broker of an older version, which reports no loads.
+fn loads_page(loads: &[BrokerLoad], palette: Palette) -> String {
+    if loads.is_empty() {
+        return String::new();
+    }
+    let mut table =
+        Table::new(&["BROKER", "REPLICAS", "AFTER", "SIZE", "AFTER"].map(|name| (name, Align::Right)));
+    for load in loads {
+        table.row(vec![
+            load.broker.to_string(),
+            thousands(load.replicas_before.into()),
+            thousands(load.replicas_after.into()),
+            output::bytes(load.bytes_before),
+            output::bytes(load.bytes_after),
+        ]);
+    }
+    format!("\n{}", table.render(palette))
 }
 
 #[derive(Serialize)]

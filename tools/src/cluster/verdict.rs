@@ -75,6 +75,7 @@ fn faults(report: &ClusterReport) -> Vec<String> {
             counted(status.suspect_count.into(), "replica")
         ));
     }
+    faults.extend(report.findings.iter().filter(|it| it.needs_action).map(|it| it.summary.clone()));
     faults
 }
 

@@ -26,7 +26,9 @@ fn a_broker_tells_the_service_manager_and_drains_on_sigterm() {
     socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout is allowed");
     let broker =
         home.spawn_with(&["broker", "--config", path(&config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
-    assert_eq!(told(&socket), "READY=1");
+    // A slow start reports its progress first.
+    let ready = std::iter::repeat_with(|| told(&socket)).find(|state| !state.starts_with("STATUS="));
+    assert_eq!(ready.as_deref(), Some("READY=1\nSTATUS=serving"));
     broker.signal(Signal::HUP);
     broker.signal(Signal::TERM);
     assert_eq!(told(&socket), "STOPPING=1");

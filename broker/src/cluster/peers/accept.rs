@@ -100,14 +100,14 @@ pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService
         };
         let (shared, service, config) = (Arc::clone(&shared), Arc::clone(&service), Arc::clone(config));
         runtime.spawn(async move {
-            let Some(connection) = shake_hands(incoming, config).await else { return };
+            let Some(connection) = shake_hands(&shared, incoming, config).await else { return };
             drop(handshake);
             serve(&shared, service, lane, connection).await;
         });
     }
 }
 
-async fn shake_hands(incoming: Incoming, config: Arc<ServerConfig>) -> Option<Connection> {
+async fn shake_hands(shared: &Shared, incoming: Incoming, config: Arc<ServerConfig>) -> Option<Connection> {
     let address = incoming.remote_address();
     let connecting = incoming.accept_with(config).ok()?;
     let why = match timeout(limits::PEER_MESSAGE_TIME_MAX, connecting).await {
@@ -115,7 +115,9 @@ async fn shake_hands(incoming: Incoming, config: Arc<ServerConfig>) -> Option<Co
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),
     };
-    tracing::info!(%address, why, "a broker's handshake failed");
+    if let Some(not_logged) = shared.handshake_log.admit() {
+        tracing::info!(%address, why, not_logged, "a broker's handshake failed");
+    }
     None
 }
 

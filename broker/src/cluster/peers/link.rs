@@ -4,21 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use quinn::{Connection, VarInt};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
 use quire_protocol::{BrokerId, limits, window};
-use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::lane::Lane;
-use super::{PeerError, Shared, message};
+use super::{PeerError, Shared, lookup, message};
+use crate::config::HostPort;
 use crate::random::random;
 use crate::tls::peers::{PeerIdentity, Revoked, broker_name};
-
-/// A name may stand for more addresses; so many are tried.
-const ADDRESSES_TRIED: usize = 4;
 
 /// Calling one broker in one lane.
 pub(super) struct Link {
@@ -91,7 +89,7 @@ impl Link {
             Lane::Data => shared.data.clone(),
         };
         runtime.spawn(async move {
-            let attempt = timeout(limits::PEER_CONNECT_TIME_MAX, link.connect(&shared)).await;
+            let attempt = timeout(limits::PEER_CONNECT_TIME_MAX, link.connect(&shared, failures > 0)).await;
             let next = match attempt.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
                 Ok(connection) => {
                     tracing::debug!(broker = link.broker.0, lane = ?link.lane, "connected to a broker");
@@ -110,19 +108,20 @@ impl Link {
         });
     }
 
-    async fn connect(&self, shared: &Shared) -> Result<Connection, String> {
-        let address = shared.address_of(self.broker).ok_or("its address is not known")?;
-        let found = lookup_host((address.host.as_str(), address.port));
-        let found = found.await.map_err(|error| format!("{address} cannot be looked up: {error}"))?;
-        let mut why = format!("{address} has no address that can be reached from {}", shared.address);
-        let family = |found: &SocketAddr| found.is_ipv4() == shared.address.is_ipv4();
-        for found in found.filter(family).take(ADDRESSES_TRIED) {
-            match self.connect_to(shared, found).await {
-                Ok(connection) => return Ok(connection),
-                Err(error) => why = format!("{found}: {error}"),
-            }
-        }
-        Err(why)
+    /// Tries all addresses side by side. The certificate shows which of them is this broker's.
+    async fn connect(&self, shared: &Shared, has_failed: bool) -> Result<Connection, String> {
+        let known = shared.address_of(self.broker).ok_or("its address is not known")?;
+        let mut names = if has_failed { shared.links().candidates.clone() } else { Vec::new() };
+        names.retain(|name| *name != known);
+        names.push(known);
+        let attempts = names.into_iter().map(|name| Box::pin(self.connect_by_name(shared, name)));
+        Ok(select_ok(attempts).await?.0)
+    }
+
+    async fn connect_by_name(&self, shared: &Shared, name: HostPort) -> Result<Connection, String> {
+        let found = lookup::resolve(&name, shared.address.ip()).await?;
+        let attempts = found.into_iter().map(|address| Box::pin(self.connect_to(shared, address)));
+        Ok(select_ok(attempts).await.map_err(|error| format!("{name}: {error}"))?.0)
     }
 
     async fn connect_to(&self, shared: &Shared, address: SocketAddr) -> Result<Connection, String> {
@@ -170,6 +169,13 @@ impl Link {
         match answer.version == PROTOCOL_VERSION {
             true => Ok(()),
             false => Err(format!("it speaks version {} of the protocol between brokers", answer.version)),
+        }
+    }
+
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        match &*self.phase.borrow() {
+            Phase::Connected(connection) if connection.close_reason().is_none() => Some(connection.rtt()),
+            _ => None,
         }
     }
 

@@ -285,3 +285,17 @@ async fn a_length_beyond_the_limit_is_refused_before_it_is_believed() {
     }
     assert_eq!(echo.served.load(Ordering::Relaxed), 0);
 }
+
+#[tokio::test]
+async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
+    let listen: SocketAddr = "[::ffff:127.0.0.1]:0".parse().expect("an address");
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return println!("skipped: an_ipv6_socket_reaches_a_broker_on_ipv4 (no IPv6 here)");
+    }
+    let cluster = Cluster::new();
+    let (called, ..) = cluster.pair();
+    let identity = cluster.identity(&broker_subject(BrokerId(3), &[]));
+    let caller = Peers::open(PeersOptions { listen, ..cluster.options(3, &identity) }).expect("it opens");
+    introduce(&caller, &called, 1);
+    assert_eq!(called_as(&caller).await, Ok(3));
+}

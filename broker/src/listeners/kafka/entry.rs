@@ -61,8 +61,9 @@ async fn run(
         entered = entering => entered.unwrap_or_else(|_| Err(Close::refused("the client did not log in in time"))),
         () = stopping.requested() => return Ok(()),
     };
-    if matches!(entered, Err(Close::Refused(_))) {
-        context.metrics.handshakes_failed.increment(1);
+    if let Err(Close::Refused(why)) = &entered {
+        context.metrics.handshake_failed(address, &format!("Kafka listener {}: {why}", listener.listen.name));
+        return Ok(());
     }
     let Entered { mut stream, login, host } = entered?;
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");

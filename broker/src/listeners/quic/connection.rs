@@ -76,8 +76,7 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     let login = match admit(&connection, &context).await {
         Ok(login) => login,
         Err(why) => {
-            tracing::warn!(%address, why, "refused a client");
-            context.metrics.handshakes_failed.increment(1);
+            context.metrics.handshake_failed(address, &why);
             connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
             return;
         }
@@ -115,8 +114,7 @@ async fn shake_hands(incoming: Incoming, context: &Context) -> Option<Connection
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),
     };
-    context.metrics.handshakes_failed.increment(1);
-    tracing::info!(%address, why, "a client's handshake failed");
+    context.metrics.handshake_failed(address, &why);
     None
 }
 

@@ -52,6 +52,7 @@ pub(super) async fn serve(
         Ok(()) | Err(End::Gone) => Ok(()),
         Err(End::Refused(error)) => {
             context.metrics.produce_refused.increment(1);
+            context.metrics.produce_errors.of(&error.code.name()).increment(1);
             Err(error)
         }
     }

@@ -21,13 +21,17 @@ use crate::net::endpoint::close_code;
 /// Serves one request.
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     let received = timeout(limits::MESSAGE_TIME_MAX, receive(session, recv)).await;
-    let outcome = match received.unwrap_or_else(|_| Err(message::too_slow("the request"))) {
+    let (kind, outcome) = match received.unwrap_or_else(|_| Err(message::too_slow("the request"))) {
         Ok(None) => return,
-        Ok(Some((request, _memory))) => answer(session, request).await,
-        Err(error) => Err(error),
+        Ok(Some((request, _memory))) => {
+            (control::kind(request.body.as_ref()), answer(session, request).await)
+        }
+        Err(error) => (control::kind(None), Err(error)),
     };
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
+    let code = outcome.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
+    metrics.responses.of(&(kind, code)).increment(1);
     if outcome.is_err() {
         metrics.requests_failed.increment(1);
     }

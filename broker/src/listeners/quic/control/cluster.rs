@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_engine::controller::image::{self, BrokerState};
+use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::rpc::control::{
     self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
     DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, ElectLeadersRequest,
@@ -13,7 +14,9 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{BrokerId, PartitionIndex};
 
 use super::values::{assignment, broker_ids};
+use crate::clock::Clock;
 use crate::error::RequestError;
+use crate::findings::Finding;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
@@ -33,8 +36,9 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     }
 }
 
-pub(super) fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestError> {
-    let Status { image, quorum, counts, suspects, cannot_write, clock_ahead_ms } = status::status(caller)?;
+pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestError> {
+    let Status { image, quorum, counts, suspects, cannot_write, clock_ahead_ms, disk, findings } =
+        status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
         let brokers: BTreeSet<_> = nodes.values().map(|broker| broker.0).collect();
         brokers.into_iter().collect()
@@ -47,6 +51,8 @@ pub(super) fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestEr
         partition: suspect.partition.0,
         why: suspect.why.clone(),
     });
+    let finding =
+        |Finding { summary, detail, needs_action }| control::Finding { summary, detail, needs_action };
     Ok(ClusterStatusResponse {
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         controller_id: quorum.leader.map(|(_, broker)| broker.0),
@@ -65,6 +71,8 @@ pub(super) fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestEr
         answered_by: caller.context.identity.broker.0,
         cannot_write: cannot_write.unwrap_or_default(),
         clock_ahead_ms,
+        details: Some(details(&caller.context, disk.unwrap_or_default())),
+        findings: findings.into_iter().map(finding).collect(),
     })
 }
 
@@ -95,13 +103,13 @@ pub(super) async fn remove(
     cluster::remove(caller, BrokerId(asked.broker_id)).await.map(|()| RemoveBrokerResponse {})
 }
 
-pub(super) fn plan(
+pub(super) async fn plan(
     caller: &Caller,
     asked: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse, RequestError> {
-    let planned = cluster::plan(caller, &asked.without.iter().copied().map(BrokerId).collect())?;
+    let planned = cluster::plan(caller, asked.without.iter().copied().map(BrokerId).collect()).await?;
     let image = caller.context.metadata.image();
-    let moves = planned.into_iter().filter_map(|planned| {
+    let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {
             topic: image.topic(planned.partition.topic)?.name.to_string(),
             partition: planned.partition.partition.0,
@@ -109,7 +117,16 @@ pub(super) fn plan(
             to: broker_ids(&planned.to),
         })
     });
-    Ok(PlanRebalanceResponse { moves: moves.collect() })
+    let loads = planned.before.iter().zip(planned.after.values()).map(|((broker, before), after)| {
+        control::BrokerLoad {
+            broker_id: broker.0,
+            replicas_before: before.replicas,
+            replicas_after: after.replicas,
+            bytes_before: before.bytes,
+            bytes_after: after.bytes,
+        }
+    });
+    Ok(PlanRebalanceResponse { moves: moves.collect(), loads: loads.collect() })
 }
 
 pub(super) async fn reassign(
@@ -128,6 +145,18 @@ pub(super) async fn elect(
     let topic = Some(asked.topic.as_str()).filter(|name| !name.is_empty());
     let elected = cluster::elect(caller, topic, asked.unclean_partition.map(PartitionIndex)).await?;
     Ok(ElectLeadersResponse { elected })
+}
+
+fn details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
+    let expiry = context.certificates.expiry();
+    control::BrokerDetails {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        disk_size_bytes: disk.size_bytes,
+        disk_free_bytes: disk.free_bytes,
+        wall_clock: context.clock.now().wall.0,
+        certificate_expires_at: expiry.broker.map_or(0, |end| end.0),
+        authority_expires_at: expiry.authority.map_or(0, |end| end.0),
+    }
 }
 
 fn broker_status(broker: &image::Broker, counts: BrokerCounts) -> BrokerStatus {

@@ -33,10 +33,10 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
             Answered::CreateJoinToken(cluster::create_token(caller, asked).await?)
         }
         Asked::ListOffsets(asked) => Answered::ListOffsets(offsets::list(caller, asked).await?),
-        Asked::ClusterStatus(_) => Answered::ClusterStatus(cluster::status(caller)?),
+        Asked::ClusterStatus(_) => Answered::ClusterStatus(cluster::status(caller).await?),
         Asked::DrainBroker(asked) => Answered::DrainBroker(cluster::drain(caller, asked).await?),
         Asked::RemoveBroker(asked) => Answered::RemoveBroker(cluster::remove(caller, asked).await?),
-        Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked)?),
+        Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked).await?),
         Asked::Reassign(asked) => Answered::Reassign(cluster::reassign(caller, asked).await?),
         Asked::ElectLeaders(asked) => Answered::ElectLeaders(cluster::elect(caller, asked).await?),
         Asked::ChangeAcl(asked) => Answered::ChangeAcl(acl::change(caller, asked).await?),
@@ -60,4 +60,43 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
             producer_epoch: 0,
         }),
     })
+}
+
+/// The name of a request in metrics.
+pub(super) fn kind(asked: Option<&Asked>) -> &'static str {
+    let Some(asked) = asked else { return "unknown" };
+    match asked {
+        Asked::Hello(_) => "hello",
+        Asked::DescribeCluster(_) => "describe_cluster",
+        Asked::ListTopics(_) => "list_topics",
+        Asked::DescribeTopics(_) => "describe_topics",
+        Asked::CreateTopic(_) => "create_topic",
+        Asked::AlterTopic(_) => "alter_topic",
+        Asked::TopicDefaults(_) => "topic_defaults",
+        Asked::DeleteTopic(_) => "delete_topic",
+        Asked::TrimTopic(_) => "trim_topic",
+        Asked::CreateJoinToken(_) => "create_join_token",
+        Asked::ListOffsets(_) => "list_offsets",
+        Asked::ClusterStatus(_) => "cluster_status",
+        Asked::DrainBroker(_) => "drain_broker",
+        Asked::RemoveBroker(_) => "remove_broker",
+        Asked::PlanRebalance(_) => "plan_rebalance",
+        Asked::Reassign(_) => "reassign",
+        Asked::ElectLeaders(_) => "elect_leaders",
+        Asked::ChangeAcl(_) => "change_acl",
+        Asked::CertifyUser(_) => "certify_user",
+        Asked::ChangeUser(_) => "change_user",
+        Asked::ListUsers(_) => "list_users",
+        Asked::Authority(_) => "authority",
+        Asked::ListAcls(_) => "list_acls",
+        Asked::FindCoordinator(_) => "find_coordinator",
+        Asked::GroupHeartbeat(_) => "group_heartbeat",
+        Asked::CommitOffsets(_) => "commit_offsets",
+        Asked::FetchOffsets(_) => "fetch_offsets",
+        Asked::ListGroups(_) => "list_groups",
+        Asked::DescribeGroup(_) => "describe_group",
+        Asked::ResetOffsets(_) => "reset_offsets",
+        Asked::DeleteGroup(_) => "delete_group",
+        Asked::InitProducer(_) => "init_producer",
+    }
 }

@@ -1,0 +1,64 @@
+//! A broker that stops hands over its leaderships, then the controller's role, and closes the metadata log.
+
+use quire_engine::controller::Request;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Cluster, joined};
+use crate::metadata_log::Metadata;
+use crate::net::endpoint::HeldSocket;
+use crate::shutdown::StopBudget;
+
+impl Cluster {
+    /// Moves leaderships to other brokers, as far as they can take them in time.
+    pub(crate) async fn drain(&self, budget: StopBudget) {
+        let is_alone = self.metadata.image().brokers().filter(|broker| broker.is_active()).count() < 2;
+        if is_alone || self.view.is_removed() || self.metadata.quorum().has_failed {
+            return;
+        }
+        tokio::select! {
+            () = self.heartbeat.drain() => {}
+            () = sleep(budget.handover()) => tracing::warn!("some leaderships were not handed over in time"),
+            () = self.controller_lost() => return tracing::warn!("leaderships stay here: no controller answers"),
+        }
+        let Some(epoch) = *self.registration.epoch.borrow() else { return };
+        // Leaves every in-sync set, or commits would wait for this broker until its session ends.
+        let goodbye = Request::FenceBroker { broker: self.view.broker, epoch };
+        match timeout(budget.farewell(), self.metadata.propose(goodbye)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::info!(%error, "the controller rejected the notice of this shutdown"),
+            Err(_) => tracing::info!("the controller did not answer the notice of this shutdown in time"),
+        }
+    }
+
+    /// Closes the metadata log and the connections to other brokers. Returns whether the log was closed cleanly, and the socket to
+    /// wait for.
+    pub(crate) async fn close(self, budget: StopBudget) -> (bool, Option<HeldSocket>) {
+        let Cluster { metadata, peers, tasks, control, .. } = self;
+        tasks.iter().for_each(JoinHandle::abort);
+        let closing = control.handle().spawn(async move {
+            metadata.resign(budget.farewell()).await;
+            metadata.close().await
+        });
+        let closed = joined(closing).await;
+        if let Err(error) = &closed {
+            tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
+        }
+        let _ = timeout(budget.farewell(), peers.close()).await;
+        let socket = peers.take_socket();
+        drop((peers, control));
+        (closed.is_ok(), socket)
+    }
+
+    /// Returns once no controller has answered for longer than an election takes.
+    async fn controller_lost(&self) {
+        let (election, is_heard) = (self.metadata.timing().election_max, self.is_heard());
+        let mut last_seen = Instant::now();
+        while last_seen.elapsed() < 2 * election {
+            sleep(election / 4).await;
+            if *is_heard.borrow() {
+                last_seen = Instant::now();
+            }
+        }
+    }
+}

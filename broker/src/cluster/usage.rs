@@ -1,0 +1,60 @@
+//! Brokers report their disk usage to the one that plans moves of replicas.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::controller::Image;
+use quire_engine::controller::usage::{DiskSpace, Usage};
+use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
+use quire_protocol::{PartitionIndex, TopicId, TopicPartition, limits};
+
+use super::peers::Peers;
+use crate::process;
+use crate::shard::Partitions;
+use crate::threads::blocking;
+
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// No log is larger, and sums of such sizes do not overflow.
+const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
+
+/// Asks all brokers that are not fenced. Those that do not answer, or run an older version, are left out.
+pub(super) async fn collect(peers: &Peers, image: &Image) -> Usage {
+    let ask = |broker| async move {
+        (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), ANSWER_TIME_MAX).await)
+    };
+    let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
+    let mut usage = Usage::default();
+    for (broker, answer) in join_all(brokers.into_iter().map(ask)).await {
+        let Ok(response::Body::Usage(answer)) = answer else { continue };
+        usage.disks.insert(
+            broker,
+            DiskSpace { size_bytes: answer.disk_size_bytes, free_bytes: answer.disk_free_bytes },
+        );
+        for replica in answer.replicas {
+            let Some(topic) = TopicId::from_slice(&replica.topic_id) else { continue };
+            let id = TopicPartition { topic, partition: PartitionIndex(replica.partition) };
+            let largest = usage.partitions.entry(id).or_default();
+            *largest = replica.bytes.clamp(*largest, LOG_BYTES_MAX);
+        }
+    }
+    usage
+}
+
+/// This broker's answer.
+pub(super) async fn report(data_dir: PathBuf, partitions: Option<Partitions>) -> UsageResponse {
+    blocking(move || {
+        let disk = process::disk_space(&data_dir).unwrap_or_default();
+        let replicas = partitions.iter().flat_map(Partitions::all).map(|replica| ReplicaSize {
+            topic_id: replica.id().topic.0.to_vec().into(),
+            partition: replica.id().partition.0,
+            bytes: replica.reader().size_bytes(),
+        });
+        UsageResponse {
+            disk_size_bytes: disk.size_bytes,
+            disk_free_bytes: disk.free_bytes,
+            replicas: replicas.collect(),
+        }
+    })
+    .await
+}

@@ -1,0 +1,70 @@
+//! The cluster as this broker sees it, beyond the metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_engine::controller::usage::Usage;
+use quire_protocol::BrokerId;
+
+use super::heartbeat::HeartbeatHandle;
+use super::peers::Peers;
+use super::usage;
+use crate::controller::raft::RaftMetadata;
+use crate::findings::{Check, Finding, Findings};
+use crate::metadata_log::Metadata;
+
+const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterView {
+    pub(crate) findings: Findings,
+    pub(super) broker: BrokerId,
+    pub(super) metadata: RaftMetadata,
+    pub(super) peers: Peers,
+    pub(super) heartbeat: HeartbeatHandle,
+}
+
+impl ClusterView {
+    /// Whether this broker is the active controller, and a majority follows it.
+    pub(crate) fn is_controller(&self) -> bool {
+        self.metadata.quorum().is_leader() && self.metadata.has_quorum()
+    }
+
+    /// Whether this broker was removed. The record of that may never reach it.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
+    }
+
+    /// Asks the brokers for their disk usage.
+    pub(crate) async fn usage(&self) -> Usage {
+        usage::collect(&self.peers, &self.metadata.image()).await
+    }
+
+    /// To each broker that this one calls.
+    pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
+        self.peers.round_trips()
+    }
+
+    /// Reports round trips that exceed `limit` in two checks in a row.
+    pub(super) async fn check_round_trips(self, limit: Duration) {
+        let mut slow_before = BTreeSet::new();
+        loop {
+            tokio::time::sleep(ROUND_TRIP_CHECK_INTERVAL).await;
+            let mut slow = self.round_trips();
+            slow.retain(|_, time| *time > limit);
+            let lasting = slow.iter().filter(|(other, _)| slow_before.contains(*other));
+            let findings = lasting.map(|(other, time)| Finding {
+                summary: format!("round trips from broker {} to broker {other} are too slow", self.broker),
+                detail: format!(
+                    "they take {} ms, and cluster.round_trip_ms_max is {}; raise it on all brokers, or the controller may lose its quorum",
+                    time.as_millis(),
+                    limit.as_millis()
+                ),
+                needs_action: false,
+            });
+            self.findings.report(Check::RoundTrips, findings.collect());
+            slow_before = slow.into_keys().collect();
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Conditions that an operator should know about. Each is logged when it begins and when it ends, and shown by
+//! `quire cluster status` in between.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// One condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Finding {
+    /// A short sentence that stays the same while the condition lasts.
+    pub(crate) summary: String,
+    /// Current figures, and what to do.
+    pub(crate) detail: String,
+    /// The cluster is harmed unless a person acts.
+    pub(crate) needs_action: bool,
+}
+
+/// Which check made a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    Rebuild,
+    Resources,
+    RoundTrips,
+}
+
+/// The current findings of one broker. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Findings(Arc<Mutex<BTreeMap<Check, Vec<Finding>>>>);
+
+/// Shows a duration in one unit: `29 minutes`.
+pub(crate) struct Roughly(pub(crate) Duration);
+
+impl Findings {
+    /// Replaces the findings of one check.
+    pub(crate) fn report(&self, check: Check, now: Vec<Finding>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = all.entry(check).or_default();
+        for Finding { summary, .. } in only_in(before, &now) {
+            tracing::info!("no longer reported: {summary}");
+        }
+        for Finding { summary, detail, needs_action } in only_in(&now, before) {
+            match needs_action {
+                true => tracing::error!("{summary}: {detail}"),
+                false => tracing::warn!("{summary}: {detail}"),
+            }
+        }
+        *before = now;
+    }
+
+    pub(crate) fn all(&self) -> Vec<Finding> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().cloned().collect()
+    }
+}
+
+fn only_in<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {
+    these.iter().filter(|finding| others.iter().all(|other| other.summary != finding.summary))
+}
+
+impl fmt::Display for Roughly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [(u64, &str); 3] = [(24 * 3600, "days"), (3600, "hours"), (60, "minutes")];
+        let seconds = self.0.as_secs();
+        let (unit, name) = UNITS.into_iter().find(|(unit, _)| seconds >= 2 * unit).unwrap_or((1, "seconds"));
+        write!(f, "{} {name}", seconds / unit)
+    }
+}

@@ -1,0 +1,127 @@
+//! Checks of the things that run out slowly: disk space, segments and certificates.
+
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::controller::usage::DiskSpace;
+use quire_protocol::{BrokerId, Timestamp, limits};
+
+use super::context::Context;
+use crate::clock::Clock;
+use crate::findings::{Check, Finding, Roughly};
+use crate::process;
+use crate::threads::blocking;
+
+const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Most users that a finding names.
+const USERS_NAMED: usize = 5;
+
+/// The file system of the data directory.
+pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
+    let dir = context.config.data_dir.clone();
+    blocking(move || process::disk_space(&dir)).await
+}
+
+/// Brings this broker's findings up to date. The controller also reports for the whole cluster.
+pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
+    let (broker, image, now) = (context.identity.broker, context.metadata.image(), context.clock.now().wall);
+    let expiry = context.certificates.expiry();
+    let longest = context.partitions.all().iter().map(|it| (it.reader().segment_count(), it.id())).max();
+    let mut findings = vec![
+        disk.and_then(|disk| disk_finding(broker, disk)),
+        longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
+        expiry.broker.and_then(|end| expiring(now, end)).map(|when| Finding {
+            summary: format!("the certificate of broker {broker} was not renewed"),
+            detail: format!(
+                "it {when}; replace tls.certificate if that is set, or else see the broker's log"
+            ),
+            needs_action: true,
+        }),
+    ];
+    if context.cluster.is_controller() {
+        findings.push(expiry.authority.and_then(|end| expiring(now, end)).map(|when| Finding {
+            summary: "the cluster's certificate authority must be rotated".to_owned(),
+            detail: format!("it {when}; see 'quire cluster authority show'"),
+            needs_action: true,
+        }));
+        findings.push(users_finding(now, user_expiries(&image)));
+    }
+    context.cluster.findings.report(Check::Resources, findings.into_iter().flatten().collect());
+}
+
+/// When the certificates of users expire. Users with a password are left out, because they may never use theirs.
+pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
+    let users = image.logins().users().filter(|user| user.password.is_none());
+    users.filter_map(|user| Some((user.expires_at?, &*user.name))).collect()
+}
+
+fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
+    (disk.spare_bytes() == 0).then(|| Finding {
+        summary: format!("the disk of broker {broker} is more than 90% full"),
+        detail: format!(
+            "{} MB are free; lower retention, or add space or a broker",
+            disk.free_bytes / 1_000_000
+        ),
+        needs_action: false,
+    })
+}
+
+fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
+    (segments >= limits::SEGMENTS_MAX / 4 * 3).then(|| Finding {
+        summary: format!("{partition} is running out of segments"),
+        detail: format!(
+            "it has {segments} and takes no records at {}; raise the topic's segment.bytes, and lower its retention or trim it",
+            limits::SEGMENTS_MAX
+        ),
+        needs_action: true,
+    })
+}
+
+/// Only a warning, because a user that has not renewed may no longer be in use.
+fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Finding> {
+    users.sort_unstable_by_key(|(end, name)| (*end <= now, *end, *name));
+    let due: Vec<_> =
+        users.iter().filter_map(|(end, name)| Some(format!("{name} {}", expiring(now, *end)?))).collect();
+    let (named, others) = due.split_at(due.len().min(USERS_NAMED));
+    let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+    (!due.is_empty()).then(|| Finding {
+        summary: "certificates of users need renewal".to_owned(),
+        detail: format!("{}{more}; see 'quire user list'", named.join(", ")),
+        needs_action: false,
+    })
+}
+
+fn expiring(now: Timestamp, end: Timestamp) -> Option<String> {
+    match u64::try_from(end.0.saturating_sub(now.0)).map(Duration::from_millis) {
+        Ok(left) => (left <= EXPIRY_NOTICE).then(|| format!("expires in {}", Roughly(left))),
+        Err(_) => Some("has expired".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_reported_well_before_they_are_reached() {
+        let is_reported =
+            |free_bytes| disk_finding(BrokerId(1), DiskSpace { size_bytes: 100, free_bytes }).is_some();
+        assert_eq!([11, 9].map(is_reported), [false, true]);
+        assert_eq!(segments_finding("orders-0", 49_151), None);
+        let finding = segments_finding("orders-0", 49_152).expect("three quarters");
+        assert!(
+            finding.needs_action && finding.detail.starts_with("it has 49152 and takes no records at 65536")
+        );
+    }
+
+    #[test]
+    fn users_are_named_from_thirty_days_before_they_expire() {
+        let day = |number: i64| Timestamp(number * 24 * 3_600_000);
+        let users = vec![(day(131), "later"), (day(130), "billing"), (day(99), "old"), (day(103), "audit")];
+        assert_eq!(users_finding(day(0), users.clone()), None);
+        assert_eq!(
+            users_finding(day(100), users).expect("three are due").detail,
+            "audit expires in 3 days, billing expires in 30 days, old has expired; see 'quire user list'"
+        );
+    }
+}

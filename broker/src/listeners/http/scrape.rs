@@ -1,0 +1,296 @@
+//! `/metrics`: the counters, and the state that is looked up for each scrape.
+//!
+//! Each broker reports what it has first hand: its replicas, the groups that it coordinates, and, while it is the active controller,
+//! the state of the cluster. The rules in `config/monitoring` join these, for example into a group's lag.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quire_engine::controller::Image;
+use quire_engine::controller::image::{Partition, Topic};
+use quire_engine::group::description::GroupSummary;
+use quire_engine::group::request::FetchOffsets;
+use quire_engine::group::{Request, Response};
+use quire_protocol::{Offset, TopicPartition, limits};
+use quire_storage::LogReader;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::clock::Clock;
+use crate::handlers::context::Context;
+use crate::handlers::resources::user_expiries;
+use crate::metrics::Page;
+use crate::process;
+use crate::shard::PartitionState;
+use crate::threads::blocking;
+
+/// Coordinators that cannot answer must not hold back the metrics that show why.
+const GROUPS_TIME_MAX: Duration = Duration::from_secs(1);
+const GROUPS_AT_ONCE: usize = 8;
+
+/// A group and its committed offsets.
+type Group = (GroupSummary, Vec<(TopicPartition, Offset)>);
+
+pub(super) async fn scrape(context: Arc<Context>) -> Page {
+    let coordinated = coordinated(&context).await;
+    blocking(move || {
+        let image = context.metadata.image();
+        observe(&context);
+        let mut page = Page::after(context.metrics.render());
+        broker(&mut page, &context);
+        resources(&mut page, &context);
+        traffic(&mut page, &context, &image);
+        replicas(&mut page, &context, &image);
+        groups(&mut page, &coordinated, &image);
+        if context.cluster.is_controller() {
+            members(&mut page, &context, &image);
+            troubled_partitions(&mut page, &image);
+        }
+        page
+    })
+    .await
+}
+
+/// Sets the gauges that are looked up rather than counted.
+fn observe(context: &Context) {
+    let partitions = context.partitions.all();
+    let states = context.partitions.states();
+    let count = |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|state| is_meant(state)).count();
+    let impaired = count(|state| !matches!(state, PartitionState::Online | PartitionState::Opening));
+    let corrupt =
+        count(|state| matches!(state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. }));
+    let bytes: u64 = partitions.iter().map(|partition| partition.reader().size_bytes()).sum();
+    let metrics = &context.metrics;
+    metrics.partitions.set(partitions.len() as f64);
+    metrics.partitions_impaired.set(impaired as f64);
+    metrics.partitions_corrupt.set(corrupt as f64);
+    metrics.log_bytes.set(bytes as f64);
+    metrics.shard_queue_events.set(context.partitions.queued() as f64);
+    metrics.streams.set(context.streams.count() as f64);
+    metrics.connections.set(context.connections.count() as f64);
+    metrics.process_cpu_seconds.set(process::cpu_seconds());
+    metrics.cannot_write.set(f64::from(u8::from(context.partitions.health().trouble().is_some())));
+    metrics.clock_wrong_by_seconds.set(context.clock.wrong_by_ms().unwrap_or(0) as f64 / 1000.0);
+    if let Some(memory) = process::memory() {
+        metrics.process_memory.set(memory.resident as f64);
+        metrics.process_anonymous_memory.set(memory.anonymous as f64);
+    }
+    metrics.produce_memory_free.set(context.memory.produce.available_permits() as f64);
+}
+
+fn broker(page: &mut Page, context: &Context) {
+    page.family("quire_broker_info", "1, with the broker's identity in the labels.").add(
+        &[
+            ("broker", &context.identity.broker),
+            ("cluster_id", &context.identity.cluster_id),
+            ("rack", &context.config.rack),
+            ("version", &env!("CARGO_PKG_VERSION")),
+        ],
+        1,
+    );
+    let now = context.clock.now().wall.0 as f64 / 1000.0;
+    page.single("quire_time_seconds", "The broker's wall clock, since 1970.", now);
+    let help = "1 if this broker is the active controller and has a quorum.";
+    page.single("quire_controller_active", help, u8::from(context.cluster.is_controller()));
+    page.single(
+        "quire_controller_term",
+        "The election term of the metadata log.",
+        context.metadata.quorum().term,
+    );
+    let mut family = page.family("quire_peer_round_trip_seconds", "Smoothed round trip to another broker.");
+    for (peer, time) in context.cluster.round_trips() {
+        family.add(&[("peer", &peer)], time.as_secs_f64());
+    }
+    let limit = context.config.additions().round_trip_max.as_secs_f64();
+    page.single("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
+    let expiry = context.certificates.expiry();
+    let mut family =
+        page.family("quire_certificate_expiry_seconds", "When a certificate expires, since 1970.");
+    for (certificate, end) in [("broker", expiry.broker), ("authority", expiry.authority)] {
+        if let Some(end) = end {
+            family.add(&[("certificate", &certificate)], end.0 / 1000);
+        }
+    }
+}
+
+fn resources(page: &mut Page, context: &Context) {
+    if let Some(disk) = process::disk_space(&context.config.data_dir) {
+        page.single("quire_disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes);
+        page.single("quire_disk_free_bytes", "Space that the broker can still use there.", disk.free_bytes);
+    }
+    if let Some((open, limit)) = process::open_files() {
+        page.single("quire_process_open_files", "File descriptors in use.", open);
+        page.single("quire_process_open_files_limit", "File descriptors that the process may use.", limit);
+    }
+    let mut family = page.family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
+    for (shard, seconds) in process::thread_seconds("shard-") {
+        family.add(&[("shard", &shard)], seconds);
+    }
+    let budgets = [
+        ("produce", context.config.memory.produce_bytes, &context.memory.produce),
+        ("cold_read", context.config.memory.cold_read_bytes, &context.memory.cold_read),
+        ("control", limits::RPC_MEMORY_BYTES, &context.memory.rpc),
+    ];
+    let mut family = page.family("quire_memory_budget_bytes", "Size of a memory budget.");
+    for (budget, size, _) in budgets {
+        family.add(&[("budget", &budget)], size);
+    }
+    let mut family = page.family("quire_memory_used_bytes", "The part of a memory budget that is in use.");
+    for (budget, size, free) in budgets {
+        family.add(&[("budget", &budget)], size.saturating_sub(free.available_permits()));
+    }
+}
+
+fn traffic(page: &mut Page, context: &Context, image: &Image) {
+    let metrics = &context.metrics;
+    for (name, help, counters) in [
+        (
+            "quire_topic_produce_bytes_total",
+            "Bytes of batches received for a topic.",
+            &metrics.topic_produce_bytes,
+        ),
+        (
+            "quire_topic_consume_bytes_total",
+            "Bytes of a topic read for consumers.",
+            &metrics.topic_consume_bytes,
+        ),
+    ] {
+        let mut family = page.family(name, help);
+        for (topic, bytes) in
+            counters.values().into_iter().filter_map(|(id, bytes)| Some((image.topic(id)?, bytes)))
+        {
+            family.add(&[("topic", &topic.name)], bytes);
+        }
+    }
+    let mut family =
+        page.family("quire_principal_produce_bytes_total", "Bytes of batches received from a user.");
+    for (principal, bytes) in metrics.principal_produce_bytes.values() {
+        family.add(&[("principal", &principal)], bytes);
+    }
+    let help = "Native control requests answered, by kind and error code; OK without an error.";
+    let mut family = page.family("quire_responses_total", help);
+    for ((kind, code), count) in metrics.responses.values() {
+        family.add(&[("kind", &kind), ("code", &code)], count);
+    }
+    let mut family = page
+        .family("quire_produce_errors_total", "Native produce streams ended with an error, by error code.");
+    for (code, count) in metrics.produce_errors.values() {
+        family.add(&[("code", &code)], count);
+    }
+}
+
+fn replicas(page: &mut Page, context: &Context, image: &Image) {
+    let all = context.partitions.all();
+    let mut named: Vec<_> = all
+        .iter()
+        .filter_map(|it| Some((&image.topic(it.id().topic)?.name, it.id().partition, it.reader())))
+        .collect();
+    // The same series are left out in each scrape.
+    named.sort_unstable_by_key(|(topic, partition, _)| (*topic, *partition));
+    let mut each = |name, help, value: fn(&LogReader) -> u64| {
+        let mut family = page.family(name, help);
+        for (topic, partition, log) in &named {
+            family.add(&[("topic", topic), ("partition", partition)], value(log));
+        }
+    };
+    each("quire_replica_start_offset", "A replica's log start offset.", |log| log.log_start().0);
+    each("quire_replica_high_watermark", "A replica's high watermark.", |log| log.high_watermark().0);
+    each("quire_replica_end_offset", "A replica's log end offset.", |log| log.end_offset().0);
+    each("quire_replica_bytes", "A replica's size.", LogReader::size_bytes);
+    let most = all.iter().map(|replica| replica.reader().segment_count()).max().unwrap_or(0);
+    page.single("quire_log_segments_max", "Segments of the replica that has most.", most);
+    page.single(
+        "quire_log_segments_limit",
+        "Segments at which a replica takes no more records.",
+        limits::SEGMENTS_MAX,
+    );
+}
+
+/// The groups of this broker's coordinators, as far as they answer in time.
+async fn coordinated(context: &Context) -> Vec<Group> {
+    let deadline = Instant::now() + GROUPS_TIME_MAX;
+    let (lists, _) =
+        timeout_at(deadline, context.coordinators.ask_all(&Request::List)).await.unwrap_or_default();
+    let mut summaries = Vec::new();
+    for list in lists {
+        if let Response::Groups(groups) = list {
+            summaries.extend(groups);
+        }
+    }
+    summaries.sort_unstable_by(|a, b| a.group.cmp(&b.group));
+    summaries.truncate(limits::METRIC_SERIES_MAX + 1);
+    let fetched = stream::iter(summaries).map(|summary| with_offsets(context, summary));
+    fetched.buffered(GROUPS_AT_ONCE).take_until(sleep_until(deadline)).collect().await
+}
+
+async fn with_offsets(context: &Context, summary: GroupSummary) -> Group {
+    let request = Request::FetchOffsets(FetchOffsets { group: Arc::clone(&summary.group), partitions: None });
+    match context.coordinators.ask(&summary.group, request).await {
+        Ok(Response::Offsets(offsets)) => {
+            (summary, offsets.iter().map(|(id, it)| (*id, it.offset)).collect())
+        }
+        _ => (summary, Vec::new()),
+    }
+}
+
+fn groups(page: &mut Page, groups: &[Group], image: &Image) {
+    let mut family = page.family("quire_group_members", "Members of a group.");
+    for (summary, _) in groups {
+        family.add(&[("group", &summary.group)], summary.members);
+    }
+    let mut family =
+        page.family("quire_group_committed_offset", "The next offset that a group will process.");
+    for (summary, offsets) in groups {
+        for (id, offset) in offsets {
+            let Some(topic) = image.topic(id.topic) else { continue };
+            family.add(
+                &[("group", &summary.group), ("topic", &topic.name), ("partition", &id.partition)],
+                offset.0,
+            );
+        }
+    }
+}
+
+fn members(page: &mut Page, context: &Context, image: &Image) {
+    let mut family = page.family("quire_broker_fenced", "1 if the controller has fenced a broker.");
+    for broker in image.brokers() {
+        family.add(&[("broker", &broker.id)], u8::from(!broker.is_active()));
+    }
+    let voters = context.metadata.quorum().voters;
+    let mut family = page.family("quire_broker_voter", "1 if a broker votes in the metadata quorum.");
+    for broker in image.brokers() {
+        family.add(&[("broker", &broker.id)], u8::from(voters.contains_key(&broker.node)));
+    }
+    let mut family =
+        page.family("quire_user_expiry_seconds", "When a user's certificate expires, since 1970.");
+    for (end, user) in user_expiries(image) {
+        family.add(&[("principal", &user)], end.0 / 1000);
+    }
+}
+
+fn troubled_partitions(page: &mut Page, image: &Image) {
+    type IsIn = fn(&Topic, &Partition) -> bool;
+    // The worst first, because the last series may be left out.
+    const STATES: [(&str, IsIn); 4] = [
+        ("offline", |_, partition| partition.leader.is_none()),
+        ("below_min_in_sync", |topic, it| {
+            it.leader.is_some() && it.in_sync.len() < topic.config.min_insync_replicas as usize
+        }),
+        // A replica that is being added is not missing.
+        ("under_replicated", |_, it| it.in_sync.len() + it.adding.len() < it.replicas.len()),
+        ("reassigning", |_, partition| partition.is_reassigning()),
+    ];
+    let all =
+        || image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
+    let mut family = page.family("quire_cluster_partitions", "Partitions of the cluster in a state.");
+    for (state, is_in) in STATES {
+        family.add(&[("state", &state)], all().filter(|(topic, partition)| is_in(topic, partition)).count());
+    }
+    let mut family = page
+        .family("quire_partition_state", "1 for each state that a partition is in; healthy ones have none.");
+    for (state, is_in) in STATES {
+        for (topic, partition) in all().filter(|(topic, partition)| is_in(topic, partition)) {
+            family.add(&[("topic", &topic.name), ("partition", &partition.index), ("state", &state)], 1);
+        }
+    }
+}

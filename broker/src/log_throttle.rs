@@ -1,0 +1,40 @@
+//! Limits a log line that others can cause at any rate to one a minute.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// When one kind of line was last logged, and how many were left out since.
+#[derive(Debug, Default)]
+pub(crate) struct LogThrottle(Mutex<(Option<Instant>, u64)>);
+
+impl LogThrottle {
+    /// If the line is to be logged, returns how many were left out before it.
+    pub(crate) fn admit(&self) -> Option<u64> {
+        self.admit_at(Instant::now())
+    }
+
+    fn admit_at(&self, now: Instant) -> Option<u64> {
+        let (logged_at, left_out) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_some_and(|at| now < at + INTERVAL) {
+            *left_out += 1;
+            return None;
+        }
+        *logged_at = Some(now);
+        Some(std::mem::take(left_out))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_a_minute_counts_the_others() {
+        let (throttle, start) = (LogThrottle::default(), Instant::now());
+        let admitted =
+            [0, 1, 59, 60, 200].map(|second| throttle.admit_at(start + Duration::from_secs(second)));
+        assert_eq!(admitted, [Some(0), None, None, Some(2), Some(0)]);
+    }
+}

@@ -1,0 +1,61 @@
+//! Counters by topic, principal or error code, bounded in number.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use metrics::Counter;
+use quire_protocol::limits;
+
+/// A counter for each key.
+#[derive(Debug)]
+pub(crate) struct Keyed<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
+
+impl<K: Ord + Clone> Keyed<K> {
+    pub(super) fn new() -> Keyed<K> {
+        Keyed(RwLock::default())
+    }
+
+    /// The key's counter; keep it where it is used often. Keys beyond the limit are not counted, except one, which shows as a
+    /// dropped series.
+    pub(crate) fn of<Q>(&self, key: &Q) -> Counter
+    where
+        K: Borrow<Q>,
+        Q: Ord + ToOwned<Owned = K> + ?Sized,
+    {
+        if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+            return Counter::from_arc(Arc::clone(known));
+        }
+        let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        match counters.len() > limits::METRIC_SERIES_MAX {
+            true => Counter::noop(),
+            false => Counter::from_arc(Arc::clone(counters.entry(key.to_owned()).or_default())),
+        }
+    }
+
+    /// Forgets the keys that no longer exist.
+    pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|key, _| exists(key));
+    }
+
+    pub(crate) fn values(&self) -> Vec<(K, u64)> {
+        let counters = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        counters.iter().map(|(key, count)| (key.clone(), count.load(Ordering::Relaxed))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_bounded_and_forgotten_ones_make_room() {
+        let keyed = Keyed::<usize>::new();
+        (0..2 * limits::METRIC_SERIES_MAX).chain([0]).for_each(|key| keyed.of(&key).increment(1));
+        assert_eq!(keyed.values().len(), limits::METRIC_SERIES_MAX + 1);
+        keyed.retain(|key| *key == 0);
+        keyed.of(&usize::MAX).increment(5);
+        assert_eq!(keyed.values(), [(0, 2), (usize::MAX, 5)]);
+    }
+}

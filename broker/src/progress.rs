@@ -1,0 +1,49 @@
+//! How far a start has come, for health checks and service managers.
+
+use std::fmt;
+
+use tokio::sync::watch;
+
+/// Shows the phase of a start: see [`Broker::from_config_with_progress`](super::Broker::from_config_with_progress). Clones show the
+/// same start.
+#[derive(Debug, Clone, Default)]
+pub struct StartProgress(watch::Sender<StartPhase>);
+
+/// What a starting broker is doing. `Display` gives it as a phrase.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StartPhase {
+    /// It opens its data directory and the metadata log, and joins its cluster if it is new.
+    #[default]
+    OpeningMetadata,
+    /// It opens the logs of its partitions, and recovers those that were not closed cleanly.
+    OpeningLogs,
+    /// It waits for a controller to register it.
+    Registering,
+    /// It serves clients.
+    Serving,
+}
+
+impl StartProgress {
+    /// The current phase.
+    pub fn phase(&self) -> StartPhase {
+        *self.0.borrow()
+    }
+
+    pub(crate) fn enter(&self, phase: StartPhase) {
+        self.0.send_replace(phase);
+    }
+}
+
+impl fmt::Display for StartPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            StartPhase::OpeningMetadata => "opening the cluster's metadata",
+            StartPhase::OpeningLogs => "opening and recovering logs",
+            StartPhase::Registering => {
+                "waiting for a controller, which needs a majority of the voting brokers"
+            }
+            StartPhase::Serving => "serving",
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! Periodic work that does not wait for a scrape or a status request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::handlers::context::Context;
+use crate::handlers::resources;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps metrics small and findings current, until the broker stops.
+pub(super) async fn run(context: Arc<Context>) {
+    let mut stopping = context.stopping.clone();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(INTERVAL) => {}
+            () = stopping.requested() => return,
+        }
+        let (metrics, image) = (&context.metrics, context.metadata.image());
+        metrics.upkeep();
+        for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
+            counters.retain(|topic| image.topic(*topic).is_some());
+        }
+        resources::check(&context, resources::disk_space(&context).await);
+    }
+}

@@ -1,0 +1,102 @@
+//! What brokers report about themselves and their load.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quire_protocol::rpc::control;
+use quire_protocol::{BrokerId, Timestamp};
+
+use super::PartitionMove;
+
+/// A broker's version, disk, clock and certificates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BrokerDetails {
+    /// Which broker.
+    pub broker: BrokerId,
+    /// The version of its software.
+    pub version: String,
+    /// The size of its data directory's file system; 0 if the system does not report it.
+    pub disk_size_bytes: u64,
+    /// How much it can still write there.
+    pub disk_free_bytes: u64,
+    /// How far its wall clock is ahead of this machine's, less the time that its answer took.
+    pub clock_offset_ms: i64,
+    /// When its certificate expires.
+    pub certificate_expires_at: Timestamp,
+    /// When the cluster's certificate authority expires.
+    pub authority_expires_at: Timestamp,
+}
+
+/// A condition that an operator should know about, such as a disk that fills up. The texts are for people and may change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The broker that reports it.
+    pub reported_by: BrokerId,
+    /// The condition in a short sentence.
+    pub summary: String,
+    /// Current figures, and what to do.
+    pub detail: String,
+    /// Whether the cluster is harmed unless a person acts.
+    pub needs_action: bool,
+}
+
+/// The moves that even out a cluster, and their result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RebalancePlan {
+    /// The moves.
+    pub moves: Vec<PartitionMove>,
+    /// By broker; empty if an older version made the plan.
+    pub loads: Vec<BrokerLoad>,
+}
+
+/// A broker's replicas before and after a plan's moves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BrokerLoad {
+    /// Which broker.
+    pub broker: BrokerId,
+    /// How many it holds now.
+    pub replicas_before: u32,
+    /// How many it holds afterwards.
+    pub replicas_after: u32,
+    /// Their size now.
+    pub bytes_before: u64,
+    /// Their size afterwards.
+    pub bytes_after: u64,
+}
+
+impl BrokerDetails {
+    pub(super) fn new(
+        broker: BrokerId,
+        details: control::BrokerDetails,
+        received: SystemTime,
+    ) -> BrokerDetails {
+        let received_ms = received.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+        BrokerDetails {
+            broker,
+            version: details.version,
+            disk_size_bytes: details.disk_size_bytes,
+            disk_free_bytes: details.disk_free_bytes,
+            clock_offset_ms: details.wall_clock.saturating_sub(received_ms),
+            certificate_expires_at: Timestamp(details.certificate_expires_at),
+            authority_expires_at: Timestamp(details.authority_expires_at),
+        }
+    }
+}
+
+impl Finding {
+    pub(super) fn new(reported_by: BrokerId, finding: control::Finding) -> Finding {
+        let control::Finding { summary, detail, needs_action } = finding;
+        Finding { reported_by, summary, detail, needs_action }
+    }
+}
+
+impl BrokerLoad {
+    pub(super) fn new(load: control::BrokerLoad) -> BrokerLoad {
+        let control::BrokerLoad { broker_id, replicas_before, replicas_after, bytes_before, bytes_after } =
+            load;
+        BrokerLoad { broker: BrokerId(broker_id), replicas_before, replicas_after, bytes_before, bytes_after }
+    }
+}

@@ -1,0 +1,273 @@
+# promtool test rules rules.test.yml
+# In each test all is well for an hour, and then the trouble begins.
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'quire_ready{job="quire",instance="one"}'
+        values: 1x59 stale
+      - series: 'quire_controller_active{job="quire",instance="one"}'
+        values: 1x59 stale
+    alert_rule_test:
+      - {alertname: QuireNoController, eval_time: 59m}
+      - alertname: QuireNoController
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical}
+            exp_annotations:
+              summary: The cluster has no active controller.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirenocontroller
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_partition_state{job="quire",instance="one",topic="orders",partition="0",state="offline"}'
+        values: _x60 1x60
+    alert_rule_test:
+      - {alertname: QuirePartitionsOffline, eval_time: 59m}
+      - alertname: QuirePartitionsOffline
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, topic: "orders"}
+            exp_annotations:
+              summary: Partitions of orders have no leader.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsoffline
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_partition_state{job="quire",instance="one",topic="orders",partition="0",state="below_min_in_sync"}'
+        values: _x60 1x60
+    alert_rule_test:
+      - {alertname: QuirePartitionsBelowMinimum, eval_time: 59m}
+      - alertname: QuirePartitionsBelowMinimum
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, topic: "orders"}
+            exp_annotations:
+              summary: Partitions of orders have too few in-sync replicas to accept records.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsbelowminimum
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_partition_state{job="quire",instance="one",topic="orders",partition="0",state="under_replicated"}'
+        values: _x60 1x60
+    alert_rule_test:
+      - {alertname: QuirePartitionsUnderReplicated, eval_time: 59m}
+      - alertname: QuirePartitionsUnderReplicated
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, topic: "orders"}
+            exp_annotations:
+              summary: Partitions of orders lack in-sync replicas.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsunderreplicated
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_broker_fenced{job="quire",instance="one",broker="3"}'
+        values: 0x59 1x60
+    alert_rule_test:
+      - {alertname: QuireBrokerDown, eval_time: 59m}
+      - alertname: QuireBrokerDown
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, broker: "3"}
+            exp_annotations:
+              summary: Broker 3 is fenced.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokerdown
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_ready{job="quire",instance="one"}'
+        values: 1x59 0x60
+    alert_rule_test:
+      - {alertname: QuireBrokerNotReady, eval_time: 59m}
+      - alertname: QuireBrokerNotReady
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: one runs but is not ready.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokernotready
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_cannot_write{job="quire",instance="one"}'
+        values: 0x59 1x60
+    alert_rule_test:
+      - {alertname: QuireBrokerCannotWrite, eval_time: 59m}
+      - alertname: QuireBrokerCannotWrite
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, instance: "one"}
+            exp_annotations:
+              summary: one cannot write records.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokercannotwrite
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_partitions_corrupt{job="quire",instance="one"}'
+        values: 0x59 2x60
+    alert_rule_test:
+      - {alertname: QuireReplicasDamaged, eval_time: 59m}
+      - alertname: QuireReplicasDamaged
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, instance: "one"}
+            exp_annotations:
+              summary: one has damaged or missing logs.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirereplicasdamaged
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_disk_free_bytes{job="quire",instance="one"}'
+        values: 350x59 350-2x60
+      - series: 'quire_disk_size_bytes{job="quire",instance="one"}'
+        values: 1000x120
+    alert_rule_test:
+      - {alertname: QuireDiskFilling, eval_time: 59m}
+      - alertname: QuireDiskFilling
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: The disk of one is 90% full, or will be full within a day.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirediskfilling
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_log_segments_max{job="quire",instance="one"}'
+        values: 49151x59 49152x60
+      - series: 'quire_log_segments_limit{job="quire",instance="one"}'
+        values: 65536x120
+    alert_rule_test:
+      - {alertname: QuireSegmentsRunningOut, eval_time: 59m}
+      - alertname: QuireSegmentsRunningOut
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: A partition on one has used three quarters of its segments.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiresegmentsrunningout
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_process_open_files{job="quire",instance="one"}'
+        values: 700x59 900x60
+      - series: 'quire_process_open_files_limit{job="quire",instance="one"}'
+        values: 1024x120
+    alert_rule_test:
+      - {alertname: QuireOpenFilesRunningOut, eval_time: 59m}
+      - alertname: QuireOpenFilesRunningOut
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: one uses 80% of its file descriptors.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireopenfilesrunningout
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_clock_wrong_by_seconds{job="quire",instance="one"}'
+        values: 0x59 -90x60
+    alert_rule_test:
+      - {alertname: QuireClockWrong, eval_time: 59m}
+      - alertname: QuireClockWrong
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: The clock of one differs from the other brokers.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireclockwrong
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_peer_round_trip_seconds{job="quire",instance="one",peer="2"}'
+        values: 0.01x59 0.15x60
+      - series: 'quire_peer_round_trip_limit_seconds{job="quire",instance="one"}'
+        values: 0.075x120
+    alert_rule_test:
+      - {alertname: QuireRoundTripsTooSlow, eval_time: 59m}
+      - alertname: QuireRoundTripsTooSlow
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: Round trips from one to other brokers exceed the limit.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireroundtripstooslow
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_certificate_expiry_seconds{job="quire",instance="one",certificate="broker"}'
+        values: 2595600x120
+    alert_rule_test:
+      - {alertname: QuireCertificateExpiring, eval_time: 59m}
+      - alertname: QuireCertificateExpiring
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, certificate: "broker"}
+            exp_annotations:
+              summary: The broker certificate expires within 30 days.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirecertificateexpiring
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_user_expiry_seconds{job="quire",instance="one",principal="billing"}'
+        values: 2595600x120
+    alert_rule_test:
+      - {alertname: QuireUserExpiring, eval_time: 59m}
+      - alertname: QuireUserExpiring
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, principal: "billing"}
+            exp_annotations:
+              summary: The certificate of user billing expires within 30 days.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireuserexpiring
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_replica_high_watermark{job="quire",instance="one",topic="orders",partition="0"}'
+        values: 50+100x120
+      - series: 'quire_group_committed_offset{job="quire",instance="one",group="billing",topic="orders",partition="0"}'
+        values: 0+100x59 6000x60
+      - series: 'quire_group_members{job="quire",instance="one",group="billing"}'
+        values: 1x120
+    alert_rule_test:
+      - {alertname: QuireGroupStalled, eval_time: 59m}
+      - alertname: QuireGroupStalled
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, group: "billing", topic: "orders"}
+            exp_annotations:
+              summary: Group billing has members but makes no progress in orders.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiregroupstalled
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_replica_high_watermark{job="quire",instance="one",topic="orders",partition="0"}'
+        values: 20000+100x120
+      - series: 'quire_replica_start_offset{job="quire",instance="one",topic="orders",partition="0"}'
+        values: 0+100x120
+      - series: 'quire_group_committed_offset{job="quire",instance="one",group="billing",topic="orders",partition="0"}'
+        values: 9000+100x59 15000x60
+    alert_rule_test:
+      - {alertname: QuireRetentionOvertakingGroup, eval_time: 59m}
+      - alertname: QuireRetentionOvertakingGroup
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, group: "billing", topic: "orders"}
+            exp_annotations:
+              summary: Retention deletes records of orders within four hours that group billing has not processed.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireretentionovertakinggroup
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_series_dropped{job="quire",instance="one"}'
+        values: 0x59 5x60
+    alert_rule_test:
+      - {alertname: QuireSeriesDropped, eval_time: 59m}
+      - alertname: QuireSeriesDropped
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: one leaves series out of its metrics.
+              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireseriesdropped

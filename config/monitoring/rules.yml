@@ -1,0 +1,184 @@
+# Prometheus rules for Quire. Each cluster is one scrape job. README.md says what to do about each alert.
+groups:
+  - name: quire
+    rules:
+      # A coordinator has the committed offsets, and other brokers have the logs: these rules join them.
+      - record: partition:quire_high_watermark:max
+        expr: max by (job, topic, partition) (quire_replica_high_watermark)
+      - record: group_partition:quire_committed_offset:max
+        expr: max by (job, group, topic, partition) (quire_group_committed_offset)
+      - record: group_partition:quire_lag_records:max
+        expr: >-
+          clamp_min(partition:quire_high_watermark:max
+          - on (job, topic, partition) group_right () group_partition:quire_committed_offset:max, 0)
+      # How long producers take to write that many records. Absent while they write nothing.
+      - record: group_partition:quire_lag_seconds:estimate
+        expr: >-
+          group_partition:quire_lag_records:max
+          / on (job, topic, partition) group_left () (deriv(partition:quire_high_watermark:max[10m]) > 0)
+      # Below 0, retention has deleted records that the group did not process.
+      - record: group_partition:quire_retention_margin_records:min
+        expr: >-
+          group_partition:quire_committed_offset:max
+          - on (job, topic, partition) group_left () max by (job, topic, partition) (quire_replica_start_offset)
+      # Brokers are scraped at different moments, so this is exact only to the records of one scrape interval.
+      - record: replica:quire_lag_records:max
+        expr: >-
+          clamp_min(partition:quire_high_watermark:max
+          - on (job, topic, partition) group_right () quire_replica_end_offset, 0)
+      # Absent while the disk does not fill.
+      - record: instance:quire_disk_full_seconds:estimate
+        expr: quire_disk_free_bytes / (-deriv(quire_disk_free_bytes[1h]) > 0)
+
+      - alert: QuireNoController
+        expr: count by (job) (max_over_time(quire_ready[1d])) unless on (job) quire_controller_active == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster has no active controller."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirenocontroller
+
+      - alert: QuirePartitionsOffline
+        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="offline"}))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions of {{ $labels.topic }} have no leader."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsoffline
+
+      - alert: QuirePartitionsBelowMinimum
+        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="below_min_in_sync"}))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions of {{ $labels.topic }} have too few in-sync replicas to accept records."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsbelowminimum
+
+      - alert: QuirePartitionsUnderReplicated
+        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="under_replicated"}))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Partitions of {{ $labels.topic }} lack in-sync replicas."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsunderreplicated
+
+      - alert: QuireBrokerDown
+        expr: max by (job, broker) (quire_broker_fenced) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.broker }} is fenced."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokerdown
+
+      - alert: QuireBrokerNotReady
+        expr: quire_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs but is not ready."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokernotready
+
+      - alert: QuireBrokerCannotWrite
+        expr: quire_cannot_write == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write records."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokercannotwrite
+
+      - alert: QuireReplicasDamaged
+        expr: quire_partitions_corrupt > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged or missing logs."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirereplicasdamaged
+
+      - alert: QuireDiskFilling
+        expr: >-
+          quire_disk_free_bytes / quire_disk_size_bytes < 0.1
+          or (quire_disk_free_bytes / quire_disk_size_bytes < 0.4 and instance:quire_disk_full_seconds:estimate < 86400)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is 90% full, or will be full within a day."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirediskfilling
+
+      - alert: QuireSegmentsRunningOut
+        expr: quire_log_segments_max / quire_log_segments_limit >= 0.75
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition on {{ $labels.instance }} has used three quarters of its segments."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiresegmentsrunningout
+
+      - alert: QuireOpenFilesRunningOut
+        expr: quire_process_open_files / quire_process_open_files_limit > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses 80% of its file descriptors."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireopenfilesrunningout
+
+      - alert: QuireClockWrong
+        expr: quire_clock_wrong_by_seconds != 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the other brokers."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireclockwrong
+
+      - alert: QuireRoundTripsTooSlow
+        expr: max without (peer) (quire_peer_round_trip_seconds) > quire_peer_round_trip_limit_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Round trips from {{ $labels.instance }} to other brokers exceed the limit."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireroundtripstooslow
+
+      - alert: QuireCertificateExpiring
+        expr: min by (job, certificate) (quire_certificate_expiry_seconds) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate expires within 30 days."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirecertificateexpiring
+
+      - alert: QuireUserExpiring
+        expr: min by (job, principal) (quire_user_expiry_seconds) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of user {{ $labels.principal }} expires within 30 days."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireuserexpiring
+
+      - alert: QuireGroupStalled
+        expr: >-
+          count by (job, group, topic) (
+          min_over_time(group_partition:quire_lag_records:max[10m]) > 0
+          and changes(group_partition:quire_committed_offset:max[10m]) == 0
+          and on (job, group) quire_group_members > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has members but makes no progress in {{ $labels.topic }}."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiregroupstalled
+
+      - alert: QuireRetentionOvertakingGroup
+        expr: >-
+          count by (job, group, topic) (
+          predict_linear(group_partition:quire_retention_margin_records:min[1h], 4 * 3600) < 0
+          and group_partition:quire_lag_records:max > group_partition:quire_retention_margin_records:min)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention deletes records of {{ $labels.topic }} within four hours that group {{ $labels.group }} has not processed."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireretentionovertakinggroup
+
+      - alert: QuireSeriesDropped
+        expr: quire_series_dropped > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leaves series out of its metrics."
+          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireseriesdropped

@@ -1,0 +1,196 @@
+//! Clusters that shrink, lose brokers, move and stop.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
+use quire::drill::cluster::{ClusterError, FirstStart, Node};
+use quire::drill::relay::Conditions;
+use quire_client::{BrokerId, Client};
+use quire_tests::load::{self, Producers, TOPIC};
+use quire_tests::process::{FailingSyncs, can_trace};
+use tokio::net::UnixDatagram;
+use tokio::time::{Instant, timeout};
+
+use crate::operator::{Operator, containing, environment, eventually, get};
+
+async fn is_not_ready(node: &Node, why: &str) -> Result<()> {
+    eventually(async || containing(get(node.admin(), "/readyz", 503).await?, why)).await?;
+    get(node.admin(), "/healthz", 200).await.map(drop)
+}
+
+async fn controller(operator: &Operator) -> Result<u64> {
+    let status = operator.status_where(|it| it["is_well"] == true && it["under_replicated"] == 0).await?;
+    status["controller"].as_u64().context("no controller")
+}
+
+/// Creates the topic `orders` with three records.
+async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
+    fs::write(operator.folder.path().join("records"), "a\nb\nc\n")?;
+    operator.run(&format!("topic create orders --partitions 3 --replicas {replicas}")).await?;
+    operator.run("produce orders --file records").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
+    let mut operator = Operator::of_three(&[], None).await?;
+    operator.run(&format!("topic create {TOPIC} --partitions 1 --replicas 3")).await?;
+    let client = Client::connect_with(operator.cluster.profile()?).await?;
+    let producers = Producers::start(&client, 1);
+    producers.acknowledged(10).await?;
+    operator.run(&format!("consume {TOPIC} --group billing --from beginning --count 5")).await?;
+    let mut longest = Duration::ZERO;
+    let timed = async {
+        let mut since = Instant::now();
+        while producers.acknowledged(1).await.is_ok() {
+            longest = longest.max(std::mem::replace(&mut since, Instant::now()).elapsed());
+        }
+    };
+    tokio::select! {
+        shrunk = shrink(&mut operator, &producers) => shrunk?,
+        () = timed => bail!("the producer stands still"),
+    }
+    println!("the producer's longest pause: {longest:?}");
+    let accounts = producers.stop().await?;
+    load::check(0, &accounts[0], &load::read(&client, 0).await?)?;
+    let next = operator.run(&format!("consume {TOPIC} --group billing --count 1")).await?;
+    ensure!(next.starts_with("0:5:"), "{next}");
+    Ok(())
+}
+
+async fn shrink(operator: &mut Operator, producers: &Producers) -> Result<()> {
+    let drained = controller(operator).await?;
+    operator.run(&format!("cluster drain {drained}")).await?;
+    operator.status_where(|status| status["controller"].is_u64() && status["controller"] != drained).await?;
+    operator.run(&format!("cluster drain {drained} --undo")).await?;
+    for remaining in [2, 1] {
+        let leaving = controller(operator).await?;
+        let vacate = format!("cluster rebalance --without {leaving} --execute");
+        let way_out = format!("topic alter {TOPIC} --replicas {remaining}");
+        let (code, refusal) = operator.attempt(&vacate).await?;
+        ensure!(code == Some(1) && refusal.contains(&way_out), "{refusal}");
+        operator.run(&way_out).await?;
+        operator.run(&vacate).await?;
+        operator.run(&format!("cluster remove {leaving}")).await?;
+        is_not_ready(operator.node(leaving), "removed from the cluster").await?;
+        operator.node(leaving).terminate().await?;
+        producers.acknowledged(1000).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Result<()> {
+    let mut operator = Operator::of_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
+    write_orders(&operator, 3).await?;
+    operator.node(2).kill()?;
+    let blocked =
+        "replicas of broker 2 cannot be rebuilt: for 3 of 3, every serving broker has a replica already";
+    println!("{}", operator.status_says(blocked).await?);
+    let token = operator.run("cluster token").await?.lines().next().context("no token")?.to_owned();
+    let at = operator.node(1).address();
+    let mut fourth = operator.new_node(4, FirstStart::Join { at, token }).await?;
+    fourth.start()?;
+    operator.status_says("broker 2 is lost and holds no replicas").await?;
+    operator.run("cluster remove 2").await?;
+    let status = operator.status_where(|status| status["verdict"] == "all well").await?;
+    let new = &status["brokers"][2];
+    ensure!(status["voters"][2] == 4 && new["in_sync"] == 3, "{status}");
+    ensure!(
+        new["details"]["version"] == env!("CARGO_PKG_VERSION")
+            && new["details"]["disk_free_bytes"].as_u64() > Some(0)
+    );
+    let client = Client::connect_with(operator.cluster.profile()?).await?;
+    let loads = client.admin().plan_rebalance_with_loads(&[]).await?.loads;
+    ensure!(
+        loads[2].bytes_before > 0 && loads[2].bytes_before as f64 == fourth.metric("quire_log_bytes").await?
+    );
+    let logs = fs::read_to_string(operator.node(1).log())? + &fs::read_to_string(operator.node(3).log())?;
+    for line in [
+        "WARN the replicas of broker 2 will be rebuilt on other brokers: in ",
+        "ERROR replicas of broker 2 cannot be rebuilt",
+        "INFO no longer reported: replicas of broker 2 cannot be rebuilt",
+    ] {
+        containing(logs.clone(), line)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()> {
+    // A broker that waited for another to take over would outlast the patience of `terminate`.
+    let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
+    write_orders(&operator, 3).await?;
+    let took = try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::terminate)).await?;
+    println!("all stopped in {took:?}");
+
+    let mut nodes = try_join_all((1..=3).map(|id| operator.new_node(id, FirstStart::Found))).await?;
+    let peers: Vec<_> = nodes.iter().map(|node| node.peer_address().to_string()).collect();
+    let peers = format!("QUIRE_NETWORK_PEERS={}", peers.join(","));
+    let path = operator.folder.path().join("notify");
+    let service_manager = UnixDatagram::bind(&path)?;
+    nodes[0].set_wrapper(environment(&[&peers, &format!("NOTIFY_SOCKET={}", path.display())]));
+    nodes[0].start()?;
+    is_not_ready(&nodes[0], "starting: waiting for a controller").await?;
+    let mut message = [0; 256];
+    timeout(Duration::from_secs(60), service_manager.recv(&mut message)).await??;
+    let message = String::from_utf8_lossy(&message);
+    ensure!(message.starts_with("STATUS=") && message.contains("\nEXTEND_TIMEOUT_USEC="), "{message}");
+    drop(service_manager);
+
+    for node in &mut nodes[1..] {
+        node.set_wrapper(environment(&[&peers]));
+        node.start()?;
+    }
+    try_join_all(nodes.iter_mut().map(Node::ready)).await?;
+    operator.run(&format!("cluster profile --data broker-1 --address {}", nodes[0].address())).await?;
+    operator.status_says("all well").await?;
+    nodes.truncate(1);
+    is_not_ready(&nodes[0], "no controller answers").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Result<()> {
+    let mut operator = Operator::of_three(&[], Some(1)).await?;
+    let slow = Conditions { delay: Duration::from_millis(75), ..Conditions::default() };
+    for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
+        operator.cluster.set_link(BrokerId(from), BrokerId(to), slow);
+    }
+    operator.status_says("cluster.round_trip_ms_max is 75").await?;
+    for node in operator.cluster.nodes_mut() {
+        node.kill()?;
+        node.set_wrapper(environment(&["QUIRE_CLUSTER_ROUND_TRIP_MS_MAX=200"]));
+    }
+    operator.cluster.nodes_mut().iter_mut().try_for_each(Node::start)?;
+    try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::ready)).await?;
+    write_orders(&operator, 3).await?;
+    let dead = controller(&operator).await?;
+    operator.node(dead).kill()?;
+    operator.status_where(|status| status["brokers"][dead as usize - 1]["state"] == "fenced").await?;
+    operator.run("produce orders --file records").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> Result<()> {
+    if !can_trace() {
+        println!(
+            "skipped: a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again (strace cannot trace here)"
+        );
+        return Ok(());
+    }
+    let mut operator = Operator::of_three(&[], None).await?;
+    let syncs = FailingSyncs::of(operator.node(2).process().context("it runs")?)?;
+    let status = eventually(async || {
+        operator.attempt("cluster token").await?;
+        match operator.node(2).still_runs() {
+            Err(ClusterError::Ended { status, .. }) => Ok(status),
+            other => bail!("it has not ended: {other:?}"),
+        }
+    })
+    .await?;
+    ensure!(status.code() == Some(5), "{status}");
+    drop(syncs);
+    operator.node(2).start()?;
+    operator.status_says("all well").await.map(drop)
+}

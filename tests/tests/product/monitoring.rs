@@ -1,0 +1,142 @@
+//! The rules and the dashboard of `config/monitoring`, against Prometheus itself.
+
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use quire_tests::repository::root;
+use serde_json::{Value, json};
+
+use crate::operator::{Operator, containing, eventually, get};
+
+fn shipped(name: &str) -> PathBuf {
+    root().join("config/monitoring").join(name)
+}
+
+fn has_prometheus(test: &str) -> bool {
+    let is_there =
+        ["prometheus", "promtool"].iter().all(|it| Command::new(it).arg("--version").output().is_ok());
+    if !is_there {
+        println!("skipped: {test} (Prometheus is not installed)");
+    }
+    is_there
+}
+
+fn passes(command: &mut Command) -> Result<()> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8([output.stdout, output.stderr].concat())?);
+    Ok(())
+}
+
+#[test]
+fn every_alert_has_instructions_and_fires_only_in_trouble() -> Result<()> {
+    let read = |name| fs::read_to_string(shipped(name));
+    let rules = read("rules.yml")?;
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        containing(rules.clone(), &format!("README.md#{}\n", alert.to_lowercase()))?;
+        containing(read("README.md")?, &format!("\n### {alert}\n"))?;
+        containing(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
+    }
+    if has_prometheus("every_alert_has_instructions_and_fires_only_in_trouble") {
+        passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))?;
+    }
+    Ok(())
+}
+
+struct Prometheus {
+    address: SocketAddr,
+    _process: tokio::process::Child,
+}
+
+impl Prometheus {
+    fn scraping(operator: &Operator) -> Result<Prometheus> {
+        let targets: Vec<_> = operator.cluster.nodes().iter().map(|node| node.admin()).collect();
+        let config = json!({
+            "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
+            "rule_files": [shipped("rules.yml")],
+            "scrape_configs": [{"job_name": "quire", "static_configs": [{"targets": targets}]}],
+        });
+        fs::write(operator.folder.path().join("prometheus.yml"), config.to_string())?;
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let process = tokio::process::Command::new("prometheus")
+            .args([
+                "--config.file=prometheus.yml",
+                "--storage.tsdb.path=series",
+                &format!("--web.listen-address={address}"),
+            ])
+            .current_dir(operator.folder.path())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()?;
+        Ok(Prometheus { address, _process: process })
+    }
+
+    /// Waits until a query has a result.
+    async fn finds(&self, query: &str) -> Result<()> {
+        let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let path = format!("/api/v1/query?query={encoded}");
+        let found =
+            eventually(async || containing(get(self.address, &path, 200).await?, r#""result":[{"#)).await;
+        found.map(drop).with_context(|| query.to_owned())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
+    if !has_prometheus("prometheus_sees_a_cluster_in_trouble") {
+        return Ok(());
+    }
+    let mut operator = Operator::of_three(&[], None).await?;
+    let prometheus = Prometheus::scraping(&operator)?;
+    fs::write(operator.folder.path().join("records"), "record\n".repeat(10))?;
+    for line in [
+        "topic create orders --partitions 1 --replicas 3",
+        "topic create single --partitions 3 --replicas 1",
+        "topic create strict --partitions 1 --replicas 3 --config min.insync.replicas=3",
+        "produce orders --file records",
+        "consume orders --group billing --from beginning --count 4",
+        "user create audit",
+    ] {
+        operator.run(line).await?;
+    }
+    prometheus.finds(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#).await?;
+    prometheus.finds(r#"absent(ALERTS{severity="critical"})"#).await?;
+    prometheus.finds(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
+    operator.node(2).kill()?;
+    operator.run("produce orders --file records").await?;
+    operator.run("consume orders --from beginning --count 1").await?;
+    for (alert, label) in [
+        ("BrokerDown", r#"broker="2""#),
+        ("PartitionsOffline", r#"topic="single""#),
+        ("PartitionsBelowMinimum", r#"topic="strict""#),
+        ("PartitionsUnderReplicated", r#"topic="orders""#),
+    ] {
+        prometheus.finds(&format!(r#"ALERTS{{alertname="Quire{alert}",{label}}}"#)).await?;
+    }
+    prometheus
+        .finds(r#"(quire_user_expiry_seconds{principal="audit"} - time()) / 86400 > 360 < 370"#)
+        .await?;
+
+    let dashboard: Value = serde_json::from_str(&fs::read_to_string(shipped("dashboard.json"))?)?;
+    for panel in dashboard["panels"].as_array().context("no panels")?.iter().filter(|it| it["type"] != "row")
+    {
+        for target in panel["targets"].as_array().context("no targets")? {
+            let query = target["expr"].as_str().context("no query")?;
+            prometheus.finds(&query.replace("$job", "quire").replace("$__rate_interval", "1m")).await?;
+        }
+    }
+    let rules = fs::read_to_string(shipped("rules.yml"))?;
+    let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+    for metric in words.filter(|word| word.starts_with("quire_")) {
+        prometheus.finds(metric).await?;
+    }
+    for broker in [1, 3] {
+        let page = operator.folder.path().join("metrics");
+        fs::write(&page, get(operator.node(broker).admin(), "/metrics", 200).await?)?;
+        passes(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(page)?))?;
+    }
+    operator.node(3).kill()?;
+    prometheus.finds(r#"ALERTS{alertname="QuireNoController"}"#).await
+}

@@ -1,0 +1,116 @@
+//! A cluster of processes, and an operator with the command line and the admin servers.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node, NodeSetup};
+use quire_client::BrokerId;
+use quire_tests::process::quire_binary;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+pub struct Operator {
+    pub cluster: Cluster,
+    pub folder: tempfile::TempDir,
+}
+
+impl Operator {
+    /// Three voters with these environment variables.
+    pub async fn of_three(settings: &[&str], peer_relays: Option<u64>) -> Result<Operator> {
+        let folder = tempfile::tempdir()?;
+        let wrappers = (1..=3).map(|id| (BrokerId(id), environment(settings))).collect();
+        let setup =
+            ClusterSetup { wrappers, peer_relays, ..ClusterSetup::new(&quire_binary()?, folder.path(), 3) };
+        let operator = Operator { cluster: Cluster::start(setup).await?, folder };
+        operator.run("cluster profile --data broker-3").await?;
+        operator.status_where(|status| status["voters"][2] == 3 && status["is_well"] == true).await?;
+        Ok(operator)
+    }
+
+    pub fn node(&mut self, broker: u64) -> &mut Node {
+        &mut self.cluster.nodes_mut()[broker as usize - 1]
+    }
+
+    /// A broker on new ports, not started.
+    pub async fn new_node(&self, broker: u32, first_start: FirstStart) -> Result<Node> {
+        let (binary, folder, id) = (quire_binary()?, self.folder.path().to_owned(), BrokerId(broker));
+        let setup = NodeSetup {
+            binary,
+            folder,
+            id,
+            relay: None,
+            peer_relay: None,
+            data: None,
+            first_start,
+            wrapper: Vec::new(),
+        };
+        Ok(Node::new(setup).await?)
+    }
+
+    /// The exit code of a `quire` command, and its output followed by its errors.
+    pub async fn attempt(&self, line: &str) -> Result<(Option<i32>, String)> {
+        let home = self.folder.path();
+        let mut command = Command::new(quire_binary()?);
+        command.args(line.split(' ')).env_clear().env("HOME", home).current_dir(home).kill_on_drop(true);
+        let output = timeout(TIME_MAX, command.output()).await.with_context(|| line.to_owned())??;
+        Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
+    }
+
+    pub async fn run(&self, line: &str) -> Result<String> {
+        let (code, text) = self.attempt(line).await?;
+        ensure!(code == Some(0), "quire {line}: {text}");
+        Ok(text)
+    }
+
+    pub async fn status_where(&self, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
+        eventually(async || {
+            let (_, text) = self.attempt("cluster status --json").await?;
+            let status = serde_json::from_str(text.lines().next().unwrap_or_default()).context(text)?;
+            ensure!(is_so(&status), "{status}");
+            Ok(status)
+        })
+        .await
+    }
+
+    /// Waits until `quire cluster status` prints this, and returns all that it printed.
+    pub async fn status_says(&self, expected: &str) -> Result<String> {
+        eventually(async || containing(self.attempt("cluster status").await?.1, expected)).await
+    }
+}
+
+/// A wrapper that sets variables.
+pub fn environment(settings: &[&str]) -> Vec<String> {
+    ["env"].iter().chain(settings).map(|word| (*word).to_owned()).collect()
+}
+
+/// Retries until it succeeds.
+pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + TIME_MAX;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+pub fn containing(text: String, expected: &str) -> Result<String> {
+    ensure!(text.contains(expected), "no {expected:?} in:\n{text}");
+    Ok(text)
+}
+
+/// The body of an answer, which must have this status.
+pub async fn get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
+    let mut answer = String::new();
+    timeout(TIME_MAX, stream.read_to_string(&mut answer)).await??;
+    ensure!(answer.split(' ').nth(1) == Some(&status.to_string()), "{path}: {answer}");
+    Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
+}

@@ -1,0 +1,100 @@
+//! The second part of `quire cluster status`: each broker's part in the quorum, its version, disk, clock and certificate, and the
+//! brokers' findings.
+
+use quire_client::{BrokerDetails, BrokerId, ClusterReport, ClusterStatus, Finding};
+use quire_protocol::Timestamp;
+use serde::Serialize;
+
+use crate::output::{self, Align, Palette, Table, counted};
+use crate::time;
+
+#[derive(Serialize)]
+pub(super) struct DetailsJson<'a> {
+    version: &'a str,
+    disk_size_bytes: u64,
+    disk_free_bytes: u64,
+    clock_offset_ms: i64,
+    certificate_expires_at_ms: i64,
+    authority_expires_at_ms: i64,
+}
+
+#[derive(Serialize)]
+pub(super) struct FindingJson<'a> {
+    reported_by: u32,
+    summary: &'a str,
+    detail: &'a str,
+    needs_action: bool,
+}
+
+pub(super) fn of(report: &ClusterReport, broker: BrokerId) -> Option<&BrokerDetails> {
+    report.details.iter().find(|details| details.broker == broker)
+}
+
+pub(super) fn page(report: &ClusterReport, palette: Palette) -> String {
+    let mut table = Table::new(&[
+        ("BROKER", Align::Right),
+        ("QUORUM", Align::Left),
+        ("VERSION", Align::Left),
+        ("DISK", Align::Right),
+        ("FREE", Align::Right),
+        ("CLOCK", Align::Right),
+        ("CERTIFICATE", Align::Right),
+        ("AUTHORITY", Align::Right),
+    ]);
+    for broker in report.status.brokers.iter().map(|status| status.broker.id) {
+        let mut row = vec![broker.to_string(), role(&report.status, broker).to_owned()];
+        row.extend(of(report, broker).map_or_else(|| ["-"; 6].map(str::to_owned), cells));
+        table.row(row);
+    }
+    let mut page = table.render(palette);
+    for Finding { summary, detail, .. } in &report.findings {
+        page.push_str(&format!(" {}\n", palette.warning(&format!("! {summary}: {detail}"))));
+    }
+    page
+}
+
+fn role(status: &ClusterStatus, broker: BrokerId) -> &'static str {
+    if status.controller == Some(broker) {
+        "controller"
+    } else if status.voters.contains(&broker) {
+        "voter"
+    } else {
+        "learner"
+    }
+}
+
+fn cells(details: &BrokerDetails) -> [String; 6] {
+    [
+        details.version.clone(),
+        output::bytes(details.disk_size_bytes),
+        output::bytes(details.disk_free_bytes),
+        format!("{:+.1} s", (details.clock_offset_ms / 100) as f64 / 10.0),
+        days_left(details.certificate_expires_at),
+        days_left(details.authority_expires_at),
+    ]
+}
+
+fn days_left(end: Timestamp) -> String {
+    let left_ms = u64::try_from(end.0.saturating_sub(time::now().0));
+    left_ms.map_or_else(|_| "expired".to_owned(), |left_ms| counted(left_ms / 86_400_000, "day"))
+}
+
+impl<'a> From<&'a BrokerDetails> for DetailsJson<'a> {
+    fn from(details: &'a BrokerDetails) -> DetailsJson<'a> {
+        DetailsJson {
+            version: &details.version,
+            disk_size_bytes: details.disk_size_bytes,
+            disk_free_bytes: details.disk_free_bytes,
+            clock_offset_ms: details.clock_offset_ms,
+            certificate_expires_at_ms: details.certificate_expires_at.0,
+            authority_expires_at_ms: details.authority_expires_at.0,
+        }
+    }
+}
+
+impl<'a> From<&'a Finding> for FindingJson<'a> {
+    fn from(finding: &'a Finding) -> FindingJson<'a> {
+        let Finding { reported_by, summary, detail, needs_action, .. } = finding;
+        FindingJson { reported_by: reported_by.0, summary, detail, needs_action: *needs_action }
+    }
+}
