@@ -140,8 +140,10 @@ impl Link {
             Ok(connection) => {
                 circuit.retry.succeeded();
                 let connection = Arc::new(connection);
-                renewal::start(&connection, &self.transport).await;
                 *lock(&self.current) = Some(Arc::clone(&connection));
+                // A program's callback may use this link.
+                drop(circuit);
+                renewal::start(&connection, &self.transport).await;
                 Ok(connection)
             }
             Err(error) => {

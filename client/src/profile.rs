@@ -16,6 +16,7 @@ mod renewed;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -401,18 +402,29 @@ fn profile_path(folder: &Path, name: &str) -> Result<PathBuf, ProfileError> {
 
 /// Write beside it, sync, rename: a reader sees the old file or the new one, and never a key that others can read.
 fn replace_private(path: &Path, text: &str) -> io::Result<()> {
+    replace_prepared(path, text, |_| Ok(()))
+}
+
+/// `prepare` gets the new file before it is in place.
+fn replace_prepared(
+    path: &Path,
+    text: &str,
+    prepare: impl FnOnce(&fs::File) -> io::Result<()>,
+) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::create_dir_all(folder)?;
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
-    name.push(format!(".{}.new", std::process::id()));
+    // Random, because containers that share a volume have the same process ids.
+    name.push(format!(".{:x}.new", RandomState::new().hash_one(path)));
     let beside = folder.join(name);
     let mut options = fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true);
+    options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let written = (|| {
         let mut file = options.open(&beside)?;
         file.write_all(text.as_bytes())?;
+        prepare(&file)?;
         file.sync_all()?;
         fs::rename(&beside, path)
     })();

@@ -32,7 +32,7 @@ pub(crate) struct Tls {
 /// Signs with the cluster's authorities.
 pub(crate) struct Certificates {
     pub(crate) tls: Tls,
-    /// As in the data directory.
+    /// With the newest certificates.
     pub(crate) member: ArcSwap<Member>,
     pub(super) clock: SystemClock,
     pub(super) signer: Arc<Signer>,
@@ -121,13 +121,16 @@ impl Certificates {
             Step::Begin => {
                 let (signer, current) = (Arc::clone(&self.signer), self.authorities()?.of_brokers);
                 let next = blocking(move || signer.successor(&current)).await?;
-                (LoginRequest::BeginRotation(next), "a new authority signs the clients' certificates")
+                (
+                    LoginRequest::BeginRotation(next),
+                    "clients that do not renew their certificates must trust 'quire cluster authority show --pem' before it finishes",
+                )
             }
             Step::Switch => (LoginRequest::SwitchAuthority, "clients of the old authority are refused"),
             Step::End => (LoginRequest::EndRotation, "the old authority is forgotten"),
         };
         self.change(request).await?;
-        tracing::info!("rotating the certificate authority: {done}");
+        tracing::warn!("rotating the certificate authority: {done}");
         Ok(())
     }
 }

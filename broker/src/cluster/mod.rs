@@ -487,7 +487,8 @@ impl Cluster {
             external: config.additions().external_tls.clone(),
             certificates: Arc::clone(&self.certificates),
             peers: self.peers.clone(),
-            trouble: None,
+            troubles: Vec::new(),
+            stored: self.certificates.member.load_full(),
         };
         let epoch = self.registration.epoch.borrow().unwrap_or_default();
         let mut images = self.metadata.changes();

@@ -39,7 +39,9 @@ pub(super) struct Renewing {
     pub(super) certificates: Arc<Certificates>,
     pub(super) peers: Peers,
     /// What failed in the last round; it is logged once.
-    pub(super) trouble: Option<String>,
+    pub(super) troubles: Vec<String>,
+    /// As in the data directory.
+    pub(super) stored: Arc<Member>,
 }
 
 impl Renewing {
@@ -67,14 +69,16 @@ impl Renewing {
 
     /// Brings everything up to date. What fails stays as it was.
     pub(super) async fn round(&mut self) {
-        let done = self.renew().await.and(self.reread().await).and(self.check_expiry());
-        let trouble = done.err().map(|error| error.to_string());
-        match (&self.trouble, &trouble) {
-            (None, Some(why)) => tracing::error!(why, "cannot renew the broker's certificates"),
-            (Some(_), None) => tracing::info!("the broker's certificates are up to date again"),
-            _ => {}
+        let done = [self.renew().await, self.store().await, self.reread().await, self.check_expiry()];
+        let troubles: Vec<_> =
+            done.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+        for why in troubles.iter().filter(|why| !self.troubles.contains(why)) {
+            tracing::error!(why, "cannot renew the broker's certificates");
         }
-        self.trouble = trouble;
+        if troubles.is_empty() && !self.troubles.is_empty() {
+            tracing::info!("the broker's certificates are up to date again");
+        }
+        self.troubles = troubles;
     }
 
     async fn renew(&self) -> Result<(), Failure> {
@@ -84,13 +88,13 @@ impl Renewing {
         let member = certificates.member.load_full();
         let authority_pem = authorities.broker_issuers_pem;
         if member.authority_pem != authority_pem {
-            self.store(|member| member.authority_pem.clone_from(&authority_pem)).await?;
+            self.change(|member| member.authority_pem.clone_from(&authority_pem));
         }
         let subject = broker_subject(self.broker, &self.names);
         if renewal::is_due(&member.broker, &subject, &authorities.of_brokers.name) {
             let identity = self.new_identity(subject).await?;
             certificates.tls.certificate.replace(&identity, &authority_pem)?;
-            self.store(|member| member.broker = identity).await?;
+            self.change(|member| member.broker = identity);
         }
         let subject =
             Subject::client(ADMINISTRATOR, certificates.metadata.image().logins().series(ADMINISTRATOR));
@@ -98,7 +102,7 @@ impl Renewing {
             let signer = Arc::clone(&certificates.signer);
             let identity =
                 blocking(move || renewal::new_identity(&signer, &authorities.of_clients, &subject)).await?;
-            self.store(|member| member.client = identity).await?;
+            self.change(|member| member.client = identity);
         }
         Ok(())
     }
@@ -122,12 +126,19 @@ impl Renewing {
         Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
     }
 
-    async fn store(&self, change: impl FnOnce(&mut Member)) -> Result<(), Failure> {
-        let (dir, before) = (self.dir.clone(), self.certificates.member.load_full());
-        let mut now = Member::clone(&before);
-        change(&mut now);
-        let now = blocking(move || member::keep_renewed(&dir, &before, &now).map(|()| now)).await?;
-        self.certificates.member.store(Arc::new(now));
+    fn change(&self, change: impl FnOnce(&mut Member)) {
+        let mut member = Member::clone(&self.certificates.member.load());
+        change(&mut member);
+        self.certificates.member.store(Arc::new(member));
+    }
+
+    /// Apart from renewing, so that a full disk keeps no broker from following a rotation.
+    async fn store(&mut self) -> Result<(), Failure> {
+        let (dir, before, now) =
+            (self.dir.clone(), Arc::clone(&self.stored), self.certificates.member.load_full());
+        if !Arc::ptr_eq(&before, &now) {
+            self.stored = blocking(move || member::keep_renewed(&dir, &before, &now).map(|()| now)).await?;
+        }
         Ok(())
     }
 

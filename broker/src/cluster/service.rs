@@ -143,6 +143,9 @@ async fn renew(
     broker: BrokerId,
     request: RenewRequest,
 ) -> Result<String, Failure> {
+    if certificates.metadata.image().broker(broker).is_none() {
+        return Err(Failure::new(ErrorCode::NotAuthorized, "the broker is not registered in this cluster"));
+    }
     let key = PublicKey::from_bytes(&request.public_key)
         .ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, "no key to certify"))?;
     check_names(&request.names).map_err(|why| Failure::new(ErrorCode::InvalidRequest, why))?;

@@ -42,7 +42,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
     })
 }
 
-/// Returns once each broker has either taken the step or is fenced, so that the next step cannot overtake it.
+/// Waits for a session (at most ten seconds) afterwards, so that each broker has taken the step or is fenced before the next one.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::check(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;

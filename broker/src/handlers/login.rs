@@ -23,7 +23,7 @@ use crate::tls::peers::broker_named;
 /// A change of the metadata has reached every healthy broker after this time.
 pub(super) const SPREAD_TIME: Duration = Duration::from_secs(1);
 
-const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+pub(crate) const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
 /// An authenticated client.
 #[derive(Debug, Clone)]
@@ -64,9 +64,11 @@ impl Login {
             holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
         if holder.is_external {
             // Everybody whom that authority certifies could ask it for such a name.
-            if [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str()) || broker_named(&principal).is_some()
+            if context.metadata.image().logins().user(&principal).is_some()
+                || [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str())
+                || broker_named(&principal).is_some()
             {
-                return Err("only the cluster's authority may name admin, anonymous and brokers");
+                return Err("only the cluster's authority may name its users, admin, anonymous and brokers");
             }
             return Ok(Login { principal, proof: Proof::External(holder.certificate.expires_at) });
         }
@@ -154,9 +156,10 @@ impl Login {
         Ok(Some(signed))
     }
 
-    fn is_valid(&self, image: &Image) -> bool {
+    pub(crate) fn is_valid(&self, image: &Image) -> bool {
         match &self.proof {
-            Proof::None | Proof::External(_) => true,
+            Proof::None => true,
+            Proof::External(_) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
             Proof::Password(password) => image
                 .logins()
                 .user(&self.principal)

@@ -20,7 +20,6 @@ use crate::tls::authority::Subject;
 use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
 use crate::tls::external::External;
 use crate::tls::member::{self, Member};
-use crate::tls::parsed::Parsed;
 use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 use crate::tls::signer::{Authorities, Signer};
@@ -89,8 +88,9 @@ pub(super) async fn prepare(
         warn_if_open_to_others(&dir);
         let member = member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))?;
         let renewed = renew_alone(&*disk, &dir, &member, &broker_subject(broker, &names));
-        let renewed =
-            renewed.inspect_err(|why| tracing::info!(why, "the broker's certificate is renewed later"));
+        let renewed = renewed.inspect_err(|why| {
+            tracing::debug!(why, "the broker's certificate is checked after it has registered")
+        });
         Ok::<_, CertificatesError>(renewed.ok().flatten().unwrap_or(member))
     });
     Ok((directory, member.await?))
@@ -114,6 +114,12 @@ pub(super) fn certificate_names(config: &Config) -> Vec<String> {
 pub(super) async fn set_up_tls(config: &Config, member: &Member) -> Result<Tls, StartError> {
     let (tls, files) = (Tls::new(member)?, config.additions().external_tls.clone());
     tls.trust.external.store(Arc::new(blocking(move || External::load(&files)).await?));
+    let external = tls.trust.external.load_full();
+    if external.certificate().is_some() && external.issuers_pem.is_empty() {
+        tracing::warn!(
+            "tls.certificate lacks its issuer, so new profiles cannot verify it: append the issuer's certificate to the file"
+        );
+    }
     Ok(tls)
 }
 
@@ -134,21 +140,23 @@ impl Stored {
     }
 }
 
-/// Renews the broker's certificate before it connects to others, if that is due: with an expired one it could reach none of them.
+/// Renews the broker's certificate before it connects to others, if that is due: with one that has expired, or that missed a
+/// rotation, it could reach none of them.
 fn renew_alone(
     disk: &dyn Disk,
     data_dir: &Path,
     member: &Member,
     subject: &Subject,
 ) -> Result<Option<Member>, Failure> {
-    let authority = Parsed::from_pem(&member.authority_pem).and_then(|authority| authority.common_name);
     // An authority whose key is still in its file is not in the metadata yet.
-    if member.authority_key_pem.is_some()
-        || !renewal::is_due(&member.broker, subject, &authority.unwrap_or_default())
-    {
+    if member.authority_key_pem.is_some() {
         return Ok(None);
     }
     let Stored { authorities, signer, .. } = Stored::read(disk, data_dir, member)?;
+    let is_behind = member.authority_pem != authorities.broker_issuers_pem;
+    if !is_behind && !renewal::is_due(&member.broker, subject, &authorities.of_brokers.name) {
+        return Ok(None);
+    }
     let broker = renewal::new_identity(&signer, &authorities.of_brokers, subject)?;
     let renewed = Member { broker, authority_pem: authorities.broker_issuers_pem, ..member.clone() };
     member::keep_renewed(&tls_dir(data_dir), member, &renewed)?;

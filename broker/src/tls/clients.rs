@@ -70,8 +70,10 @@ impl ResolvesServerCert for Shown {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         // A joining broker knows only the cluster's authority, from its token.
         let is_joining = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_JOIN));
-        let external = self.trust.external.load().identity_for(hello.server_name()).filter(|_| !is_joining);
-        external.or_else(|| Some(self.certificate.current.load_full()))
+        let own = self.certificate.current.load_full();
+        let external =
+            self.trust.external.load().identity_for(hello.server_name(), &own).filter(|_| !is_joining);
+        external.or(Some(own))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Certificates of an authority outside the cluster, such as a company's: files that the operator provides and replaces.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -85,15 +86,24 @@ impl External {
         Parsed::from_der(self.identity.as_ref()?.cert.first()?)
     }
 
-    /// The identity for a client that connects by this name. Clients that connect by an address send none.
-    pub(super) fn identity_for(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+    /// The identity for a client that connects by this name. Clients that connect by an address send none: they get it if it has every
+    /// address of `own`, the certificate of the cluster's authority.
+    pub(super) fn identity_for(&self, name: Option<&str>, own: &CertifiedKey) -> Option<Arc<CertifiedKey>> {
         let identity = self.identity.as_ref()?;
         let is_named = match name {
             Some(name) => {
                 let certificate = ParsedCertificate::try_from(identity.cert.first()?).ok()?;
                 verify_server_name(&certificate, &ServerName::try_from(name).ok()?).is_ok()
             }
-            None => self.certificate()?.hosts.iter().any(|host| host.parse::<std::net::IpAddr>().is_ok()),
+            None => {
+                let addresses = |parsed: Parsed| -> Vec<IpAddr> {
+                    parsed.hosts.iter().filter_map(|host| host.parse().ok()).collect()
+                };
+                let (named, own) =
+                    (addresses(self.certificate()?), addresses(Parsed::from_der(own.cert.first()?)?));
+                !named.is_empty()
+                    && own.iter().all(|address| address.is_loopback() || named.contains(address))
+            }
         };
         is_named.then(|| Arc::clone(identity))
     }

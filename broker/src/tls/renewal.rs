@@ -21,11 +21,15 @@ pub(crate) enum Step {
 }
 
 /// The step that a cluster takes by itself now. It switches only when no certificate of the old authority can be renewed any more, so
-/// that no client is locked out by it.
+/// that no profile with one is locked out by it.
 pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
     let ms = |time: Duration| time.as_millis() as i64;
     let (step, due_at) = match rotation {
         None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFE / 2)),
+        // The clock was ahead at the switch.
+        Some(rotation) if rotation.is_switched && rotation.since.0 > now.0 + ms(SWITCH_TIME) => {
+            (Step::End, now.0)
+        }
         Some(rotation) if rotation.is_switched => (Step::End, rotation.since.0 + ms(SWITCH_TIME)),
         Some(rotation) => (Step::Switch, rotation.since.0 + ms(LEAF_LIFE + RENEWAL_GRACE)),
     };
@@ -48,6 +52,14 @@ pub(crate) fn new_identity(signer: &Signer, by: &Sealed, subject: &Subject) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_switch_by_a_clock_that_was_ahead_does_not_delay_the_end() {
+        let switched = Rotation { other: [].into(), is_switched: true, since: Timestamp(1_000_000) };
+        let due =
+            [0, 999_000, 1_300_000].map(|now| step_due(Timestamp(i64::MAX), Some(&switched), Timestamp(now)));
+        assert_eq!(due, [Some(Step::End), None, Some(Step::End)]);
+    }
 
     #[test]
     fn in_twenty_years_no_authority_in_use_comes_near_its_end() {

@@ -1,10 +1,15 @@
 //! Who gets in: holders of a certificate of the broker's own authority, and nobody else by default.
 
 use anyhow::Result;
+use prost::Message;
 use quire_broker::Broker;
-use quire_protocol::rpc::control::{HelloRequest, request, response};
+use quire_protocol::rpc::control::change_user_request::Change;
+use quire_protocol::rpc::control::{
+    CertifyUserRequest, ChangeUserRequest, HelloRequest, Request, request, response,
+};
+use quire_protocol::stream::StreamKind;
 
-use crate::support::{RawClient, start};
+use crate::support::{RawClient, read_response, start};
 
 /// Whether a client of these credentials is served. Under TLS 1.3 a client that is refused learns of it only when it
 /// asks for something.
@@ -44,5 +49,26 @@ async fn anonymous_clients_are_let_in_only_where_that_is_set() -> Result<()> {
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let authority = broker.credentials().authority_pem;
     assert_eq!(is_served(&broker, &authority, None).await.as_deref(), Some("anonymous"));
+    Ok(())
+}
+
+/// A request that was begun before a revocation and completed after it was given a certificate of the new series.
+#[tokio::test]
+async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open() -> Result<()> {
+    let started = start().await?;
+    let client = RawClient::connect(&started.broker).await?;
+    let certify = CertifyUserRequest { name: "admin".into(), public_key: vec![4; 65], is_new: false };
+    let certify = request::Body::CertifyUser(certify);
+    let bytes = Request { body: Some(certify.clone()) }.encode_to_vec();
+    let (mut send, mut recv) = client.connection.open_bi().await?;
+    send.write_all(&[&StreamKind::Rpc.prefix()[..], &(bytes.len() as u32).to_le_bytes()].concat()).await?;
+    assert!(matches!(client.rpc(certify).await?, response::Body::CertifyUser(_)));
+
+    let revoke = ChangeUserRequest { name: "admin".into(), change: Some(Change::Revoke(true)) };
+    client.rpc(request::Body::ChangeUser(revoke)).await?;
+    // The connection may be closed by now, which refuses it as well.
+    let _ = send.write_all(&bytes).await;
+    let answer = read_response(&mut recv).await.ok().and_then(|response| response.body);
+    assert!(matches!(answer, None | Some(response::Body::Error(_))), "{answer:?}");
     Ok(())
 }

@@ -15,6 +15,8 @@ use crate::transport::Transport;
 
 /// Short, because an operator who rotates the authority waits for it.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// The first repetition comes soon, because a broker renews nothing while a rotation is spreading.
+const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 86_400_000;
 
 pub(super) fn hello(config: &ClientConfig) -> request::Body {
@@ -44,8 +46,8 @@ struct Renewal {
 
 impl Renewal {
     async fn repeat(mut self, connection: Weak<Connection>) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
+        for interval in std::iter::once(FIRST_INTERVAL).chain(std::iter::repeat(INTERVAL)) {
+            tokio::time::sleep(interval).await;
             let Some(connection) = connection.upgrade().filter(|connection| connection.is_open()) else {
                 return;
             };

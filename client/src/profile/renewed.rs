@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use base64::Engine;
@@ -54,10 +54,7 @@ impl Profile {
 
     /// Stores a renewed profile where it came from. Blocking.
     pub(crate) fn keep(&self, signed: &Certificate) {
-        // Two clients of one process would write the same temporary file.
-        static REWRITING: Mutex<()> = Mutex::new(());
         let rewritten = self.file().map(|path| {
-            let _alone = REWRITING.lock().unwrap_or_else(PoisonError::into_inner);
             self.rewrite(path, signed)
                 .map_err(|error| format!("{} cannot be rewritten: {error}", path.display()))
         });
@@ -89,15 +86,14 @@ impl Profile {
         if stored.key != self.key {
             return Err(io::Error::other("it has another key by now"));
         }
-        super::replace_private(&path, &stored.renewed(signed).to_toml())?;
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::{MetadataExt, chown};
-            // Only root may give a file away.
-            let _ = chown(&path, Some(before.uid()), Some(before.gid()))
-                .or_else(|_| chown(&path, None, Some(before.gid())));
-        }
-        fs::set_permissions(&path, before.permissions())
+        super::replace_prepared(&path, &stored.renewed(signed).to_toml(), |file| {
+            #[cfg(unix)]
+            {
+                use std::os::unix::fs::{MetadataExt, fchown};
+                fchown(file, Some(before.uid()), Some(before.gid()))?;
+            }
+            file.set_permissions(before.permissions())
+        })
     }
 }
 

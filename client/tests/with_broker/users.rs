@@ -122,6 +122,19 @@ async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result
     Ok(())
 }
 
+#[tokio::test]
+async fn a_connection_that_lasts_renews_its_certificate() -> Result<()> {
+    let rig = Rig::start().await;
+    let (kept, mut renewals) = tokio::sync::mpsc::unbounded_channel();
+    let held =
+        rig.client.admin().create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
+    let _connected = login(&held).await?;
+    rig.client.admin().begin_rotation().await?;
+    let renewed = timeout(PATIENCE, renewals.recv()).await?.context("it is renewed")?;
+    assert_ne!(renewed, held);
+    Ok(())
+}
+
 /// A company's authority.
 struct Company(CertifiedIssuer<'static, KeyPair>);
 
@@ -171,6 +184,7 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
     assert!(refusal(&old.profile(&broker, "admin")?).await.contains("only the cluster's authority"));
     let user = connect(&broker).await.admin().create_user("inside").await?;
     assert_eq!(user.to_toml().matches("BEGIN PRIVATE KEY").count(), 1, "the broker's key stays with it");
+    assert!(refusal(&old.profile(&broker, "inside")?).await.contains("only the cluster's authority"));
     login(&user.server_name("log.example")).await?;
 
     install(&new)?;

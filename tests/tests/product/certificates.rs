@@ -59,6 +59,26 @@ impl World<'_> {
         Ok(self.cluster.heal().await?)
     }
 
+    /// Restarts one broker with a clock of its own, until it has renewed its certificate by that clock.
+    async fn start_one_ahead(&mut self, days: i64) -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let ahead = FakeClock::new(folder.path())?.expect("libfaketime was found before");
+        ahead.set(days * DAY)?;
+        let node = &mut self.cluster.nodes_mut()[1];
+        let certificate = node.data().join("tls/broker.pem");
+        let (before, began) = (fs::read(&certificate)?, Instant::now());
+        node.kill()?;
+        node.set_wrapper(ahead.wrapper());
+        node.start()?;
+        while fs::read(&certificate)? == before {
+            ensure!(began.elapsed() < Duration::from_secs(60), "no renewal: {}", node.log_tail());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        node.kill()?;
+        node.set_wrapper(self.clock.wrapper());
+        Ok(self.cluster.heal().await?)
+    }
+
     /// Uses each profile; gives the number of records.
     fn work(&self) -> Result<usize> {
         self.quire("./service.toml", "produce t one")?;
@@ -86,11 +106,20 @@ async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -
     let test = "a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority";
     let Some(mut world) = World::start(test, home.path(), 3).await? else { return Ok(()) };
     let first = world.authority()?["name"].clone();
+    world.start_one_ahead(400).await?;
+    let tls = world.cluster.nodes()[2].data().join("tls");
+    let first_files =
+        ["authority.pem", "broker.pem", "broker.key"].map(|name| (tls.join(name), fs::read(tls.join(name))));
     for round in 1..=11 {
+        // As if this broker had been unable to store anything that it renewed.
+        for (path, bytes) in first_files.iter().filter(|_| round == 9) {
+            fs::write(path, bytes.as_ref().expect("it was read"))?;
+        }
         world.restart_on(400 * round).await?;
         match round {
             5 => world.until("the rotation begins", |now| now["next_name"].is_string()).await?,
             7 => world.until("the rotation finishes", |now| now["name"] != first).await?,
+            10 => world.until("the next one begins", |now| now["next_name"].is_string()).await?,
             _ => {}
         }
         assert_eq!(world.work()?, 2 * round as usize);

@@ -76,5 +76,7 @@ fn describe(authority: &Authority) -> String {
         [] => "every user has a certificate of it".to_owned(),
         behind => format!("users without a certificate of it: {}", behind.join(", ")),
     };
-    format!("{current}{next} is replacing it; {users}\n")
+    format!(
+        "{current}{next} is replacing it; {users}\nnot tracked: copies of profiles, the administrator's profiles, and clients that do not renew\n"
+    )
 }

@@ -23,7 +23,7 @@ use super::{consume, message, produce};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::login::Login;
+use crate::handlers::login::{Login, REVOKED};
 use crate::net::endpoint::close_code;
 use crate::tls::clients;
 
@@ -75,8 +75,15 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     }
     let login = match admit(&connection, &context).await {
         Ok(login) => login,
+        // The user may be newer than the metadata of a broker that is cut off.
+        Err(REVOKED) if !*context.is_heard.borrow() => {
+            return connection.close(
+                close_code(ErrorCode::Unavailable),
+                b"the broker cannot check the certificate: it has no controller",
+            );
+        }
         Err(why) => {
-            context.metrics.handshake_failed(address, &why);
+            context.metrics.handshake_failed(address, why);
             connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
             return;
         }

@@ -81,7 +81,16 @@ async fn answer(session: &Session, request: Request) -> Result<response::Body, R
             Err(RequestError::invalid("the first request of a connection must be hello"))
         }
         _ if session.caller.context.stopping.is_requested() => Err(RequestError::shutting_down()),
-        Some(asked) => control::answer(&session.caller, asked).await,
+        Some(asked) => {
+            // The stream may have been opened before a revocation.
+            session.check_login().await?;
+            let answer = control::answer(&session.caller, asked).await?;
+            if matches!(answer, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
+                // Credentials that were made during a revocation would outlive it.
+                session.check_login().await?;
+            }
+            Ok(answer)
+        }
     }
 }
 

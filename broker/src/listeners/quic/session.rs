@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::{Connection, VarInt};
+use quire_protocol::ErrorCode;
 use tokio::sync::Mutex;
 
 use super::permits::StreamPermits;
+use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::login::Login;
+use crate::handlers::login::{Login, REVOKED};
 
 /// One client's connection, as its streams see it.
 pub(super) struct Session {
@@ -27,6 +29,14 @@ impl Session {
             connection,
             permits: StreamPermits::new(),
             greeted: AtomicBool::new(false),
+        }
+    }
+
+    /// Fails once the client's certificate is revoked.
+    pub(super) async fn check_login(&self) -> Result<(), RequestError> {
+        match self.login.lock().await.is_valid(&self.caller.context.metadata.image()) {
+            true => Ok(()),
+            false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED)),
         }
     }
 

@@ -215,7 +215,7 @@ pub fn batch(values: &[&str]) -> Result<Vec<u8>> {
     Ok(builder.finish()?.to_vec())
 }
 
-async fn read_response(recv: &mut RecvStream) -> Result<Response> {
+pub async fn read_response(recv: &mut RecvStream) -> Result<Response> {
     let mut length = [0; 4];
     recv.read_exact(&mut length).await?;
     let length = u32::from_le_bytes(length) as usize;
