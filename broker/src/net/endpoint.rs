@@ -180,7 +180,8 @@ mod tests {
 
     fn open_broker(socket: Socket, made: &Member) -> Endpoint {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
-        let tls = clients::server_config(&made.authority_pem, Arc::new(certificate)).expect("just made");
+        let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
+        let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
         let socket = TokioRuntime.wrap_udp_socket(socket.into()).expect("a socket");
         open_on(socket, tls, made.reset_key.clone()).expect("a socket").0
     }
@@ -189,7 +190,7 @@ mod tests {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(made.authority_pem.as_bytes()).expect("PEM");
         roots.add(authority).expect("an authority");
-        let tls = rustls::ClientConfig::builder_with_provider(clients::provider())
+        let tls = rustls::ClientConfig::builder_with_provider(crate::tls::issuers::provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has them");
         let mut tls = tls.with_root_certificates(roots).with_no_client_auth();

@@ -55,12 +55,22 @@ fn usage(dev: &Dev) -> (u64, u64) {
     )
 }
 
+/// Processor time in the quieter of two seconds: metrics are summed up now and then.
+fn busy_ms(dev: &Dev) -> u64 {
+    let one_second = || {
+        let before = usage(dev).1;
+        std::thread::sleep(Duration::from_secs(1));
+        10 * (usage(dev).1 - before)
+    };
+    one_second().min(one_second())
+}
+
 #[test]
 fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("it may be raised");
     let dev = Dev::start();
-    let (before, _) = usage(&dev);
+    let (alone_ms, before) = (busy_ms(&dev), usage(&dev).0);
     let (mut idle, mut waits) = (Vec::new(), Vec::new());
     for count in 0..5000 {
         let (began, stream) = (Instant::now(), connect(&dev));
@@ -72,14 +82,10 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
         idle.push(stream);
     }
     idle.iter().for_each(|stream| drop(receive(stream)));
-    let (after, time_before) = usage(&dev);
-    std::thread::sleep(Duration::from_secs(2));
-    let (each, busy, fastest) =
-        (after.saturating_sub(before) * 1024 / 5000, usage(&dev).1 - time_before, waits[1..].iter().min());
-    println!(
-        "{each} bytes a connection; {busy}0 ms of processor in 2 s; answered within {fastest:?} while others connect"
-    );
-    assert!(each < 32 * 1024 && busy <= 10);
+    let each = usage(&dev).0.saturating_sub(before) * 1024 / 5000;
+    let (busy_ms, fastest) = (busy_ms(&dev), waits[1..].iter().min());
+    println!("{each} bytes a connection; {busy_ms} ms a second, {alone_ms} without; answered in {fastest:?}");
+    assert!(each < 32 * 1024 && busy_ms <= alone_ms + 30);
     // The fastest, so that a busy machine does not count.
     assert!(fastest < Some(&Duration::from_millis(10)));
 }

@@ -142,6 +142,7 @@ async fn what_no_broker_of_the_cluster_shows_is_refused() {
         principal: "broker-2".to_owned(),
         names: Vec::new(),
         usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
+        series: Default::default(),
     };
     let of_nobody = Subject { principal: "broker".to_owned(), ..broker_subject(BrokerId(2), &[]) };
     let elsewhere = Cluster::new().identity(&broker_subject(BrokerId(2), &[]));

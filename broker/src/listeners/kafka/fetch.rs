@@ -7,12 +7,15 @@ mod framing;
 pub(super) mod interest;
 mod part;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
+use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
 use quire_protocol::{TopicId, limits};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::api::{Answer, Head};
@@ -35,6 +38,9 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
         let parts = parts(&asked, |_| Err(errors::INVALID_REQUEST));
         return Framing::new(head, errors::INVALID_REQUEST).frame(&asked.topics, parts, None);
     }
+    // Before permissions are checked: a poll ends when they change, and the next one is checked again.
+    let mut access = client.caller.context.access.clone();
+    access.mark_unchanged();
     let mut parts = parts(&asked, |topic| {
         partitions::resolve_records(client, Named::of(&topic.topic, topic.topic_id), Operation::Consume)
     });
@@ -49,7 +55,7 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
         is_full: false,
         cold_read: None,
     };
-    poll(&mut fetch, &mut parts, &asked).await;
+    poll(&mut fetch, &mut parts, &asked, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
     Framing::new(head, errors::NONE).frame(&asked.topics, parts, fetch.cold_read)
 }
@@ -63,7 +69,12 @@ fn parts(asked: &FetchRequest, resolve: impl Fn(&FetchTopic) -> Result<TopicId, 
     asked.topics.iter().map(of_topic).collect()
 }
 
-async fn poll(fetch: &mut Fetch<'_, '_>, parts: &mut [Vec<Part>], asked: &FetchRequest) {
+async fn poll(
+    fetch: &mut Fetch<'_, '_>,
+    parts: &mut [Vec<Part>],
+    asked: &FetchRequest,
+    mut access: watch::Receiver<Arc<Image>>,
+) {
     // Limited, because the request holds memory while it waits.
     let due =
         Instant::now() + Duration::from_millis(asked.max_wait_ms.max(0) as u64).min(limits::MESSAGE_TIME_MAX);
@@ -78,6 +89,7 @@ async fn poll(fetch: &mut Fetch<'_, '_>, parts: &mut [Vec<Part>], asked: &FetchR
             () = sleep_until(due) => return,
             () = fetch.client.hurry.wanted() => return,
             () = stopping.requested() => return,
+            _ = access.changed() => return,
         };
         for part in parts.iter_mut().flatten() {
             if part.id.is_some_and(|id| changed.binary_search(&id).is_ok()) {

@@ -1,7 +1,5 @@
 //! Three brokers: addresses, chosen replicas, racks, and a change of leader.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
@@ -11,7 +9,6 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     BrokerId, CreateTopicsRequest, FetchRequest, FindCoordinatorRequest, OffsetForLeaderEpochRequest,
 };
-use quire_broker::Broker;
 use quire_broker::config::FirstStart;
 use quire_protocol::rpc::control::{DrainBrokerRequest, request};
 use uuid::Uuid;
@@ -20,24 +17,22 @@ use super::configs::{OF_TOPIC, grow};
 use super::groups::{GROUP, committed};
 use super::records::{TOPIC, batch, fetch, numbered, one, produce, values};
 use super::{Client, metadata_of, name, text, until};
+use crate::embedded::Embedded;
 use crate::support::{RawClient, TestBroker};
 
 /// A standalone broker that two others joined, in racks `a`, `b` and `c`, and a client of each. The first leads the topic.
 async fn three() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
-    let (mut brokers, mut clients) = (Vec::<TestBroker>::new(), Vec::new());
-    for rack in ["a", "b", "c"] {
-        let first_start = match brokers.first() {
-            None => FirstStart::Alone,
-            Some(first) => FirstStart::Join {
-                at: first.broker.address().to_string().parse()?,
-                token: first.broker.join_token(Duration::from_secs(600)).await?,
-            },
-        };
-        let dir = tempfile::tempdir()?;
-        let builder = Broker::builder().data_dir(dir.path()).shards(1).rack(rack).first_start(first_start);
-        let broker = TestBroker { broker: builder.kafka(Some("127.0.0.1:0".parse()?)).start().await?, dir };
-        clients.push(Client::connect(&broker).await?);
-        brokers.push(broker);
+    let free = "127.0.0.1:0".parse()?;
+    let Embedded { brokers, dirs } = Embedded::start(3, |place, builder| {
+        let builder = builder.rack(["a", "b", "c"][place]).kafka(Some(free));
+        if place == 0 { builder.first_start(FirstStart::Alone) } else { builder }
+    })
+    .await?;
+    let brokers: Vec<_> =
+        brokers.into_iter().zip(dirs).map(|(broker, dir)| TestBroker { broker, dir }).collect();
+    let mut clients = Vec::new();
+    for broker in &brokers {
+        clients.push(Client::connect(broker).await?);
     }
     until("all serve", async || Ok(clients[0].ask(12, &metadata_of(TOPIC, false)).await?.brokers.len() == 3))
         .await?;

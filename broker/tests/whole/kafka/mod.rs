@@ -4,6 +4,7 @@ mod cluster;
 mod configs;
 mod group_admin;
 mod groups;
+mod logins;
 mod permissions;
 mod records;
 mod strangers;

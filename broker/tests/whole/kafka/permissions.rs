@@ -2,16 +2,18 @@
 
 use anyhow::Result;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, InitProducerIdRequest,
+    DeleteGroupsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, FetchRequest, InitProducerIdRequest,
     OffsetDeleteRequest,
 };
 use quire_broker::{Broker, Config};
+use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, request};
+use uuid::Uuid;
 
 use super::Client;
 use super::configs::{OF_TOPIC, change, describe, grow};
 use super::groups::group;
-use super::records::{TOPIC, batch};
-use crate::support::{RawClient, TestBroker};
+use super::records::{TOPIC, batch, fetch};
+use crate::support::{PATIENCE, RawClient, TestBroker};
 
 #[tokio::test]
 async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<()> {
@@ -21,7 +23,8 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     assert!(config.additions_mut().kafka.listen_at("0.0.0.0:9092".parse()?).is_err());
     config.additions_mut().kafka.listen_at(free)?;
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
-    RawClient::connect(&broker.broker).await?.create_topic(TOPIC, &[]).await?;
+    let admin = RawClient::connect(&broker.broker).await?;
+    admin.create_topic(TOPIC, &[]).await?;
     let mut client = Client::connect(&broker).await?;
     let of_topic = [
         client.topic(TOPIC).await?.error_code,
@@ -48,5 +51,17 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
             .topics
             .is_empty()
     );
+
+    // A poll does not outlast its permission.
+    let acl =
+        Acl { principal: "anonymous".into(), operation: AclOperation::Consume.into(), ..Acl::default() };
+    let change =
+        |remove| admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl.clone()), remove }));
+    change(false).await?;
+    assert_eq!(client.fetch(0).await?.error_code, 0);
+    client.send(11, &fetch(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
+    change(true).await?;
+    tokio::time::timeout(PATIENCE, client.read::<FetchRequest>(11)).await??;
+    assert_eq!(client.fetch(0).await?.error_code, 29);
     Ok(())
 }

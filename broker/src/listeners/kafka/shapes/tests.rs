@@ -1,16 +1,22 @@
 //! Holds the tables against the decoder: whatever has the shape is decoded to its last byte, and nothing else gets that far.
 
+mod served;
+
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    ApiVersionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeClusterRequest, FetchRequest,
-    FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
-    ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
-    SyncGroupRequest,
+    AlterConfigsRequest, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest,
+    DeleteGroupsRequest, DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest,
+    DescribeGroupsRequest, DescribeLogDirsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
+    ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
+    ProduceRequest, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
+use super::super::produce;
 use super::super::shape::{Field, Kind, walk};
 
 /// Decodes a request; gives how many bytes were left and what it is encoded as, or `None` if it can not be decoded.
@@ -41,6 +47,19 @@ fn codec_of(api: &Api) -> Codec {
         "DeleteTopics" => codec::<DeleteTopicsRequest>,
         "InitProducerId" => codec::<InitProducerIdRequest>,
         "DescribeCluster" => codec::<DescribeClusterRequest>,
+        "DescribeGroups" => codec::<DescribeGroupsRequest>,
+        "ListGroups" => codec::<ListGroupsRequest>,
+        "OffsetForLeaderEpoch" => codec::<OffsetForLeaderEpochRequest>,
+        "DescribeConfigs" => codec::<DescribeConfigsRequest>,
+        "AlterConfigs" => codec::<AlterConfigsRequest>,
+        "DescribeLogDirs" => codec::<DescribeLogDirsRequest>,
+        "CreatePartitions" => codec::<CreatePartitionsRequest>,
+        "DeleteGroups" => codec::<DeleteGroupsRequest>,
+        "IncrementalAlterConfigs" => codec::<IncrementalAlterConfigsRequest>,
+        "ListPartitionReassignments" => codec::<ListPartitionReassignmentsRequest>,
+        "OffsetDelete" => codec::<OffsetDeleteRequest>,
+        "SaslHandshake" => codec::<SaslHandshakeRequest>,
+        "SaslAuthenticate" => codec::<SaslAuthenticateRequest>,
         other => panic!("no codec for {other}"),
     }
 }
@@ -50,6 +69,8 @@ struct Writer<'a> {
     random: &'a mut SplitMix64,
     version: i16,
     is_flexible: bool,
+    /// Whether numbers are those that handlers treat specially.
+    is_plausible: bool,
     bytes: Vec<u8>,
 }
 
@@ -91,6 +112,11 @@ impl Writer<'_> {
 
     fn value(&mut self, kind: &'static Kind, is_null: bool) {
         match kind {
+            Kind::Fixed(len) if self.is_plausible => {
+                let number =
+                    [0, 0, 1, 2, 4, 1000, -1, -1, -3, i128::MAX >> (128 - 8 * len)][self.below(10) as usize];
+                self.bytes.extend_from_slice(&number.to_be_bytes()[16 - len..]);
+            }
             // Flags are one byte; any other number is no default, which would be left out where fields are tagged.
             Kind::Fixed(1) => self.bytes.push(self.random.next_u64() as u8 % 2),
             Kind::Fixed(len) => {
@@ -140,8 +166,12 @@ fn is_decoded_here(api: &Api, version: i16) -> bool {
 }
 
 fn request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {
+    request_with(api, version, random, false)
+}
+
+fn request_with(api: &Api, version: i16, random: &mut SplitMix64, is_plausible: bool) -> Vec<u8> {
     let is_flexible = version >= api.shape.flexible_from;
-    let mut writer = Writer { random, version, is_flexible, bytes: Vec::new() };
+    let mut writer = Writer { random, version, is_flexible, is_plausible, bytes: Vec::new() };
     writer.fields(api.shape.fields);
     writer.bytes
 }
@@ -154,7 +184,7 @@ fn what_has_the_shape_is_decoded_to_its_last_byte() {
             if is_decoded_here(api, version) {
                 continue;
             }
-            for _ in 0..300 {
+            for _ in 0..1000 {
                 let bytes = request(api, version, &mut random);
                 let name = api.name;
                 assert_eq!(walk(api.shape, version, &bytes), Ok(()), "{name} {version}: {bytes:?}");
@@ -162,6 +192,59 @@ fn what_has_the_shape_is_decoded_to_its_last_byte() {
                 assert_eq!(decoded, Some((0, bytes)), "{name} {version}");
             }
         }
+    }
+}
+
+#[test]
+fn requests_with_records_are_read_as_the_decoder_reads_them() {
+    let (api, mut random) = (&APIS[0], SplitMix64::new(3));
+    for version in (api.since..=api.until).cycle().take(5000) {
+        let mut bytes = request(api, version, &mut random);
+        if random.next_u64().is_multiple_of(2) {
+            damage(&mut bytes, &mut random);
+        }
+        let ours = produce::request::parse(bytes[..].into(), version);
+        if walk(api.shape, version, &bytes).is_err() {
+            continue;
+        }
+        let (ours, theirs) = (
+            ours.expect("it has the shape"),
+            ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it has the shape"),
+        );
+        assert_eq!(
+            (ours.acks, ours.timeout_ms, ours.topics.len()),
+            (theirs.acks, theirs.timeout_ms, theirs.topic_data.len())
+        );
+        for ((target, batches), topic) in ours.topics.into_iter().zip(theirs.topic_data) {
+            let expected = topic
+                .partition_data
+                .into_iter()
+                .map(|data| (data.index, data.records.unwrap_or_default().into()));
+            assert_eq!((target.name, target.id, batches), (topic.name, topic.topic_id, expected.collect()));
+        }
+    }
+}
+
+/// The decoder keeps each in a tree.
+#[test]
+fn unknown_tagged_fields_count_as_memory() {
+    let api = APIS.iter().find(|api| api.name == "Metadata").expect("it is served");
+    // 4,095 topics with an empty name each.
+    let request = |topic: &[u8]| [&[0x80, 0x20][..], &topic.repeat(4095), &[0; 4]].concat();
+    assert_eq!(walk(api.shape, 9, &request(&[1, 0])), Ok(()));
+    assert!(
+        walk(api.shape, 9, &request(&[1, 1, 7, 0])).is_err_and(|why| why.to_string().contains("more memory"))
+    );
+}
+
+#[test]
+fn the_manual_lists_what_is_served() {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../config/KAFKA.md"))
+        .expect("it is there");
+    for Api { name, since, until, .. } in APIS {
+        let entry =
+            if since == until { format!(" {name} {since}") } else { format!(" {name} {since}–{until}") };
+        assert!(manual.contains(&entry), "{entry}");
     }
 }
 

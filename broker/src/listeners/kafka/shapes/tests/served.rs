@@ -1,0 +1,61 @@
+//! Generated requests against a running broker: what is offered is served, and what is damaged harms no other client.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quire_engine::rng::SplitMix64;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{APIS, Api, damage, request_with};
+use crate::Broker;
+
+/// An ApiVersions request. Behind another request, it ends a fetch's wait and is answered where that one is not.
+const FOLLOWING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
+
+/// Whether the request is answered, or may still be. Otherwise the connection was closed.
+async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) -> bool {
+    let tags: &[u8] = if version >= api.shape.flexible_from { &[0] } else { &[] };
+    let request =
+        [&api.key.to_be_bytes()[..], &version.to_be_bytes(), &[0, 0, 0, 1, 0, 0], tags, body].concat();
+    let mut stream = TcpStream::connect(address).await.expect("the broker listens");
+    stream
+        .write_all(&[&(request.len() as u32).to_be_bytes()[..], &request, FOLLOWING].concat())
+        .await
+        .expect("it reads");
+    // A member waits for the others of its group.
+    let may_wait = api.name == "JoinGroup";
+    let patience = Duration::from_millis(if may_wait { 100 } else { 60_000 });
+    match timeout(patience, stream.read_u64()).await {
+        Ok(start) => start.is_ok_and(|length_and_correlation| length_and_correlation as u32 == 1),
+        Err(_) if may_wait => true,
+        Err(_) => panic!("{} {version} hangs: {body:?}", api.name),
+    }
+}
+
+#[tokio::test]
+async fn every_offered_version_is_answered_whatever_came_before() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker =
+        Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?)).start().await?;
+    let (address, mut random) = (broker.kafka_address().expect("it was given one"), SplitMix64::new(4));
+    let versions = APIS.iter().flat_map(|api| (api.since..=api.until).map(move |version| (api, version)));
+    for (api, version) in versions.cycle().take(2000) {
+        // Metadata 1 creates the topic that the requests name.
+        assert!(is_served(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
+        let mut body = request_with(api, version, &mut random, true);
+        let wants_no_answer = api.name == "Produce"
+            && super::produce::request::parse(body[..].into(), version).is_some_and(|asked| asked.acks == 0);
+        assert_eq!(
+            is_served(address, api, version, &body).await,
+            !wants_no_answer,
+            "{} {version}: {body:?}",
+            api.name
+        );
+        damage(&mut body, &mut random);
+        is_served(address, api, version, &body).await;
+    }
+    assert!(broker.shutdown().await.clean);
+    Ok(())
+}

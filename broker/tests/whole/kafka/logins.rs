@@ -1,0 +1,241 @@
+//! TLS, certificates and passwords. SCRAM is computed here by itself, not with the broker's code.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use aws_lc_rs::{digest, hmac, pbkdf2};
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use kafka_protocol::messages::{ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
+use quire_broker::{Broker, Config, KafkaProbe};
+use quire_protocol::rpc::control::{
+    CertifyUserRequest, ChangeUserRequest, change_user_request::Change, request, response,
+};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::records::{TOPIC, batch, values};
+use super::{Client, metadata_of, text};
+use crate::support::{RawClient, TestBroker};
+
+/// A broker with the user `billing`, who has no permissions. It and the administrator have the password `pencil`.
+async fn start(security: &str) -> Result<TestBroker> {
+    let dir = tempfile::tempdir()?;
+    let mut config = Config::parse(
+        &format!("[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['{security}']"),
+        "a test",
+        [],
+    )?;
+    let free = "127.0.0.1:0".parse()?;
+    (config.network.listen, config.cluster.peer_listen, config.admin_listen, config.data_dir) =
+        (free, free, None, dir.path().into());
+    let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
+    for (name, is_new) in [("billing", true), ("admin", false)] {
+        let public_key = rcgen::KeyPair::generate()?.public_key_raw().to_vec();
+        administer(
+            &broker,
+            request::Body::CertifyUser(CertifyUserRequest { name: name.into(), public_key, is_new }),
+        )
+        .await?;
+        set_password(&broker, name, "pencil").await?;
+    }
+    Ok(broker)
+}
+
+async fn administer(broker: &TestBroker, asked: request::Body) -> Result<()> {
+    let answer = RawClient::connect(&broker.broker).await?.rpc(asked).await?;
+    ensure!(!matches!(answer, response::Body::Error(_)), "{answer:?}");
+    Ok(())
+}
+
+async fn set_password(broker: &TestBroker, name: &str, password: &str) -> Result<()> {
+    administer(
+        broker,
+        request::Body::ChangeUser(ChangeUserRequest {
+            name: name.into(),
+            change: Some(Change::Password(password.into())),
+        }),
+    )
+    .await
+}
+
+/// A client whose bytes pass through TLS 1.2, which asks for the name `localhost`.
+async fn through_tls(broker: &TestBroker) -> Result<Client> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(broker.broker.credentials().authority_pem.as_bytes())?)?;
+    let config =
+        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS12])?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+    let mut outer = tokio_rustls::TlsConnector::from(Arc::new(config))
+        .connect("localhost".try_into()?, Client::connect(broker).await?.stream)
+        .await?;
+    let tunnel = TcpListener::bind("127.0.0.1:0").await?;
+    let stream = TcpStream::connect(tunnel.local_addr()?).await?;
+    let (mut inner, _) = tunnel.accept().await?;
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut inner, &mut outer).await });
+    Ok(Client { stream, correlation: 0 })
+}
+
+impl Client {
+    async fn handshake(&mut self, version: i16, mechanism: &str) -> Result<i16> {
+        self.ask(0, &ApiVersionsRequest::default()).await?;
+        Ok(self
+            .ask(version, &SaslHandshakeRequest::default().with_mechanism(text(mechanism)))
+            .await?
+            .error_code)
+    }
+
+    /// Sends a token as is done after this version of the handshake; returns the error and the broker's token.
+    async fn token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
+        if version == 0 {
+            self.stream.write_all(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat()).await?;
+            return Ok((0, String::from_utf8(self.read_bytes().await?.into())?));
+        }
+        let answer =
+            self.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(token.to_owned().into())).await?;
+        Ok((answer.error_code, String::from_utf8(answer.auth_bytes.into())?))
+    }
+
+    /// Logs in, with `before` in front of the last nonce. Returns the error, and salt and iterations.
+    async fn scram(
+        &mut self,
+        version: i16,
+        bits: u32,
+        (user, password): (&str, &str),
+        before: &str,
+    ) -> Result<(i16, String)> {
+        let (mac, stretch) = match bits {
+            256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
+            _ => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+        };
+        let sign =
+            |key: &[u8], said: &str| hmac::sign(&hmac::Key::new(mac, key), said.as_bytes()).as_ref().to_vec();
+        assert_eq!(self.handshake(version, &format!("SCRAM-SHA-{bits}")).await?, 0);
+        let first = format!("n={user},r=mine,tokenauth=false");
+        let (_, challenge) = self.token(version, &format!("n,,{first}")).await?;
+        let fields: Vec<_> = challenge.split(',').map(|field| &field[2..]).collect();
+        let mut salted = vec![0; bits as usize / 8];
+        pbkdf2::derive(
+            stretch,
+            fields[2].parse()?,
+            &BASE64.decode(fields[1])?,
+            password.as_bytes(),
+            &mut salted,
+        );
+        let (key, last) = (sign(&salted, "Client Key"), format!("c=biws,r={before}{}", fields[0]));
+        let said = format!("{first},{challenge},{last}");
+        let signature = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &said);
+        let proof: Vec<_> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
+        let (error, answer) = self.token(version, &format!("{last},p={}", BASE64.encode(proof))).await?;
+        assert!(
+            error != 0 || answer == format!("v={}", BASE64.encode(sign(&sign(&salted, "Server Key"), &said)))
+        );
+        Ok((error, fields[1..].join(",")))
+    }
+}
+
+#[tokio::test]
+async fn one_password_serves_both_kinds_of_scram_and_old_clients_until_it_changes() -> Result<()> {
+    let broker = start("sasl_plaintext").await?;
+    let mut clients = Vec::new();
+    // Old librdkafka sends its nonce twice.
+    for (version, bits, user, before, error) in
+        [(1, 256, "billing", "", 29), (0, 512, "billing", "", 29), (1, 512, "admin", "mine", 3)]
+    {
+        let mut client = Client::connect(&broker).await?;
+        assert_eq!(client.scram(version, bits, (user, "pencil"), before).await?.0, 0);
+        assert_eq!(client.topic(TOPIC).await?.error_code, error, "the permissions are {user}'s");
+        assert_eq!(client.handshake(1, "SCRAM-SHA-256").await?, 34);
+        clients.push(client);
+    }
+    set_password(&broker, "billing", "pen").await?;
+    ensure!(clients[0].is_closed().await && clients[1].is_closed().await);
+    clients[2].topic(TOPIC).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_failed_login_is_answered_and_closed() -> Result<()> {
+    let broker = start("sasl_plaintext").await?;
+    let mut salts = Vec::new();
+    for (login, before) in [
+        (("billing", "pen"), ""),
+        (("nobody", "pencil"), ""),
+        (("nobody", ""), ""),
+        (("billing", "pencil"), "other"),
+    ] {
+        let mut client = Client::connect(&broker).await?;
+        let (error, salt) = client.scram(1, 256, login, before).await?;
+        ensure!(error == 58 && client.is_closed().await, "{login:?}");
+        salts.push(salt);
+    }
+    assert!(
+        salts[1] == salts[2] && salts[0] != salts[1] && salts[0].len() == salts[1].len(),
+        "unknown users look like others"
+    );
+    for first in [
+        "",
+        "n,,r=mine",
+        "n,,n=,r=mine",
+        "n,,n=billing",
+        "p=tls-unique,,n=billing,r=mine",
+        "n,a=admin,n=billing,r=mine",
+    ] {
+        let mut client = Client::connect(&broker).await?;
+        client.handshake(1, "SCRAM-SHA-512").await?;
+        ensure!(client.token(1, first).await?.0 == 58 && client.is_closed().await, "{first}");
+    }
+    let mut client = Client::connect(&broker).await?;
+    ensure!(client.handshake(1, "PLAIN").await? == 33 && client.is_closed().await, "it needs TLS");
+    for has_begun in [false, true] {
+        let mut client = Client::connect(&broker).await?;
+        if has_begun {
+            client.handshake(1, "SCRAM-SHA-512").await?;
+        }
+        client.send(9, &metadata_of(TOPIC, true)).await?;
+        ensure!(client.is_closed().await);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn records_pass_through_tls_after_a_plain_login() -> Result<()> {
+    let broker = start("sasl_tls").await?;
+    for token in ["\0admin\0pen", "\0nobody\0", "admin\0billing\0pencil", "admin"] {
+        let mut client = through_tls(&broker).await?;
+        client.handshake(1, "PLAIN").await?;
+        ensure!(client.token(1, token).await?.0 == 58 && client.is_closed().await, "{token:?}");
+    }
+    let mut client = through_tls(&broker).await?;
+    client.handshake(1, "PLAIN").await?;
+    assert_eq!(client.token(1, "admin\0admin\0pencil").await?.0, 0);
+    assert_eq!(&*client.ask(9, &metadata_of(TOPIC, true)).await?.brokers[0].host, "localhost");
+    let long = "long".repeat(200_000);
+    client.produce(batch(1, &[&long])).await?;
+    ensure!(values(&client.fetch(0).await?)? == [long]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn mutual_tls_takes_users_of_this_cluster_alone() -> Result<()> {
+    let (broker, other) = (start("mtls").await?, super::start().await?);
+    let at = broker.broker.kafka_address().context("it listens")?.to_string().parse()?;
+    let (own, foreign) = (broker.broker.credentials(), other.broker.credentials());
+    let read = |file| std::fs::read_to_string(broker.dir.path().join("tls").join(file));
+    let mut probe = KafkaProbe::default();
+    probe.authority = Some(own.authority_pem);
+    for identity in [
+        None,
+        Some((foreign.certificate_pem, foreign.key_pem)),
+        Some((read("broker.pem")?, read("broker.key")?)),
+    ] {
+        probe.identity = identity;
+        assert!(probe.look(&at).await.is_err_and(|why| why.contains("client certificate")));
+    }
+    probe.identity = Some((own.certificate_pem, own.key_pem));
+    assert_eq!(probe.look(&at).await.map(|view| view.brokers), Ok(vec![(1, at.clone())]));
+    probe.authority = Some(foreign.authority_pem);
+    assert!(probe.look(&at).await.is_err_and(|why| why.contains("the profile is of another cluster")));
+    Ok(())
+}
