@@ -108,12 +108,15 @@ pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Open
     let standing = partition.standing();
     let current = standing.leader_epoch;
     if header.leader_epoch < current {
-        let message = format!("the client knows leader epoch {}, it is {current} now", header.leader_epoch);
+        let message =
+            format!("the client sent leader epoch {}, but it is {current} now", header.leader_epoch);
         return Err(RequestError::new(ErrorCode::FencedLeaderEpoch, message));
     }
     if header.leader_epoch > current {
-        let message =
-            format!("this broker leads in epoch {current} and has not heard of {}", header.leader_epoch);
+        let message = format!(
+            "this broker leads in epoch {current} and has no metadata yet for epoch {}",
+            header.leader_epoch
+        );
         return Err(RequestError::new(ErrorCode::NotLeader, message));
     }
     if header.acks == Acks::All && !standing.has_enough_replicas {

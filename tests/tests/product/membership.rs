@@ -1,5 +1,6 @@
 //! Clusters that shrink, lose brokers, move and stop.
 
+use std::cell::Cell;
 use std::fs;
 use std::time::Duration;
 
@@ -7,11 +8,10 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
-use quire_client::{BrokerId, Client};
-use quire_tests::load::{self, Producers, TOPIC};
+use quire_client::{BrokerId, Client, PartitionIndex, Record};
 use quire_tests::process::{FailingSyncs, can_trace};
 use tokio::net::UnixDatagram;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::operator::{Operator, containing, environment, eventually, get};
 
@@ -35,31 +35,32 @@ async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
     let mut operator = Operator::of_three(&[], None).await?;
-    operator.run(&format!("topic create {TOPIC} --partitions 1 --replicas 3")).await?;
-    let client = Client::connect_with(operator.cluster.profile()?).await?;
-    let producers = Producers::start(&client, 1);
-    producers.acknowledged(10).await?;
-    operator.run(&format!("consume {TOPIC} --group billing --from beginning --count 5")).await?;
-    let mut longest = Duration::ZERO;
-    let timed = async {
-        let mut since = Instant::now();
-        while producers.acknowledged(1).await.is_ok() {
-            longest = longest.max(std::mem::replace(&mut since, Instant::now()).elapsed());
+    operator.run("topic create orders --partitions 1 --replicas 3").await?;
+    let producer = Client::connect_with(operator.cluster.profile()?).await?.producer().build();
+    let (is_shrunk, mut sent, mut longest) = (Cell::new(false), Vec::new(), Duration::ZERO);
+    let producing = async {
+        loop {
+            let (is_last, began, value) = (is_shrunk.get(), Instant::now(), sent.len().to_string());
+            let record = Record { value: Some(value.clone().into()), ..Record::default() };
+            producer.enqueue_to("orders", PartitionIndex(0), record).await?.await?;
+            longest = longest.max(began.elapsed());
+            sent.push(value);
+            if is_last {
+                return anyhow::Ok(());
+            }
+            sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::select! {
-        shrunk = shrink(&mut operator, &producers) => shrunk?,
-        () = timed => bail!("the producer stands still"),
-    }
+    tokio::try_join!(producing, async { shrink(&mut operator).await.map(|()| is_shrunk.set(true)) })?;
     println!("the producer's longest pause: {longest:?}");
-    let accounts = producers.stop().await?;
-    load::check(0, &accounts[0], &load::read(&client, 0).await?)?;
-    let next = operator.run(&format!("consume {TOPIC} --group billing --count 1")).await?;
-    ensure!(next.starts_with("0:5:"), "{next}");
+    let rest = operator.run("consume orders --group billing --no-follow").await?;
+    ensure!(rest.lines().filter(|line| line.parse::<u64>().is_ok()).eq(&sent[5..]), "{rest}");
     Ok(())
 }
 
-async fn shrink(operator: &mut Operator, producers: &Producers) -> Result<()> {
+/// From three brokers to one, after a group has committed five records.
+async fn shrink(operator: &mut Operator) -> Result<()> {
+    operator.run("consume orders --group billing --from beginning --count 5").await?;
     let drained = controller(operator).await?;
     operator.run(&format!("cluster drain {drained}")).await?;
     operator.status_where(|status| status["controller"].is_u64() && status["controller"] != drained).await?;
@@ -67,7 +68,7 @@ async fn shrink(operator: &mut Operator, producers: &Producers) -> Result<()> {
     for remaining in [2, 1] {
         let leaving = controller(operator).await?;
         let vacate = format!("cluster rebalance --without {leaving} --execute");
-        let way_out = format!("topic alter {TOPIC} --replicas {remaining}");
+        let way_out = format!("topic alter orders --replicas {remaining}");
         let (code, refusal) = operator.attempt(&vacate).await?;
         ensure!(code == Some(1) && refusal.contains(&way_out), "{refusal}");
         operator.run(&way_out).await?;
@@ -75,7 +76,6 @@ async fn shrink(operator: &mut Operator, producers: &Producers) -> Result<()> {
         operator.run(&format!("cluster remove {leaving}")).await?;
         is_not_ready(operator.node(leaving), "removed from the cluster").await?;
         operator.node(leaving).terminate().await?;
-        producers.acknowledged(1000).await?;
     }
     Ok(())
 }

@@ -14,8 +14,8 @@ pub(super) struct DetailsJson<'a> {
     disk_size_bytes: u64,
     disk_free_bytes: u64,
     clock_offset_ms: i64,
-    certificate_expires_at_ms: i64,
-    authority_expires_at_ms: i64,
+    certificate_expires_at: i64,
+    authority_expires_at: i64,
 }
 
 #[derive(Serialize)]
@@ -86,8 +86,8 @@ impl<'a> From<&'a BrokerDetails> for DetailsJson<'a> {
             disk_size_bytes: details.disk_size_bytes,
             disk_free_bytes: details.disk_free_bytes,
             clock_offset_ms: details.clock_offset_ms,
-            certificate_expires_at_ms: details.certificate_expires_at.0,
-            authority_expires_at_ms: details.authority_expires_at.0,
+            certificate_expires_at: details.certificate_expires_at.0,
+            authority_expires_at: details.authority_expires_at.0,
         }
     }
 }

@@ -59,7 +59,7 @@ pub enum JournalError {
     #[error("the metadata log is damaged: {0}")]
     Damaged(String),
     /// The operating system gave no thread.
-    #[error("the metadata log's thread can not be started: {0}")]
+    #[error("the metadata log's thread cannot be started: {0}")]
     Thread(io::Error),
 }
 
@@ -422,7 +422,7 @@ impl Journal {
             for record in Records::open(&batch_header, &batch).map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
                 let unreadable = |error: &dyn ToString| {
-                    format!("the record at offset {} can not be read: {}", record.offset, error.to_string())
+                    format!("the record at offset {} cannot be read: {}", record.offset, error.to_string())
                 };
                 let value = record.value.clone().unwrap_or_default();
                 let read: wire::JournalRecord =
