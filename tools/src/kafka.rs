@@ -87,6 +87,9 @@ fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
     if access.login.is_some() {
         output::note(&format!("replace {PLACEHOLDER} with the user's password"));
     }
+    if matches!(args.library, Library::Librdkafka) && (access.login.is_some() || access.identity.is_some()) {
+        output::note("process lists show arguments: move secrets into a file for 'kcat -F'");
+    }
     output::print(&args.library.settings(&args.target.listener.to_string(), &access))
 }
 

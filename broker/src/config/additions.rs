@@ -47,7 +47,7 @@ pub struct KafkaConfig {
     pub default_partitions: u32,
     /// How long a group without members waits for more after its first one joined.
     pub group_delay: Duration,
-    /// Connections held at once, over all listeners.
+    /// Connections held at once, by each listener.
     pub connections_max: usize,
 }
 

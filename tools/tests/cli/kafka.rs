@@ -173,6 +173,7 @@ fn broker(lines: &str) -> (Home, Running, String) {
     let free = "127.0.0.1:0";
     let mut broker = home.spawn(&[
         "broker",
+        "-v",
         "-c",
         path(&config),
         "--data",
@@ -183,7 +184,7 @@ fn broker(lines: &str) -> (Home, Running, String) {
         "--kafka",
         free,
     ]);
-    let address = (0..100).find_map(|_| {
+    let address = (0..1000).find_map(|_| {
         Some(broker.error_line().split_once("clients are served on ")?.1.split(';').next()?.to_owned())
     });
     home.stdout(&["cluster", "profile", "--data", path(&data)]);
@@ -212,9 +213,9 @@ fn check_says_what_a_client_lacks_and_client_config_has_it() {
     ] {
         let refused = home.failure(&[&["kafka", "check", &at], flags].concat(), 1);
         assert!(refused.contains(said), "{refused}");
-        let line = (0..100)
+        let line = (0..1000)
             .map(|_| broker.error_line())
-            .find(|line| line.contains("closed the connection"))
+            .find(|line| line.contains("Kafka listener kafka:"))
             .expect("it is logged");
         assert!(line.contains(logged) && line.contains("127.0.0.1"), "{line}");
     }

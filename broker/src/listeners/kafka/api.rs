@@ -6,7 +6,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_protocol::limits;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
 
 use super::client::Client;
 use super::frames::{Close, Request};
@@ -210,12 +209,10 @@ pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answ
     if is_fetch || len <= limits::HELLO_BYTES_MAX {
         return Ok(answer);
     }
-    let memory = Arc::clone(&client.caller.context.memory.rpc).acquire_many_owned(len as u32);
-    // Limited, because the connection's next request may hold the memory that this one waits for.
-    let memory = timeout(limits::MESSAGE_TIME_MAX, memory)
-        .await
-        .map_err(|_| Close::refused("no memory for an answer"))?;
-    Ok(Answer { control: memory.ok(), ..answer })
+    // No waiting: the answer is in memory already, and would not be counted meanwhile.
+    let memory = Arc::clone(&client.listener.answers).try_acquire_many_owned(len as u32);
+    let memory = memory.map_err(|_| Close::refused("too many long answers wait for their clients"))?;
+    Ok(Answer { control: Some(memory), ..answer })
 }
 
 async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>, Close> {

@@ -15,6 +15,7 @@ use super::produce::first_batches::FirstBatches;
 use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
+use crate::log_throttle::LogThrottle;
 use crate::metrics::KafkaApiMetrics;
 
 /// What the connections of one listener share.
@@ -24,10 +25,28 @@ pub(super) struct Listener {
     pub(super) tls: Option<TlsAcceptor>,
     /// One permit for each password that is being checked, on any listener.
     pub(super) plain_checks: Arc<Semaphore>,
+    /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.
+    pub(super) requests: Arc<Semaphore>,
+    /// Memory for long answers that are being written (bytes).
+    pub(super) answers: Arc<Semaphore>,
+    /// Keeps refused connections from flooding the log.
+    pub(super) refusals: LogThrottle,
     /// By API key.
     pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
     /// Holds the data directory.
     pub(super) disk: Arc<dyn Disk>,
+}
+
+impl Listener {
+    pub(super) fn log_refusal(&self, address: SocketAddr, why: &str) {
+        let listener = &self.listen.name;
+        match self.refusals.admit() {
+            Some(not_logged) => {
+                tracing::warn!(%address, listener, why, not_logged, "closed a Kafka connection")
+            }
+            None => tracing::debug!(%address, listener, why, "closed a Kafka connection"),
+        }
+    }
 }
 
 /// One client's connection. Its requests start one after another, so none waits for a lock here.

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::future::{Future, pending};
 use std::io::IoSlice;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::api::{self, Answer};
 use super::client::Client;
 use super::frames::{Budget, Close, Request, Requests};
-use super::produce;
+use super::{produce, producers};
 use crate::metrics::KafkaApiMetrics;
 
 /// Most pieces of an answer that are written with one call; more is the kernel's limit.
@@ -52,7 +53,8 @@ pub(super) async fn serve(
         records_bytes_max: (produce_bytes / limits::PRODUCE_MEMORY_SHARES)
             .clamp(limits::BATCH_BYTES_MAX, limits::KAFKA_PRODUCE_BYTES_MAX)
             .min(produce_bytes),
-        control: client.caller.context.memory.rpc.clone(),
+        control: Arc::clone(&client.listener.requests),
+        may_produce: &|| producers::may_produce(client),
     };
     exchange(stream, client, Requests::new(budget)).await
 }
@@ -60,7 +62,7 @@ pub(super) async fn serve(
 async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
-    mut requests: Requests,
+    mut requests: Requests<'_>,
 ) -> Result<(), Close> {
     let mut started = VecDeque::new();
     let mut waiting: Option<Request> = None;

@@ -42,9 +42,7 @@ pub(super) async fn serve(
     let name = &listener.listen.name;
     match run(socket, address, &listener, &context).await {
         Ok(()) | Err(Close::Gone) => tracing::debug!(%address, listener = name, "Kafka client disconnected"),
-        Err(Close::Refused(why)) => {
-            tracing::warn!(%address, listener = name, why, "closed the connection of a Kafka client")
-        }
+        Err(Close::Refused(why)) => listener.log_refusal(address, &why),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Requests as they come: length, header, body.
 //!
 //! The first eight bytes say how long a request is and what it asks for. Only then is memory taken for the rest: for records
-//! from the memory for batches, for all else from the memory for control messages, so that nobody's heartbeat waits for
+//! from the memory for batches, for all else from the listener's own memory, so that nobody's heartbeat waits for
 //! somebody's disk. A request holds its memory until it is answered.
 
 use std::future::Future;
@@ -62,8 +62,9 @@ impl Close {
 }
 
 /// What requests are received into.
-#[derive(Debug, Clone)]
-pub(super) struct Budget {
+pub(super) struct Budget<'a> {
+    /// A client without that permission gets none of the memory that producers share.
+    pub(super) may_produce: &'a (dyn Fn() -> bool + Sync),
     /// For requests with records.
     pub(super) records: Arc<Semaphore>,
     /// The longest of these (bytes).
@@ -73,8 +74,8 @@ pub(super) struct Budget {
 }
 
 /// One connection's requests.
-pub(super) struct Requests {
-    budget: Budget,
+pub(super) struct Requests<'a> {
+    budget: Budget<'a>,
     start: [u8; START_LEN],
     filled: usize,
     /// When the request has to be complete.
@@ -94,8 +95,8 @@ struct Rest {
     memory: Option<OwnedSemaphorePermit>,
 }
 
-impl Requests {
-    pub(super) fn new(budget: Budget) -> Requests {
+impl<'a> Requests<'a> {
+    pub(super) fn new(budget: Budget<'a>) -> Requests<'a> {
         Requests { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
     }
 
@@ -157,14 +158,14 @@ async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<u
 }
 
 /// Judges a request by its first bytes.
-fn begin(budget: &Budget, start: &[u8; START_LEN]) -> Result<Rest, Close> {
+fn begin(budget: &Budget<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
     check_protocol(start)?;
     let Some(api) = api::find(key) else {
         return Err(Close::refused(format!("the client sent a request with the unknown API key {key}")));
     };
-    let (memory, max) = match key == api::PRODUCE {
+    let (memory, max) = match key == api::PRODUCE && (budget.may_produce)() {
         true => (&budget.records, budget.records_bytes_max),
         false => (&budget.control, limits::RPC_BYTES_MAX),
     };

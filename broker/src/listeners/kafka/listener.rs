@@ -12,12 +12,8 @@ use super::entry;
 use crate::handlers::context::Context;
 
 /// Serves clients until the broker stops. Dropping the future cuts them off.
-pub(super) async fn serve(
-    socket: TcpListener,
-    listener: Arc<Listener>,
-    slots: Arc<Semaphore>,
-    context: Arc<Context>,
-) {
+pub(super) async fn serve(socket: TcpListener, listener: Arc<Listener>, context: Arc<Context>) {
+    let slots = Arc::new(Semaphore::new(context.config.additions().kafka.connections_max));
     let mut connections = JoinSet::new();
     let mut stopping = context.stopping.clone();
     loop {
@@ -40,6 +36,7 @@ pub(super) async fn serve(
         };
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
             context.metrics.connections_refused.increment(1);
+            listener.log_refusal(address, "kafka.connections_max is reached");
             continue;
         };
         let (listener, context) = (Arc::clone(&listener), Arc::clone(&context));

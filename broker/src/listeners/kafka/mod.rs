@@ -49,6 +49,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_engine::controller::image::KafkaAddress;
+use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
@@ -56,6 +57,7 @@ use tokio::task::JoinHandle;
 
 use crate::config::{Config, KafkaListen, KafkaSecurity};
 use crate::handlers::context::Context;
+use crate::log_throttle::LogThrottle;
 use crate::threads;
 use crate::tls::tcp;
 
@@ -108,7 +110,6 @@ pub(crate) fn serve(
     let advertised = listeners.iter().map(|listener| listener.advertised.clone()).collect();
     let mut tasks =
         vec![threads::spawn_task("kafka-addresses", addresses::keep_known(Arc::clone(context), advertised))];
-    let slots = Arc::new(Semaphore::new(context.config.additions().kafka.connections_max));
     let (own, plain_checks) = (&context.certificates.tls, Arc::new(Semaphore::new(sasl::PLAIN_CHECKS_MAX)));
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
@@ -122,13 +123,13 @@ pub(crate) fn serve(
             advertised,
             tls,
             plain_checks: Arc::clone(&plain_checks),
+            requests: Arc::new(Semaphore::new(limits::RPC_MEMORY_BYTES)),
+            answers: Arc::new(Semaphore::new(limits::RPC_MEMORY_BYTES)),
+            refusals: LogThrottle::default(),
             metrics,
             disk: Arc::clone(disk),
         });
-        tasks.push(threads::spawn_task(
-            "kafka",
-            listener::serve(socket, listener, Arc::clone(&slots), Arc::clone(context)),
-        ));
+        tasks.push(threads::spawn_task("kafka", listener::serve(socket, listener, Arc::clone(context))));
     }
     tasks.into_iter().map(KafkaServer).collect()
 }

@@ -144,7 +144,7 @@ async fn ask(
     body: &[u8],
     closed: &str,
 ) -> Result<Bytes, String> {
-    let closed = |_: io::Error| format!("the broker closed the connection: {closed}; its log says why");
+    let closed = |_: io::Error| format!("the broker closed the connection: {closed}");
     let correlation = [0, 0, 0, 1];
     let request =
         [&key.to_be_bytes()[..], &version.to_be_bytes(), &correlation, b"\0\x05quire", body].concat();

@@ -29,7 +29,7 @@ pub(super) async fn init(client: &Client, asked: &InitProducerIdRequest) -> Init
 }
 
 /// Whether the client may produce to any topic.
-fn may_produce(client: &Client) -> bool {
+pub(super) fn may_produce(client: &Client) -> bool {
     let (image, principal) = (client.caller.context.metadata.image(), client.caller.principal.as_str());
     let is_given = |acl: &Acl| {
         acl.operation == Operation::Produce && [principal, Acl::EVERYBODY].contains(&acl.principal.as_str())

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
-use quire_engine::controller::image::Partition;
+use quire_engine::controller::image::{Operation, Partition};
 use quire_protocol::TopicPartition;
 
 use super::client::Client;
@@ -25,10 +25,14 @@ use crate::threads::blocking;
 pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let context = &client.caller.context;
     let (disk, dir) = (Arc::clone(&client.listener.disk), context.config.data_dir.clone());
-    let shown = std::path::absolute(&dir).unwrap_or_else(|_| dir.clone());
+    // The machine's paths and disks are for administrators.
+    let is_shown =
+        access::is_allowed(&context.metadata.image(), &client.caller.principal, Operation::Administer, "");
+    let shown = std::path::absolute(&dir).ok().filter(|_| is_shown).unwrap_or_else(|| "data".into());
     let space = blocking(move || [disk.total_bytes(&dir), disk.free_bytes(&dir)]).await;
-    let [total, usable] =
-        space.map(|bytes| bytes.ok().and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1));
+    let [total, usable] = space.map(|bytes| {
+        bytes.ok().filter(|_| is_shown).and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1)
+    });
     let named =
         asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
     let topics = described(client, named, |id, _| {

@@ -90,6 +90,14 @@ async fn every_broker_leads_clients_to_the_others() -> Result<()> {
         "inherited, and kept"
     );
 
+    clients[0].replace(&["min.insync.replicas=3".to_owned()]).await?;
+    clients[0].replace(&[]).await?;
+    assert_eq!(
+        clients[0].settings(OF_TOPIC, 1).await?,
+        ["min.insync.replicas=2"],
+        "a reset does not weaken acks=all"
+    );
+
     let found = clients[0].ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
     let at = found.node_id.0 as usize - 1;
     assert_eq!(found.port, port(&brokers[at]));

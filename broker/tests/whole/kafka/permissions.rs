@@ -7,6 +7,7 @@ use kafka_protocol::messages::{
 };
 use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, request};
+use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
 use super::Client;
@@ -26,6 +27,10 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let admin = RawClient::connect(&broker.broker).await?;
     admin.create_topic(TOPIC, &[]).await?;
     let mut client = Client::connect(&broker).await?;
+    // Four such promises of 64 MiB held all the memory that producers share.
+    let mut greedy = Client::connect(&broker).await?;
+    greedy.stream.write_all(&[4, 0, 0, 0, 0, 0, 0, 9]).await?;
+    assert!(greedy.is_closed().await);
     let of_topic = [
         client.topic(TOPIC).await?.error_code,
         client.produce(batch(1, &["a"])).await?.error_code,
@@ -46,11 +51,8 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     ];
     assert_eq!(of_group, [30; 3]);
     assert_eq!(client.ask(4, &InitProducerIdRequest::default()).await?.error_code, 31);
-    assert!(
-        client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results[0]
-            .topics
-            .is_empty()
-    );
+    let dir = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results.remove(0);
+    assert_eq!((dir.topics.len(), &*dir.log_dir, dir.total_bytes), (0, "data", -1));
 
     // A poll does not outlast its permission.
     let acl =

@@ -89,7 +89,8 @@ async fn alter(
     }
     let image = client.caller.context.metadata.image();
     access::check_topic(&image, &client.caller.principal, Operation::Manage, name)?;
-    let entries = entry::of_topic(image.topic_named(name).ok_or_else(entry::no_topic)?);
+    let topic = image.topic_named(name).ok_or_else(entry::no_topic)?;
+    let entries = entry::of_topic(topic);
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
     for (key, change) in once_each(changes, |change| change.name.to_string()) {
@@ -106,6 +107,11 @@ async fn alter(
         .map(|entry| entry.name.to_owned())
         .filter(|name| manner.replaces || deleted.contains(name))
         .collect();
+    // Without a default of the cluster, an unset `min.insync.replicas` would be 1. It gets the value of a new topic instead.
+    let defaults = image.topic_defaults();
+    let implied =
+        defaults.of_new_topic(topic.replicas).into_iter().filter(|(key, _)| !defaults.0.contains_key(key));
+    alter.set_config.extend(implied.filter(|(key, _)| alter.unset_config.contains(key)));
     match manner.validate_only {
         true => topics::preview(&client.caller, alter)?,
         false => topics::alter(&client.caller, alter).await?,
