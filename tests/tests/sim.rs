@@ -103,6 +103,11 @@ fn seeds_that_failed_once_are_clean() {
         0xf_5071,
         // A process ended while the simulator carried out what it wanted, and the next one was given the rest.
         0x1e_8a38,
+        // A disk was wiped while a leader from an older copy was unnoticed, and the empty replica confirmed that leader: the loss
+        // that README.md names among the limits. The simulator holds back its faults for that time, and had forgotten one.
+        0x2300_0088,
+        // A broker started with a clock that was days behind, and stamped records by it (`machines/clocks.rs` of the engine).
+        0x2300_02ee,
     ];
     for seed in seeds {
         run(seed);

@@ -239,6 +239,8 @@ pub struct Running {
     producing: BTreeMap<StreamId, Producing>,
     pub events: Vec<Event>,
     distrusted: BTreeSet<TopicPartition>,
+    /// Followers whose progress has reached its shard.
+    pub reported: BTreeSet<(TopicPartition, BrokerId)>,
     taken: Vec<Taken>,
     removals: Vec<Removal>,
     removed: BTreeSet<TopicId>,
@@ -335,6 +337,7 @@ impl Broker {
             producing: BTreeMap::new(),
             events: Vec::new(),
             distrusted: BTreeSet::new(),
+            reported: BTreeSet::new(),
             taken: Vec::new(),
             removals: Vec::new(),
             removed: BTreeSet::new(),
@@ -709,6 +712,9 @@ impl Running {
     pub fn round(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut tasks = Vec::new();
         for event in std::mem::take(&mut self.events) {
+            if let Event::Progress { link, entries } = &event {
+                self.reported.extend(entries.iter().map(|entry| (entry.partition, link.follower())));
+            }
             self.shard.apply(now, event, &mut tasks);
         }
         self.shard.write(now, &mut tasks);

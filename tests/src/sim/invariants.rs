@@ -37,6 +37,12 @@ pub enum Violation {
     Reordered { value: Value, offset: Offset, after: Offset },
     /// Whoever may be elected lacks what was committed.
     Lacks { broker: BrokerId, partition: TopicPartition, end: Offset, exposed: u64 },
+    /// A replica was proposed as in sync that never reported its progress to that leader.
+    Unreported { broker: BrokerId, partition: TopicPartition },
+    /// A change of the in-sync replicas was applied to another partition epoch than it was proposed for.
+    StaleChange { partition: TopicPartition, proposed_for: u32, led_to: u32 },
+    /// A process that once had the right time stamps records as old.
+    StampedOld { broker: BrokerId, behind_ms: i64 },
     /// A record was deleted for its age that was not so old.
     TooYoung { broker: BrokerId, partition: TopicPartition, end: Offset, age: Duration },
     /// A settled leader knows of less than was shown before.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_broker::simulation::{Event, ScrubStep, Task};
 use quire_engine::Time;
-use quire_engine::controller::Response;
 use quire_engine::controller::proposals::Input;
+use quire_engine::controller::{ChangeInSync, Request, Response};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, TopicPartition};
 
@@ -77,7 +77,8 @@ impl World {
             Effect::Call(purpose, request) => {
                 let number = self.next_call;
                 self.next_call += 1;
-                if let Purpose::Propose(..) = purpose {
+                if let Request::ChangeInSync(change) = &request {
+                    self.check_reported(change)?;
                     self.coverage.in_sync_changes += 1;
                     self.say(format_args!("broker {id}: asks {request:?}"));
                 }
@@ -112,8 +113,22 @@ impl World {
         Ok(())
     }
 
+    /// A leader adds only replicas that reported their progress to it: one that knows that the leader lacks records does not.
+    fn check_reported(&self, change: &ChangeInSync) -> Result<(), Violation> {
+        let partition = change.partition;
+        let Some(running) = &self.brokers[&change.leader].running else { return Ok(()) };
+        let known = running.image().partition(partition);
+        let Some(known) = known.filter(|known| known.partition_epoch == change.partition_epoch) else {
+            return Ok(());
+        };
+        let mut added = change.in_sync.iter().map(|(id, _)| *id).filter(|id| !known.in_sync.contains(id));
+        let silent = added.find(|id| !running.reported.contains(&(partition, *id)));
+        silent.map_or(Ok(()), |broker| Err(Violation::Unreported { broker, partition }))
+    }
+
     pub(super) fn round(&mut self, id: BrokerId) -> Result<(), Violation> {
         let now = self.present(id);
+        self.check_stamp(id, now)?;
         self.tell(id, |running, effects| {
             running.is_round_due = false;
             running.round(now, effects);
@@ -350,9 +365,11 @@ impl World {
         let (process, _) = key;
         let id = process.0;
         let to = self.some_controller();
-        if let quire_engine::controller::Request::ChangeInSync(change) = &request
+        if let Request::ChangeInSync(change) = &request
             && !self.is_healing
             && self.dice.happens(80)
+            // Like every other fault: see `World::fault`.
+            && !self.is_copy_unnoticed()
         {
             let known = self.metadata.0.image().partition(change.partition).cloned();
             let is_new =

@@ -1,5 +1,6 @@
 //! Wall clocks: each runs a little too fast or too slowly, and one broker's jumps, for a moment or for long.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_broker::simulation::Now;
@@ -28,6 +29,8 @@ pub(super) struct WallClocks {
     wrong: Option<(BrokerId, i64)>,
     /// The broker whose clock jumps once more when the cluster is whole: only then it is certain that others can lead.
     jumps_in_the_end: Option<BrokerId>,
+    /// Processes that have trusted their clock while it was right.
+    were_right: BTreeSet<Process>,
 }
 
 impl WallClocks {
@@ -38,7 +41,12 @@ impl WallClocks {
         };
         // Of two clocks that differ nobody knows which is right.
         let jumps_in_the_end = options.troubles.iter().find_map(jumping).filter(|_| options.brokers > 2);
-        WallClocks { dice: Dice::new(options.seed ^ 0xc10c_c10d), wrong: None, jumps_in_the_end }
+        WallClocks {
+            dice: Dice::new(options.seed ^ 0xc10c_c10d),
+            wrong: None,
+            jumps_in_the_end,
+            were_right: BTreeSet::new(),
+        }
     }
 
     fn shows(&self, id: BrokerId, time: Time) -> Timestamp {
@@ -65,6 +73,19 @@ impl World {
             (running.wall.is_trusted(time), running.wall.lead(time))
         });
         Now { time, timestamp: lead.stamp(time, wall), wall, is_trusted, may_set_back: is_trusted }
+    }
+
+    /// A process that once had the right time never gives its shard an old one for records.
+    pub(super) fn check_stamp(&mut self, broker: BrokerId, now: Now) -> Result<(), Violation> {
+        let behind_ms = BEGINNING + now.time.since(Time::ZERO).as_millis() as i64 - now.timestamp.0;
+        let (process, offset_ms_max) = (self.process(broker), CLOCK_OFFSET_MAX.as_millis() as i64);
+        if behind_ms > offset_ms_max && self.clocks.were_right.contains(&process) {
+            return Err(Violation::StampedOld { broker, behind_ms });
+        }
+        if now.is_trusted && behind_ms.abs() <= offset_ms_max {
+            self.clocks.were_right.insert(process);
+        }
+        Ok(())
     }
 
     /// A broker's clock is set to another time, or back to the right one.

@@ -247,7 +247,12 @@ impl World {
     fn word(&mut self, at: Node, from: Attempted, answer: Word) -> Result<(), Violation> {
         let now = self.schedule.now();
         let to = match from {
-            Attempted::Broker((id, _), _) => node(id),
+            Attempted::Broker(process, number) => {
+                if let Some(call) = self.calls.get(&(process, number)) {
+                    check_compared(&call.request, &answer)?;
+                }
+                node(process.0)
+            }
             Attempted::Operator(_) => OPERATOR,
             Attempted::Second(broker, is_alive) => {
                 return match answer {
@@ -476,5 +481,17 @@ impl World {
         }
         self.quorum.disabuse(at);
         self.feed(at, Input::Follows)
+    }
+}
+
+/// Every change of the in-sync replicas is a compare-and-set on the partition epoch.
+fn check_compared(request: &Request, answer: &Word) -> Result<(), Violation> {
+    let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
+        return Ok(());
+    };
+    let (proposed_for, led_to) = (change.partition_epoch, state.partition_epoch);
+    match led_to == proposed_for + 1 {
+        true => Ok(()),
+        false => Err(Violation::StaleChange { partition: change.partition, proposed_for, led_to }),
     }
 }
