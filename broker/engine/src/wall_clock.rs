@@ -9,7 +9,8 @@
 //!   an hour, so that people or NTP can set the clock first.
 //!
 //! Nor is anything stamped older than it is: while a clock that jumped back is in doubt, time goes on from where it was
-//! ([`Lead`]). That holds before the first verdict too: a broker may lead by then.
+//! ([`Lead`]). That holds before the first verdict too: a broker may lead by then. A broker whose clock has been behind since
+//! its start stamps by the time of the others, as soon as the controller reports the difference.
 
 use quire_protocol::{Timestamp, limits};
 
@@ -86,6 +87,13 @@ impl WallClock {
         self.verdict = verdict;
         if verdict == ClockVerdict::Right {
             self.jumped_at.take_if(|jumped_at| *jumped_at <= looked_at);
+        }
+        if let ClockVerdict::Wrong { ahead_ms: wrong_ms } = verdict
+            && !self.was_trusted
+            && self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at)
+        {
+            let of_others_ms = self.ahead_ms.map(|ahead_ms| ahead_ms.saturating_sub(wrong_ms));
+            self.trusted_ahead_ms = self.trusted_ahead_ms.max(of_others_ms);
         }
     }
 

@@ -47,8 +47,10 @@ pub struct Clocks {
 struct Known {
     /// By how much it is ahead of this controller's clock that never jumps (ms).
     offset_ms: i64,
-    /// When it began to differ from the others, if it does.
-    differs_since: Option<Time>,
+    /// From when on it counts as wrong, if it differs from the others.
+    wrong_from: Option<Time>,
+    /// It has not been right since its broker was last fenced.
+    is_starting: bool,
 }
 
 impl Clocks {
@@ -63,8 +65,10 @@ impl Clocks {
         let elapsed_ms = i64::try_from(now.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX);
         self.brokers.retain(|id, _| image.broker(*id).is_some());
         let offset_ms = wall.0.saturating_sub(elapsed_ms);
-        let known = self.brokers.entry(broker).or_insert(Known { offset_ms, differs_since: None });
+        let known =
+            self.brokers.entry(broker).or_insert(Known { offset_ms, wrong_from: None, is_starting: false });
         known.offset_ms = offset_ms;
+        known.is_starting |= !image.is_active(broker);
         let is_known = |id: BrokerId| self.brokers.contains_key(&id);
         let is_everybody = image.brokers().all(|other| !other.is_active() || is_known(other.id));
         if !is_everybody && now < self.judges_from {
@@ -73,12 +77,17 @@ impl Clocks {
         let verdict = self.judge(image, broker, offset_ms);
         let known = self.brokers.get_mut(&broker).expect("it was just inserted");
         if !matches!(verdict, ClockVerdict::Wrong { .. }) {
-            known.differs_since = None;
+            known.wrong_from = None;
+            known.is_starting &= verdict != ClockVerdict::Right;
             return verdict;
         }
         // Where all machines slept, or the controller's did, every clock seems to jump, and the first one to arrive differs.
-        let since = *known.differs_since.get_or_insert(now);
-        if now >= since + self.session { verdict } else { ClockVerdict::Pending }
+        let wrong_from = known.wrong_from.get_or_insert(now + self.session);
+        // A broker that starts has no leadership to lose, and needs the time before it gets one.
+        if known.is_starting && matches!(verdict, ClockVerdict::Wrong { ahead_ms: ..0 }) {
+            *wrong_from = now;
+        }
+        if now >= *wrong_from { verdict } else { ClockVerdict::Pending }
     }
 
     /// A broker sends no clock: it is of an earlier version, perhaps again.

@@ -226,3 +226,22 @@ fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
     assert!(!is_trusted(10 * DAY_MS), "it was away, or the clock is ahead");
     assert!(!is_trusted(-DAY_MS), "the clock is behind, or was ahead");
 }
+
+/// A broker started with a clock that was eight days behind, and led until it was relieved a session later. After a restart only
+/// their append times said how old its records were, and retention deleted them.
+#[test]
+fn a_broker_that_starts_with_a_clock_that_is_behind_stamps_by_the_time_of_the_others() {
+    let (right, behind) = (Timestamp(1_700_000_000_000), Timestamp(1_699_300_000_000));
+    let image = image_with_fenced(2, 1);
+    let mut clocks = Clocks::new(at(0), Duration::from_secs(1), Duration::from_secs(3));
+    clocks.compare(at(0), &image, BrokerId(1), right);
+    clocks.compare(at(0), &image, BrokerId(2), right);
+
+    let mut wall = WallClock::new(ClockVerdict::Pending);
+    wall.look(at(0), behind);
+    wall.judged(at(0), clocks.compare(at(0), &image, BrokerId(3), behind));
+    let later = Timestamp(behind.0 + 50);
+    wall.look(at(50), later);
+    assert_eq!(wall.lead(at(50)).stamp(at(50), later), Timestamp(right.0 + 50));
+    assert!(!wall.is_trusted(at(50)));
+}
