@@ -1,0 +1,86 @@
+/* The load of tests/kafka/speed: `load produce|consume BROKERS TOPIC COUNT` prints the seconds that COUNT records took.
+ * Each record starts with its number, and the consumer checks it. Connecting is not timed. */
+#include <librdkafka/rdkafka.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+enum { RECORD_BYTES = 1024, TIMEOUT_MS = 60000 };
+
+/* The producer's queue holds more than the five requests that may be in flight. */
+static const char *PRODUCER[] = {"enable.idempotence", "false", "acks", "all", "max.in.flight", "5", "linger.ms", "5",
+                                 "batch.size", "1000000", "queue.buffering.max.kbytes", "16384", NULL};
+/* By default a consumer with a full queue pauses for a second. */
+static const char *CONSUMER[] = {"fetch.queue.backoff.ms", "1", "fetch.wait.max.ms", "10", NULL};
+
+static int64_t done;
+
+static void fail(const char *why) {
+    fprintf(stderr, "after %lld records: %s\n", (long long)done, why);
+    exit(1);
+}
+
+static double now(void) {
+    struct timespec time;
+    clock_gettime(CLOCK_MONOTONIC, &time);
+    return time.tv_sec + time.tv_nsec / 1e9;
+}
+
+static void delivered(rd_kafka_t *client, const rd_kafka_message_t *message, void *unused) {
+    if (message->err) fail(rd_kafka_err2str(message->err));
+    done++;
+}
+
+static void received(rd_kafka_message_t *message, void *unused) {
+    if (message->err) fail(rd_kafka_message_errstr(message));
+    if (message->len != RECORD_BYTES || memcmp(message->payload, &done, sizeof done)) fail("an unexpected record");
+    done++;
+}
+
+static void produce(rd_kafka_t *client, rd_kafka_topic_t *topic, int64_t count) {
+    char value[RECORD_BYTES];
+    for (int at = 0; at < RECORD_BYTES; at++) value[at] = rand();
+    for (int64_t number = 0; number < count; number++) {
+        memcpy(value, &number, sizeof number);
+        while (rd_kafka_produce(topic, 0, RD_KAFKA_MSG_F_COPY, value, sizeof value, NULL, 0, NULL)) {
+            if (rd_kafka_last_error() != RD_KAFKA_RESP_ERR__QUEUE_FULL) fail(rd_kafka_err2str(rd_kafka_last_error()));
+            rd_kafka_poll(client, 100);
+        }
+    }
+    rd_kafka_flush(client, TIMEOUT_MS);
+}
+
+static void consume(rd_kafka_topic_t *topic, int64_t count) {
+    if (rd_kafka_consume_start(topic, 0, 0)) fail(rd_kafka_err2str(rd_kafka_last_error()));
+    while (done < count && rd_kafka_consume_callback(topic, 0, TIMEOUT_MS, received, NULL) > 0) {}
+}
+
+static rd_kafka_t *new_client(int is_producer, const char *brokers) {
+    char error[512];
+    rd_kafka_conf_t *config = rd_kafka_conf_new();
+    if (rd_kafka_conf_set(config, "bootstrap.servers", brokers, error, sizeof error)) fail(error);
+    for (const char **pair = is_producer ? PRODUCER : CONSUMER; *pair; pair += 2)
+        if (rd_kafka_conf_set(config, pair[0], pair[1], error, sizeof error)) fail(error);
+    if (is_producer) rd_kafka_conf_set_dr_msg_cb(config, delivered);
+    rd_kafka_t *client = rd_kafka_new(is_producer ? RD_KAFKA_PRODUCER : RD_KAFKA_CONSUMER, config, error, sizeof error);
+    if (!client) fail(error);
+    return client;
+}
+
+int main(int argc, char **argv) {
+    if (argc != 5) fail("usage: load produce|consume BROKERS TOPIC COUNT");
+    int is_producer = !strcmp(argv[1], "produce");
+    int64_t count = atoll(argv[4]), low, high;
+    rd_kafka_t *client = new_client(is_producer, argv[2]);
+    rd_kafka_topic_t *topic = rd_kafka_topic_new(client, argv[3], NULL);
+    rd_kafka_resp_err_t error = rd_kafka_query_watermark_offsets(client, argv[3], 0, &low, &high, TIMEOUT_MS);
+    if (error) fail(rd_kafka_err2str(error));
+
+    double start = now();
+    if (is_producer) produce(client, topic, count);
+    else consume(topic, count);
+    if (done != count) fail("not the expected number of records");
+    printf("%f\n", now() - start);
+    fflush(stdout);
+    _Exit(0); /* librdkafka's threads still run */
+}

@@ -1,0 +1,155 @@
+import com.fasterxml.jackson.databind.JsonNode;
+import java.io.StringReader;
+import java.time.Duration;
+import java.util.*;
+import java.util.stream.*;
+import org.apache.kafka.clients.admin.*;
+import org.apache.kafka.clients.consumer.*;
+import org.apache.kafka.clients.producer.*;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.serialization.*;
+
+/** The driver for Apache's Java client. */
+public class Driver {
+    public static void main(String[] arguments) throws Exception {
+        Job.serve(job -> switch (job.get("do").asText()) {
+            case "produce" -> produce(job);
+            case "consume" -> consume(job);
+            case "join" -> join(job);
+            case "offset_at" -> offsetAt(job);
+            default -> administer(job);
+        });
+    }
+
+    static Properties common(Job job) throws Exception {
+        var config = new Properties();
+        config.putAll(Map.of("bootstrap.servers", job.get("brokers").asText(), "metric.reporters", ""));
+        config.load(new StringReader(job.arguments().path("access").asText()));
+        return config;
+    }
+
+    static Void produce(Job job) throws Exception {
+        var config = common(job);
+        config.put("client.id", job.topic());
+        config.put("acks", job.get("acks").asText());
+        config.put("compression.type", job.get("codec").asText());
+        config.put("enable.idempotence", job.get("idempotent").asBoolean());
+        try (var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer())) {
+            int count = 0;
+            for (JsonNode given; (given = job.nextRecord()) != null; ) {
+                int number = count++;
+                producer.send(record(job, given), (place, error) -> {
+                    if (error != null) job.emit("failed", error.toString());
+                    else job.emit("acknowledged", List.of(number, place.partition(), place.offset()));
+                });
+            }
+        }
+        return null;
+    }
+
+    static ProducerRecord<byte[], byte[]> record(Job job, JsonNode given) {
+        Integer partition = given.hasNonNull("partition") ? given.get("partition").asInt() : null;
+        Long time = given.hasNonNull("timestamp") ? given.get("timestamp").asLong() : null;
+        var record = new ProducerRecord<>(job.topic(), partition, time, bytes(given.get("key")), bytes(given.get("value")));
+        given.get("headers").forEach(header -> record.headers().add(header.get(0).asText(), bytes(header.get(1))));
+        return record;
+    }
+
+    static Consumer<byte[], byte[]> consumer(Properties config) {
+        config.put("auto.offset.reset", "earliest");
+        return new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+    }
+
+    static void read(Job job, Consumer<byte[], byte[]> consumer) {
+        while (!job.hasEnded()) {
+            for (var record : consumer.poll(Duration.ofMillis(100))) {
+                var shown = Job.JSON.createObjectNode().put("key", hex(record.key())).put("value", hex(record.value()));
+                shown.put("partition", record.partition()).put("offset", record.offset()).put("timestamp", record.timestamp());
+                var headers = shown.putArray("headers");
+                record.headers().forEach(header -> headers.addArray().add(header.key()).add(hex(header.value())));
+                job.emit("record", shown);
+            }
+        }
+    }
+
+    static Void consume(Job job) throws Exception {
+        try (var consumer = consumer(common(job))) {
+            var partitions = IntStream.range(0, job.get("partitions").asInt());
+            consumer.assign(partitions.mapToObj(partition -> new TopicPartition(job.topic(), partition)).toList());
+            read(job, consumer);
+        }
+        return null;
+    }
+
+    static Void join(Job job) throws Exception {
+        var config = common(job);
+        config.putAll(Map.of("group.id", job.topic(), "heartbeat.interval.ms", 300, "auto.commit.interval.ms", 1000));
+        config.put("enable.auto.commit", job.get("commit").isNull());
+        if (job.get("instance").isTextual()) config.put("group.instance.id", job.get("instance").textValue());
+        if (job.get("cooperative").asBoolean()) {
+            config.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
+        }
+        try (var consumer = consumer(config)) {
+            consumer.subscribe(List.of(job.topic()), new ConsumerRebalanceListener() {
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+                    job.emit("assigned", partitions.stream().map(TopicPartition::partition).toList());
+                }
+
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+                    job.emit("revoked", partitions.stream().map(TopicPartition::partition).toList());
+                }
+            });
+            read(job, consumer);
+            if (!job.get("commit").isNull()) {
+                var offset = new OffsetAndMetadata(job.get("commit").asLong());
+                consumer.commitSync(Map.of(new TopicPartition(job.topic(), 0), offset));
+            }
+        }
+        return null;
+    }
+
+    static long offsetAt(Job job) throws Exception {
+        try (var consumer = consumer(common(job))) {
+            var partition = new TopicPartition(job.topic(), 0);
+            return consumer.offsetsForTimes(Map.of(partition, job.get("time").asLong())).get(partition).offset();
+        }
+    }
+
+    static Object administer(Job job) throws Exception {
+        var name = job.topic();
+        var resource = new ConfigResource(ConfigResource.Type.TOPIC, name);
+        var settings = new HashMap<String, String>();
+        job.arguments().path("settings").properties().forEach(one -> settings.put(one.getKey(), one.getValue().asText()));
+        int partitions = job.arguments().path("partitions").asInt();
+        try (var admin = Admin.create(common(job))) {
+            return switch (job.get("do").asText()) {
+                case "create_topic" -> {
+                    var topic = new NewTopic(name, partitions, job.get("replicas").shortValue()).configs(settings);
+                    yield admin.createTopics(List.of(topic)).all().get();
+                }
+                case "grow_topic" -> admin.createPartitions(Map.of(name, NewPartitions.increaseTo(partitions))).all().get();
+                case "delete_topic" -> admin.deleteTopics(List.of(name)).all().get();
+                case "settings" -> admin.describeConfigs(List.of(resource)).all().get().get(resource).entries().stream()
+                        .collect(Collectors.toMap(ConfigEntry::name, ConfigEntry::value));
+                case "set_settings" -> {
+                    var changes = settings.keySet().stream()
+                            .map(key -> new AlterConfigOp(new ConfigEntry(key, settings.get(key)), AlterConfigOp.OpType.SET));
+                    yield admin.incrementalAlterConfigs(Map.of(resource, changes.toList())).all().get();
+                }
+                case "groups" -> admin.listGroups().all().get().stream().map(GroupListing::groupId).toList();
+                case "members" -> admin.describeConsumerGroups(List.of(name)).all().get().get(name).members().size();
+                case "delete_group" -> admin.deleteConsumerGroups(List.of(name)).all().get();
+                default -> throw new IllegalArgumentException("unknown job");
+            };
+        }
+    }
+
+    static byte[] bytes(JsonNode hex) {
+        return hex.isNull() ? null : HexFormat.of().parseHex(hex.asText());
+    }
+
+    static String hex(byte[] bytes) {
+        return bytes == null ? null : HexFormat.of().formatHex(bytes);
+    }
+}

@@ -1,0 +1,102 @@
+"""The driver for confluent-kafka."""
+import functools
+import threading
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
+from jobs import serve
+
+
+def common(job):
+    return {"bootstrap.servers": job.brokers, "client.id": job.topic, "reconnect.backoff.max.ms": 500} | job.access
+
+
+def produce(job):
+    given = {"acks": job.acks, "compression.type": job.codec, "enable.idempotence": job.idempotent}
+    producer = Producer(common(job) | given | {"partitioner": "murmur2_random"})
+
+    def delivered(number, error, message):
+        if error:
+            job.emit("failed", str(error))
+        else:
+            job.emit("acknowledged", [number, message.partition(), message.offset()])
+
+    def poll():
+        while not job.ended.is_set():
+            producer.poll(0.1)
+
+    threading.Thread(target=poll).start()
+    for number, (value, key, partition, timestamp, headers) in job.records():
+        more = {"timestamp": timestamp or 0, "headers": headers, "on_delivery": functools.partial(delivered, number)}
+        producer.produce(job.topic, value, key, -1 if partition is None else partition, **more)
+
+
+def new_consumer(job, more):
+    return Consumer(common(job) | {"group.id": job.topic, "auto.offset.reset": "earliest"} | more)
+
+
+def read(job, consumer):
+    while not job.ended.is_set():
+        if (one := consumer.poll(0.1)) is not None:
+            assert not one.error(), one.error()
+            job.emit_record(one.partition(), one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers())
+
+
+def consume(job):
+    with new_consumer(job, {"enable.auto.commit": False}) as consumer:
+        consumer.assign([TopicPartition(job.topic, partition, OFFSET_BEGINNING) for partition in range(job.partitions)])
+        read(job, consumer)
+
+
+def join(job):
+    given = {
+        "heartbeat.interval.ms": 300,
+        "auto.commit.interval.ms": 1000,
+        "enable.auto.commit": job.commit is None,
+        "partition.assignment.strategy": "cooperative-sticky" if job.cooperative else "range",
+        "group.instance.id": job.instance,
+    }
+    with new_consumer(job, given) as consumer:
+        consumer.subscribe(
+            [job.topic],
+            on_assign=lambda _, partitions: job.emit_partitions("assigned", partitions),
+            on_revoke=lambda _, partitions: job.emit_partitions("revoked", partitions),
+        )
+        read(job, consumer)
+        if job.commit is not None:
+            consumer.commit(offsets=[TopicPartition(job.topic, 0, job.commit)], asynchronous=False)
+
+
+def offset_at(job):
+    with new_consumer(job, {}) as consumer:
+        return consumer.offsets_for_times([TopicPartition(job.topic, 0, job.time)], 60)[0].offset
+
+
+def only(futures):
+    (future,) = futures.values()
+    return future.result()
+
+
+def administer(job):
+    admin, name = AdminClient(common(job)), job.topic
+    match job.do:
+        case "create_topic":
+            only(admin.create_topics([NewTopic(name, job.partitions, job.replicas, config=job.settings)]))
+        case "grow_topic":
+            only(admin.create_partitions([NewPartitions(name, job.partitions)]))
+        case "delete_topic":
+            only(admin.delete_topics([name]))
+        case "settings":
+            return {key: entry.value for key, entry in only(admin.describe_configs([ConfigResource("topic", name)])).items()}
+        case "set_settings":
+            entries = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in job.settings.items()]
+            only(admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=entries)]))
+        case "groups":
+            return [group.group_id for group in admin.list_consumer_groups().result().valid]
+        case "members":
+            return len(only(admin.describe_consumer_groups([name])).members)
+        case "delete_group":
+            only(admin.delete_consumer_groups([name]))
+
+
+serve(lambda job: globals().get(job.do, administer)(job))

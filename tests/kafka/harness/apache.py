@@ -1,0 +1,33 @@
+"""One broker of Apache Kafka on loopback."""
+import contextlib
+import types
+
+from .installs import LIGHT_JVM, java
+from .processes import connect, kill, run, start, tcp_address, wait_for
+
+CLUSTER_ID = "cXVpcmUtdGVzdHMtcGVlcg"
+PROPERTIES = """
+process.roles=broker,controller
+node.id=1
+controller.quorum.voters=1@{controller}
+controller.listener.names=CONTROLLER
+listeners=PLAINTEXT://{address},CONTROLLER://{controller}
+log.dirs={data}
+offsets.topic.replication.factor=1
+offsets.topic.num.partitions=1
+group.initial.rebalance.delay.ms=0
+"""
+
+
+@contextlib.contextmanager
+def apache_kafka(folder, jvm=LIGHT_JVM, more_properties=""):
+    folder.mkdir()
+    address, properties = tcp_address(), folder / "server.properties"
+    properties.write_text(PROPERTIES.format(address=address, controller=tcp_address(), data=folder / "data") + more_properties)
+    run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", properties)
+    process = start([*java("kafka.Kafka", jvm=jvm), properties], folder / "broker.log")
+    try:
+        wait_for("Apache Kafka", lambda: connect(address)).close()
+        yield types.SimpleNamespace(address=address, process=process)
+    finally:
+        kill(process)

@@ -1,0 +1,180 @@
+"""Quire under test: `quire dev` or a cluster of three, and the `quire` command as the native client."""
+import functools
+import json
+import os
+import subprocess
+import sys
+
+from .installs import TARGET
+from .processes import SECONDS_MAX, kill, run, start, tcp_address, udp_address, wait_for
+from .records import Record, by_partition
+from .relay import Relay
+
+
+@functools.cache
+def binary():
+    if "QUIRE" in os.environ:
+        return os.path.abspath(os.environ["QUIRE"])
+    built = [path for kind in ("release", "debug") if (path := TARGET / kind / "quire").exists()]
+    return max(built, key=os.path.getmtime) if built else sys.exit("run `cargo build`, or set QUIRE to the binary")
+
+
+class Quire:
+    """Runs inside a `with` block. Kafka's clients connect to `address`; calling the object runs the `quire` command."""
+
+    def __init__(self, folder):
+        folder.mkdir()
+        self.folder, self.processes = folder, {}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("QUIRE_", "XDG_"))}
+        self.env = inherited | {"HOME": str(folder)}
+
+    def __enter__(self):
+        try:
+            self.start()
+        except BaseException:
+            self.__exit__(True)
+            raise
+        return self
+
+    def __exit__(self, has_failed, *_):
+        ended = [number for number, process in self.processes.items() if process.poll() is not None]
+        try:
+            if not has_failed:
+                assert not ended, f"{self.name}: brokers {ended} ended by themselves"
+                self.processes[1].terminate()
+                assert self.processes[1].wait(SECONDS_MAX) == 0, f"{self.name}: broker 1 did not stop cleanly"
+        finally:
+            for process in self.processes.values():
+                kill(process)
+        for log in self.folder.glob("broker*.log"):
+            assert "panicked" not in log.read_text(), f"a broker panicked: {log}"
+
+    def __call__(self, *words, **options):
+        return run(binary(), *words, env=self.env, **options)
+
+    def json(self, *words):
+        return [json.loads(line) for line in self(*words, "--json").split("\n") if line]
+
+    def create(self, topic, partitions=1):
+        self("topic", "create", topic, "--partitions", partitions, "--replicas", self.replicas)
+
+    def topic(self, topic):
+        return self.json("topic", "describe", topic)[0]
+
+    def group(self, group):
+        return self.json("group", "describe", group)[0]
+
+    def committed(self, group):
+        return [partition["committed"] for partition in self.group(group)["partitions"]]
+
+    def names(self, kind):
+        return [one["name"] for one in self.json(kind, "list")]
+
+    def produce(self, topic, records, *options):
+        """Chooses partitions by key."""
+        lines = "".join(json.dumps(record.to_native()) + "\n" for record in records)
+        self("produce", topic, "--input", "ndjson", *options, input=lines)
+
+    def consume(self, topic, *options):
+        return by_partition(map(Record.from_native, self.json("consume", topic, *(options or ["--no-follow"]))))
+
+
+class Dev(Quire):
+    name, replicas = "dev", 1
+
+    def start(self):
+        ports = [word for option in ("--listen", "--admin", "--kafka") for word in (option, "127.0.0.1:0")]
+        command = [binary(), "dev", "--data", self.folder / "data", "--json", *ports]
+        self.processes[1] = start(command, self.folder / "broker.log", env=self.env, stdout=subprocess.PIPE)
+        ready = self.processes[1].stdout.readline()
+        assert ready, "quire dev did not start"
+        self.address = json.loads(ready)["kafka"]
+
+
+class Standalone(Quire):
+    """For measurements: a broker with default settings, except that it frees the space of a deleted topic at once."""
+
+    name, replicas = "standalone", 1
+
+    def start(self):
+        self.address, data = tcp_address(), self.folder / "data"
+        env = self.env | {"QUIRE_KAFKA_LISTEN": self.address, "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
+        command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof"]
+        self.process = self.processes[1] = start(command, self.folder / "broker.log", env=env)
+        wait_for("the broker", lambda: self("cluster", "profile", "--data", data) is not None)
+        self("acl", "add", "anonymous", "administer")
+
+
+class Cluster(Quire):
+    """Each broker has a second listener, which advertises a port of `relay`. Clients reach those at `relayed_address`."""
+
+    name, replicas = "cluster", 3
+    BROKERS = (1, 2, 3)
+    CONFIG = """
+        broker = {{ data_dir = "data-{number}", shards = 1 }}
+        network = {{ listen = "{native}", peer_listen = "{peer}" }}
+        admin = {{ enabled = false }}
+        # Leaders move only when a check moves them, also on a loaded machine.
+        cluster = {{ session_ms = 3000, leader_return_ms = 0 }}
+        [kafka]
+    """
+    address = property(lambda self: ",".join(self.direct))
+    relayed_address = property(lambda self: ",".join(self.relayed))
+
+    def start(self):
+        self.relay, self.direct, self.relayed, native = Relay(), [], [], {}
+        for number in self.BROKERS:
+            native[number] = udp_address()
+            config = self.CONFIG.format(number=number, native=native[number], peer=udp_address())
+            for option, values in self.listeners().items():
+                config += f"{option} = {json.dumps(list(map('='.join, values.items())))}\n"
+            (self.folder / f"{number}.toml").write_text(config)
+            if number == 1:
+                self.launch(number, "--init")
+            else:
+                self.launch(number, "--join", native[1], "--token", self("cluster", "token").strip())
+            wait_for(f"broker {number}", (self.folder / f"data-{number}/client-profile.toml").exists)
+            self("cluster", "profile", "--data", self.folder / f"data-{number}")
+        self.grant()
+        self.wait_until_whole()
+
+    def listeners(self):
+        """The next broker's options under [kafka], each with a value for each listener's name."""
+        listen = {"direct": tcp_address(), "relayed": tcp_address()}
+        self.direct.append(listen["direct"])
+        self.relayed.append(self.relay.add(listen["relayed"]))
+        return {"listen": listen, "advertise": {"relayed": self.relayed[-1]}}
+
+    def grant(self):
+        self("acl", "add", "anonymous", "administer")
+
+    def launch(self, number, *options):
+        command = [binary(), "broker", "--config", f"{number}.toml", "--stop-on-eof", *options]
+        self.processes[number] = start(command, self.folder / f"broker-{number}.log", env=self.env, cwd=self.folder)
+
+    def kill(self, number):
+        kill(self.processes.pop(number))
+
+    def heal(self):
+        """Starts the killed brokers again."""
+        for number in set(self.BROKERS) - set(self.processes):
+            self.launch(number)
+        self.wait_until_whole()
+
+    def wait_until_whole(self):
+        def is_whole():
+            (status,) = self.json("cluster", "status")
+            return len(status["voters"]) == 3 and not status["under_replicated"] and not status["reassigning"]
+
+        wait_for("a whole cluster", is_whole)
+
+    def make_leader(self, number, topic):
+        """Moves the leadership of partition 0 to this broker."""
+        replicas = ",".join(map(str, sorted(self.BROKERS, key=lambda broker: broker != number)))
+        wait_for("the reassignment", lambda: self.json("topic", "reassign", topic, 0, "--replicas", replicas))
+
+        def leads():
+            self("topic", "elect", topic)
+            return self.topic(topic)["partitions"][0]["leader"] == number
+
+        wait_for(f"broker {number} to lead {topic}", leads)

@@ -1,0 +1,55 @@
+"""A record, and its JSON forms for the drivers and for the `quire` command."""
+import base64
+from typing import NamedTuple
+
+
+class Record(NamedTuple):
+    key: bytes | None
+    value: bytes | None
+    headers: tuple = ()
+    timestamp: int | None = None  # None: the client chooses
+    partition: int | None = 0  # None: the client chooses by key
+    offset: int | None = None
+
+    def to_driver(self):
+        key, value = (None if data is None else data.hex() for data in (self.key, self.value))
+        headers = [(name, data.hex()) for name, data in self.headers]
+        return self._replace(key=key, value=value, headers=headers)._asdict()
+
+    @staticmethod
+    def from_driver(fields):
+        key, value = (None if fields[name] is None else bytes.fromhex(fields[name]) for name in ("key", "value"))
+        headers = tuple((name, bytes.fromhex(data)) for name, data in fields["headers"])
+        return Record(**fields | {"key": key, "value": value, "headers": headers})
+
+    def to_native(self):
+        def field(name, data):
+            return {name: None} if data is None else {f"{name}_base64": base64.b64encode(data).decode()}
+
+        headers = [{"key": name} | field("value", data) for name, data in self.headers]
+        return field("key", self.key) | field("value", self.value) | {"headers": headers, "timestamp": self.timestamp}
+
+    @staticmethod
+    def from_native(fields):
+        def data(of, name):
+            if name not in of:
+                return base64.b64decode(of[f"{name}_base64"])
+            return None if of[name] is None else of[name].encode()
+
+        headers = tuple((header["key"], data(header, "value")) for header in fields["headers"])
+        place = (fields[name] for name in ("timestamp", "partition", "offset"))
+        return Record(data(fields, "key"), data(fields, "value"), headers, *place)
+
+
+def numbered(start, end, partitions=1):
+    """Distinct records, dealt to the partitions in turn."""
+    return [Record(b"key %d" % n, b"value %d" % n, partition=n % partitions) for n in range(start, end)]
+
+
+def contents(records):
+    return [(record.key, record.value, record.headers) for record in records]
+
+
+def by_partition(records):
+    """Keeps the order inside each partition."""
+    return sorted(records, key=lambda record: record.partition)

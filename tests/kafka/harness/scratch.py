@@ -1,0 +1,25 @@
+"""The folder for the data and logs of one run."""
+import contextlib
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from .installs import TARGET
+
+
+@contextlib.contextmanager
+def scratch():
+    """The folder is under target, because the system's temporary folder may be in memory. A failed run keeps the logs."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # unwinds, and so stops the child processes
+    (TARGET / "kafka").mkdir(parents=True, exist_ok=True)
+    folder = Path(tempfile.mkdtemp(prefix="run-", dir=TARGET / "kafka"))
+    try:
+        yield folder
+    except BaseException:
+        for data in list(folder.glob("*/data*")):
+            shutil.rmtree(data)
+        print(f"logs are in {folder}", file=sys.stderr)
+        raise
+    shutil.rmtree(folder)

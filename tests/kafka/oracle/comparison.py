@@ -1,0 +1,95 @@
+"""Runs the same scripts against Apache Kafka and Quire, and holds the differences against DIFFERENCES.md."""
+import collections
+import re
+from typing import NamedTuple
+
+from harness.apache import apache_kafka
+from harness.installs import HERE
+from harness.quire import Dev
+
+from .connection import offered
+from .dialogue import Dialogue
+from .scripts import groups, records, topics
+from .shapes import UNLISTED
+
+SCRIPTS = topics.SCRIPTS + records.SCRIPTS + groups.SCRIPTS
+
+
+class Difference(NamedTuple):
+    api: str
+    step: str
+    field: str
+    kafka: str
+    quire: str
+
+
+def shown(value):
+    if isinstance(value, dict):
+        return "present" if value else "empty"
+    return "null" if value is None else "empty" if value in ("", b"", bytes(16)) else str(value)
+
+
+def unequal(kafka, quire, path=""):
+    if isinstance(kafka, dict) and isinstance(quire, dict):
+        for key in kafka | quire:
+            if key.startswith("["):  # the only element of a list needs no name
+                inner = path + key if len(kafka | quire) > 1 else path
+            else:
+                inner = f"{path}.{key}".lstrip(".")
+            yield from unequal(kafka.get(key, "absent"), quire.get(key, "absent"), inner)
+    elif kafka != quire:
+        yield path, shown(kafka), shown(quire)
+
+
+def answers(address, script, versions, name):
+    with Dialogue(address, versions, name) as talk:
+        script(talk)
+    return talk.answers
+
+
+def compare(addresses, served, report):
+    """Returns each difference with the versions that show it. Round n uses the version of each API that is nearest to n."""
+    found, compared = collections.defaultdict(set), collections.Counter()
+    for script in SCRIPTS:
+        with report.catching(f"oracle: {script.__name__}"):
+            level, last = 0, 0
+            while level <= last:
+                versions = {api: min(max(level, min(all)), max(all)) for api, all in served.items()}
+                kafka, quire = (answers(address, script, versions, f"{script.__name__}-{level}") for address in addresses)
+                for (api, step), answer in kafka.items():
+                    compared[api, versions[api]] += 1
+                    for difference in unequal(answer, quire[api, step]):
+                        found[Difference(api, step, *difference)].add(versions[api])
+                level += 1
+                last = max(max(served[api]) for api in {api for api, _ in kafka} or served)
+    if missed := [f"{api} v{one}" for api, all in served.items() for one in all if not compared[api, one]]:
+        report.fail("oracle", f"no script sends {', '.join(missed)}")
+    print(f"oracle: {compared.total()} answers compared, in {len(compared)} versions of {len(served)} APIs")
+    return found
+
+
+def known_differences():
+    lines = (HERE / "DIFFERENCES.md").read_text("utf-8").splitlines()
+    rows = [line.replace("`", "").split("|")[1:6] for line in lines if line.startswith("|")]
+    return [Difference(*map(str.strip, row)) for row in rows[2:]]
+
+
+def explains(row, difference):
+    def matches(cell, value):
+        return any(re.fullmatch(re.escape(choice).replace(r"\*", ".*"), value) for choice in cell.split(", "))
+
+    return all(map(matches, row, difference))
+
+
+def run(_, folder, report):
+    with apache_kafka(folder / "apache") as kafka, Dev(folder / "oracle") as quire:
+        served = {api: all - UNLISTED.get(api, set()) for api, all in offered(quire.address).items()}
+        found = compare([kafka.address, quire.address], served, report)
+    known = known_differences()
+    for one, versions in found.items():
+        if not any(explains(row, one) for row in known):
+            name = f"{one.api} v{min(versions)}-{max(versions)}, {one.step}"
+            report.fail(name, f"{one.field}: Kafka {one.kafka}, Quire {one.quire}")
+    for row in known:
+        if not any(explains(row, one) for one in found):
+            report.fail("DIFFERENCES.md", f"no longer a difference: {' | '.join(row)}")

@@ -1,0 +1,79 @@
+"""A Kafka Connect worker in distributed mode copies a file through a topic.
+
+Then it is killed. A second worker finds the connectors and their positions in Quire, and repeats no line.
+"""
+import contextlib
+import json
+import urllib.request
+
+from harness.installs import connect_jars, java
+from harness.processes import SECONDS_MAX, assert_equal, kill, start, tcp_address, wait_for
+
+PROPERTIES = """
+bootstrap.servers={quire.address}
+group.id=connect
+listeners=http://{address}
+plugin.discovery=service_load
+key.converter=org.apache.kafka.connect.storage.StringConverter
+value.converter=org.apache.kafka.connect.storage.StringConverter
+consumer.session.timeout.ms=10000
+scheduled.rebalance.max.delay.ms=0
+offset.flush.interval.ms=500
+config.storage.topic=connect-configs
+offset.storage.topic=connect-offsets
+status.storage.topic=connect-status
+config.storage.replication.factor={quire.replicas}
+offset.storage.replication.factor={quire.replicas}
+status.storage.replication.factor={quire.replicas}
+"""
+
+
+@contextlib.contextmanager
+def worker(quire):
+    """Yields a function that calls the worker's REST interface."""
+    address, properties = tcp_address(), quire.folder / "worker.properties"
+    properties.write_text(PROPERTIES.format(quire=quire, address=address))
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def rest(path, put=None):
+        body, headers = put and json.dumps(put).encode(), {"Content-Type": "application/json"}
+        request = urllib.request.Request(f"http://{address}/{path}", body, headers, method="PUT" if put else "GET")
+        with opener.open(request, timeout=SECONDS_MAX) as response:
+            return json.load(response)
+
+    command = java("org.apache.kafka.connect.cli.ConnectDistributed", jars=connect_jars)
+    process = start([*command, properties], quire.folder / "worker.log")
+    try:
+        wait_for("the worker", lambda: rest("health"))
+        yield rest
+    finally:
+        kill(process)
+
+
+def run(setup, folder, _):
+    connect_jars()
+    with setup(folder / "connect") as quire:
+        source, sink = quire.folder / "source.txt", quire.folder / "sink.txt"
+        connectors = {
+            "source": {"connector.class": "FileStreamSource", "file": str(source), "topic": "lines"},
+            "sink": {"connector.class": "FileStreamSink", "file": str(sink), "topics": "lines"},
+        }
+
+        def copy(rest, first, end):
+            with source.open("a") as file:
+                file.writelines(f"line {number}\n" for number in range(first, end))
+            wait_for("the sink's last line", lambda: sink.read_text().endswith(f"line {end - 1}\n"))
+            assert_equal(sink.read_text().splitlines(), source.read_text().splitlines())
+            assert_equal([record.value for record in quire.consume("lines")], source.read_bytes().splitlines())
+            wait_for("the sink's commit", lambda: quire.committed("connect-sink") == [end])
+            position = [{"partition": {"filename": str(source)}, "offset": {"position": source.stat().st_size}}]
+            wait_for("the source's position", lambda: rest("connectors/source/offsets")["offsets"] == position)
+            for name in connectors:
+                assert_equal([task["state"] for task in rest(f"connectors/{name}/status")["tasks"]], ["RUNNING"])
+
+        with worker(quire) as rest:
+            for name, config in connectors.items():
+                wait_for(f"the {name} connector", lambda: rest(f"connectors/{name}/config", config))
+            copy(rest, 0, 500)
+        with worker(quire) as rest:
+            copy(rest, 500, 1000)
