@@ -41,6 +41,8 @@ struct Shared {
     /// The last registration that the controller does not know as this broker's.
     stale: watch::Sender<Option<u64>>,
     is_heard: watch::Sender<bool>,
+    /// Since when the session has lapsed, if it has.
+    lapsed_at: watch::Sender<Option<Instant>>,
     /// The broker was removed, and that was said.
     is_removed: AtomicBool,
     /// Whether the broker can write records; set once its shards are started.
@@ -55,6 +57,7 @@ impl HeartbeatHandle {
             standing: watch::Sender::new(fenced),
             stale: watch::Sender::new(None),
             is_heard: watch::Sender::new(true),
+            lapsed_at: watch::Sender::new(None),
             is_removed: AtomicBool::new(false),
             health: OnceLock::new(),
         };
@@ -75,6 +78,11 @@ impl HeartbeatHandle {
     /// Whether the controller heard the broker within a session: if not, what it knows of the metadata may be old.
     pub(super) fn is_heard(&self) -> watch::Receiver<bool> {
         self.shared.is_heard.subscribe()
+    }
+
+    /// For how long the session has lapsed; zero if it has not.
+    pub(super) fn lapsed_for(&self) -> Duration {
+        self.shared.lapsed_at.borrow().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Whether another broker answered that this one was removed.
@@ -142,6 +150,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         if pulse.has_lapsed(now()) != has_lapsed {
             has_lapsed = !has_lapsed;
             handle.shared.is_heard.send_replace(!has_lapsed);
+            handle.shared.lapsed_at.send_replace(has_lapsed.then(Instant::now));
             match has_lapsed {
                 true => tracing::warn!(
                     session = ?heartbeats.session,

@@ -101,6 +101,8 @@ fn explain(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NoLeader => "there is no leader to copy from (start the brokers that are down)",
         Obstacle::NoBroker => "every serving broker has a replica already (add a broker)",
-        Obstacle::NoSpace => "no other broker reports enough space (free some, or add a broker)",
+        Obstacle::NoSpace => {
+            "no other broker reports enough space (free some, add a broker, or finish the upgrade)"
+        }
     }
 }

@@ -31,6 +31,11 @@ impl ClusterView {
         self.metadata.quorum().is_leader() && self.metadata.has_quorum()
     }
 
+    /// Whether no controller has answered for several elections. One failover must not make all brokers unready.
+    pub(crate) fn has_lost_controller(&self) -> bool {
+        self.heartbeat.lapsed_for() > 7 * self.metadata.timing().election_max
+    }
+
     /// Whether this broker was removed. The record of that may never reach it.
     pub(crate) fn is_removed(&self) -> bool {
         self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)

@@ -5,6 +5,7 @@
 
 mod departures;
 mod log;
+mod positions;
 mod run;
 pub(crate) mod topic;
 
@@ -13,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
 use quire_engine::controller::Image;
+use quire_engine::group::description::GroupPosition;
 use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response, Topics};
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits,
@@ -33,9 +35,9 @@ pub(crate) use departures::Departure;
 use departures::Departures;
 
 /// Somebody asks a coordinator.
-struct Ask {
-    request: Request,
-    answer: oneshot::Sender<Result<Response, GroupRefusal>>,
+enum Ask {
+    Request { request: Request, answer: oneshot::Sender<Result<Response, GroupRefusal>> },
+    Positions(oneshot::Sender<Vec<GroupPosition>>),
 }
 
 /// The way to the coordinators of this broker.
@@ -211,7 +213,7 @@ fn held(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> 
 async fn ask(asks: &mpsc::Sender<Ask>, request: Request) -> Result<Response, GroupRefusal> {
     let (answer, answered) = oneshot::channel();
     let patience = request.patience();
-    asks.try_send(Ask { request, answer }).map_err(|refused| match refused {
+    asks.try_send(Ask::Request { request, answer }).map_err(|refused| match refused {
         TrySendError::Full(_) => GroupRefusal::Busy,
         // Another is begun in its place.
         TrySendError::Closed(_) => GroupRefusal::Loading,

@@ -97,7 +97,9 @@ impl Runner {
             tokio::select! {
                 handle = &mut opened => return handle,
                 ask = self.asks.recv() => {
-                    let _ = ask?.answer.send(Err(GroupRefusal::Loading));
+                    if let Ask::Request { answer, .. } = ask? {
+                        let _ = answer.send(Err(GroupRefusal::Loading));
+                    }
                 }
             }
         }
@@ -127,10 +129,22 @@ impl Runner {
     }
 
     fn asked(&mut self, ask: Ask) -> Event {
-        self.asked += 1;
-        let id = RequestId(self.asked);
-        self.answers.insert(id, ask.answer);
-        Event::Input(Input::Asked { id, request: ask.request })
+        match ask {
+            Ask::Request { request, answer } => {
+                self.asked += 1;
+                let id = RequestId(self.asked);
+                self.answers.insert(id, answer);
+                Event::Input(Input::Asked { id, request })
+            }
+            Ask::Positions(answer) => {
+                let machine = self.driver.machine();
+                if machine.deciding().is_some() {
+                    // One more than is shown, so that the excess is reported.
+                    let _ = answer.send(machine.groups().positions(limits::METRIC_SERIES_MAX + 1));
+                }
+                Event::Input(Input::TimePassed)
+            }
+        }
     }
 
     /// Reports an event to the driver, and carries out its commands.

@@ -117,7 +117,7 @@ impl Admin {
             return Err(self.starting());
         } else if context.cluster.is_removed() {
             "removed from the cluster"
-        } else if !*context.is_heard.borrow() {
+        } else if context.cluster.has_lost_controller() {
             "no controller answers: the cluster has no quorum, or this broker is cut off from it"
         } else if !context.metadata.image().is_active(context.identity.broker) {
             "fenced by the controller"

@@ -39,6 +39,14 @@ impl<K: Ord + Clone> Keyed<K> {
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|key, _| exists(key));
     }
 
+    /// At the limit, forgets the keys whose counter is not in use. They start from 0 when they return.
+    pub(crate) fn make_room(&self) {
+        let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if counters.len() > limits::METRIC_SERIES_MAX {
+            counters.retain(|_, counter| Arc::strong_count(counter) > 1);
+        }
+    }
+
     pub(crate) fn values(&self) -> Vec<(K, u64)> {
         let counters = self.0.read().unwrap_or_else(PoisonError::into_inner);
         counters.iter().map(|(key, count)| (key.clone(), count.load(Ordering::Relaxed))).collect()
@@ -54,7 +62,9 @@ mod tests {
         let keyed = Keyed::<usize>::new();
         (0..2 * limits::METRIC_SERIES_MAX).chain([0]).for_each(|key| keyed.of(&key).increment(1));
         assert_eq!(keyed.values().len(), limits::METRIC_SERIES_MAX + 1);
-        keyed.retain(|key| *key == 0);
+        let _in_use = [keyed.of(&0), keyed.of(&1)];
+        keyed.make_room();
+        keyed.retain(|key| *key != 1);
         keyed.of(&usize::MAX).increment(5);
         assert_eq!(keyed.values(), [(0, 2), (usize::MAX, 5)]);
     }

@@ -104,6 +104,8 @@ async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
     prometheus.finds(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#).await?;
     prometheus.finds(r#"absent(ALERTS{severity="critical"})"#).await?;
     prometheus.finds(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
+    // A scrape wrote to the groups' log.
+    prometheus.finds("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
     operator.node(2).kill()?;
     operator.run("produce orders --file records").await?;
     operator.run("consume orders --from beginning --count 1").await?;

@@ -56,10 +56,12 @@ impl Absences {
     }
 }
 
-/// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are copied at once. Those with the fewest in-sync replicas go first.
+/// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are rebuilt at once. Those with the fewest in-sync replicas go first.
 pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut takers = takers(image, usage);
-    let copying = partitions(image).filter(|(_, it)| copying_to(image, it).next().is_some()).count();
+    // An operator's moves do not count: they must not hold back a partition that lacks a replica.
+    let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
+    let copying = rebuilding.filter(|(_, it)| copying_to(image, it).next().is_some()).count();
     let mut affected: Vec<_> =
         partitions(image).filter(|(_, it)| it.target().any(|id| lost.contains(&id))).collect();
     affected.sort_by_key(|(_, partition)| partition.in_sync.len());

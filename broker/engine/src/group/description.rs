@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{Offset, Timestamp, TopicPartition};
 
+use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription;
 use super::records::{ClassicMember, ClassicProtocol, Committed, Generation, MemberRecord, Phase, Protocol};
@@ -39,6 +40,17 @@ pub struct GroupSummary {
     pub members: usize,
     /// Names of the topics that they subscribe to.
     pub topics: BTreeSet<Arc<str>>,
+}
+
+/// How far a group has come.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupPosition {
+    /// Its id.
+    pub group: Arc<str>,
+    /// How many members it has.
+    pub members: usize,
+    /// Its committed offsets.
+    pub offsets: Vec<(TopicPartition, Offset)>,
 }
 
 /// A group, in full.
@@ -115,6 +127,19 @@ pub enum MemberState {
     },
     /// It is a static member that left for a while.
     Away,
+}
+
+impl Groups {
+    /// The positions of the first groups by name: at most `limit` groups, and `limit` offsets in all.
+    pub fn positions(&self, limit: usize) -> Vec<GroupPosition> {
+        let mut left = limit;
+        let positions = self.groups.iter().take(limit).map(|(id, group)| {
+            let offsets: Vec<_> = group.offsets.iter().take(left).map(|(id, it)| (*id, it.offset)).collect();
+            left -= offsets.len();
+            GroupPosition { group: Arc::clone(id), members: group.member_count(), offsets }
+        });
+        positions.collect()
+    }
 }
 
 impl Group {

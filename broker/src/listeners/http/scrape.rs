@@ -4,17 +4,12 @@
 //! the state of the cluster. The rules in `config/monitoring` join these, for example into a group's lag.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
-use quire_engine::group::description::GroupSummary;
-use quire_engine::group::request::FetchOffsets;
-use quire_engine::group::{Request, Response};
-use quire_protocol::{Offset, TopicPartition, limits};
+use quire_engine::group::description::GroupPosition;
+use quire_protocol::limits;
 use quire_storage::LogReader;
-use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::clock::Clock;
 use crate::handlers::context::Context;
@@ -24,15 +19,8 @@ use crate::process;
 use crate::shard::PartitionState;
 use crate::threads::blocking;
 
-/// Coordinators that cannot answer must not hold back the metrics that show why.
-const GROUPS_TIME_MAX: Duration = Duration::from_secs(1);
-const GROUPS_AT_ONCE: usize = 8;
-
-/// A group and its committed offsets.
-type Group = (GroupSummary, Vec<(TopicPartition, Offset)>);
-
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
-    let coordinated = coordinated(&context).await;
+    let coordinated = context.coordinators.positions().await;
     blocking(move || {
         let image = context.metadata.image();
         observe(&context);
@@ -206,47 +194,17 @@ fn replicas(page: &mut Page, context: &Context, image: &Image) {
     );
 }
 
-/// The groups of this broker's coordinators, as far as they answer in time.
-async fn coordinated(context: &Context) -> Vec<Group> {
-    let deadline = Instant::now() + GROUPS_TIME_MAX;
-    let (lists, _) =
-        timeout_at(deadline, context.coordinators.ask_all(&Request::List)).await.unwrap_or_default();
-    let mut summaries = Vec::new();
-    for list in lists {
-        if let Response::Groups(groups) = list {
-            summaries.extend(groups);
-        }
-    }
-    summaries.sort_unstable_by(|a, b| a.group.cmp(&b.group));
-    summaries.truncate(limits::METRIC_SERIES_MAX + 1);
-    let fetched = stream::iter(summaries).map(|summary| with_offsets(context, summary));
-    fetched.buffered(GROUPS_AT_ONCE).take_until(sleep_until(deadline)).collect().await
-}
-
-async fn with_offsets(context: &Context, summary: GroupSummary) -> Group {
-    let request = Request::FetchOffsets(FetchOffsets { group: Arc::clone(&summary.group), partitions: None });
-    match context.coordinators.ask(&summary.group, request).await {
-        Ok(Response::Offsets(offsets)) => {
-            (summary, offsets.iter().map(|(id, it)| (*id, it.offset)).collect())
-        }
-        _ => (summary, Vec::new()),
-    }
-}
-
-fn groups(page: &mut Page, groups: &[Group], image: &Image) {
+fn groups(page: &mut Page, groups: &[GroupPosition], image: &Image) {
     let mut family = page.family("quire_group_members", "Members of a group.");
-    for (summary, _) in groups {
-        family.add(&[("group", &summary.group)], summary.members);
+    for GroupPosition { group, members, .. } in groups {
+        family.add(&[("group", group)], members);
     }
     let mut family =
         page.family("quire_group_committed_offset", "The next offset that a group will process.");
-    for (summary, offsets) in groups {
+    for GroupPosition { group, offsets, .. } in groups {
         for (id, offset) in offsets {
             let Some(topic) = image.topic(id.topic) else { continue };
-            family.add(
-                &[("group", &summary.group), ("topic", &topic.name), ("partition", &id.partition)],
-                offset.0,
-            );
+            family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], offset.0);
         }
     }
 }

@@ -135,6 +135,10 @@ fn replicas_are_rebuilt_a_few_at_a_time_on_the_free_rack() {
     cluster.add('a');
     cluster.add('c');
     cluster.fence(2);
+    // An operator's copies, which never finish.
+    for partition in cluster.topic("moved", 8, 1) {
+        cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1])) }));
+    }
     for expected in [4, 2, 0] {
         let plan = start_rebuild(&mut cluster, &[2], &usage(&orders, 50));
         assert_eq!((plan.start.len(), plan.blocked.len()), (expected, 0));
