@@ -10,7 +10,7 @@ const MECHANISM: &str = "SCRAM-SHA-512";
 pub(super) enum Library {
     /// A properties file, also for Apache's tools
     Java,
-    /// librdkafka's properties, as arguments of kcat
+    /// librdkafka's properties, as arguments of kcat in bash or zsh
     Librdkafka,
     /// The argument of new Kafka()
     Kafkajs,
@@ -30,9 +30,8 @@ impl Library {
                 lines.collect::<Vec<_>>().join("\n")
             }
             Library::Librdkafka => {
-                let words = librdkafka(address, access)
-                    .into_iter()
-                    .map(|(key, value)| format!("-X '{key}={}'", value.replace('\'', "'\\''")));
+                let words =
+                    librdkafka(address, access).into_iter().map(|(key, value)| kcat_argument(key, &value));
                 words.collect::<Vec<_>>().join(" \\\n")
             }
             Library::Python => format!("{:#}", Value::from_iter(librdkafka(address, access))),
@@ -40,6 +39,16 @@ impl Library {
             Library::FranzGo => franz_go(address, access),
         };
         text + "\n"
+    }
+}
+
+/// Secrets go through a pipe from the shell's own `printf`, so that no process list shows them.
+fn kcat_argument(key: &str, value: &str) -> String {
+    let value = value.replace('\'', "'\\''");
+    match key {
+        "sasl.password" => format!("-F <(printf '%s\\n' '{key}={value}')"),
+        "ssl.key.pem" => format!("-X ssl.key.location=<(printf '%s\\n' '{value}')"),
+        _ => format!("-X '{key}={value}'"),
     }
 }
 
