@@ -71,6 +71,8 @@ fn open_with(
 ) -> io::Result<(Endpoint, HeldSocket)> {
     let held = HeldSocket(Arc::downgrade(&socket));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
+    // After a restart every client waits for a reset. One is smaller than the packet that it answers, so it amplifies nothing.
+    endpoint.min_reset_interval(std::time::Duration::ZERO);
     endpoint.cid_generator(|| Box::new(AnyIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
     let opened = Endpoint::new_with_abstract_socket(endpoint, server, socket, Arc::new(TokioRuntime))?;
