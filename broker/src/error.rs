@@ -5,7 +5,7 @@ use quire_engine::group::GroupRefusal;
 use quire_engine::producer::SequenceRefusal;
 use quire_protocol::stream::Failure;
 use quire_protocol::{ErrorCode, Offset, limits};
-use quire_storage::{AppendErrorKind, Corruption, ReadError};
+use quire_storage::{AppendErrorKind, ReadError};
 
 use crate::metadata_log::ProposeError;
 
@@ -68,12 +68,6 @@ impl RequestError {
     pub fn corrupt_log(what: &str) -> RequestError {
         RequestError::new(ErrorCode::CorruptLog, format!("the partition's log is damaged: {what}"))
     }
-}
-
-/// Which part of a log is damaged, as users and operators are told.
-pub(crate) fn describe_damage(damage: &Corruption) -> String {
-    let Corruption { offset, intact_from, segment, position, why } = damage;
-    format!("offsets {offset} to {intact_from} (exclusive) cannot be read; {segment}, byte {position}: {why}")
 }
 
 impl From<RequestError> for Failure {

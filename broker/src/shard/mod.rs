@@ -51,7 +51,7 @@ use quire_storage::disk::Disk;
 use quire_storage::{CloseError, OpenError, RecoveryReport};
 use tokio::sync::oneshot;
 
-use crate::error::{RequestError, describe_damage};
+use crate::error::RequestError;
 use crate::metrics::ShardMetrics;
 use compacting::Compacting;
 use partition::{Opened, Partition};
@@ -652,7 +652,7 @@ fn confirm_unheld(end: End) {
 
 fn report_recovery(partition: &handle::Shared, report: &RecoveryReport) {
     if let Some(damage) = &report.corruption {
-        let damage = describe_damage(damage);
+        let damage = damage.to_string();
         tracing::error!(%partition, damage, "the log is damaged: intact records can be read, and nothing is appended");
     }
     if let Some(torn) = &report.torn_tail {

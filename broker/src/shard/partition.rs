@@ -28,7 +28,7 @@ use super::link::Downlink;
 use super::request::ProduceRequest;
 use super::task::Task;
 use crate::clock::Now;
-use crate::error::{RequestError, describe_damage};
+use crate::error::RequestError;
 use crate::metrics::ShardMetrics;
 
 /// A partition whose log is open.
@@ -95,7 +95,7 @@ impl Partition {
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while it was being opened.
         log.set_options(log_options(&config));
-        let damage = log.corruption().map(describe_damage);
+        let damage = log.corruption().map(ToString::to_string);
         let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
         let refusal = damage.as_deref().map(RequestError::corrupt_log);
         let is_outdated = damage.is_none() && outdated.is_some();

@@ -89,7 +89,8 @@ pub struct TornTail {
 }
 
 /// Damage to records that were on disk and committed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("offsets {offset} to {intact_from} (exclusive) cannot be read; {segment}, byte {position}: {why}")]
 pub struct Corruption {
     /// The first offset that is damaged.
     pub offset: Offset,

@@ -31,7 +31,6 @@ use super::reserve::Reserve;
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire as convert;
 use crate::clock::{Clock, Now};
-use crate::error::describe_damage;
 use crate::threads;
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
@@ -121,7 +120,7 @@ pub(super) fn open(files: Files, clock: Arc<dyn Clock>) -> Result<(JournalHandle
     let dir = files.journal_dir();
     let (mut log, report) = Log::open_existing(files.disk().clone(), &dir, METADATA, options())?;
     if let Some(damage) = report.corruption {
-        return Err(JournalError::Damaged(describe_damage(&damage)));
+        return Err(JournalError::Damaged(damage.to_string()));
     }
     if log.end_offset() > Offset::ZERO {
         clock.remember(log.last_append_time());
@@ -317,7 +316,7 @@ impl Journal {
 
     fn go_on_with(&mut self, mut log: Log, report: RecoveryReport, promised: Offset) -> Result<(), String> {
         if let Some(damage) = report.corruption {
-            return Err(describe_damage(&damage));
+            return Err(damage.to_string());
         }
         let end = log.end_offset();
         if end < promised {
