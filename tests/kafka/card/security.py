@@ -2,7 +2,6 @@
 import functools
 import json
 import random
-import shlex
 
 from harness.processes import assert_equal, tcp_address
 from harness.quire import Cluster
@@ -40,7 +39,7 @@ def access(cluster, library, kind, mechanism):
     text = text.replace(PRINTED_MECHANISM, mechanism).replace(PRINTED_MECHANISM.lower(), mechanism.lower())
     if library == "java":
         return text.replace("scram.ScramLoginModule", "plain.PlainLoginModule") if mechanism == "PLAIN" else text
-    return shlex.split(text.replace("\\\n", "")) if library == "librdkafka" else json.loads(text)
+    return text.strip() if library == "librdkafka" else json.loads(text)
 
 
 def round_trips(cluster, client, topic, *ways):

@@ -17,7 +17,8 @@ def kcat(job, settings, *words):
     settings = settings | {"client.id": job.topic, "reconnect.backoff.max.ms": 500}
     options = [word for name, value in settings.items() if value is not None for word in ("-X", f"{name}={value}")]
     # -E: a lost connection is no reason to exit.
-    child = Popen(["kcat", "-E", "-b", job.brokers, *job.access, *options, *words], stdin=PIPE, stdout=PIPE, stderr=PIPE)
+    pasted = f'exec kcat {job.access or ""} "$@"'
+    child = Popen(["bash", "-c", pasted, "kcat", "-E", "-b", job.brokers, *options, *words], stdin=PIPE, stdout=PIPE, stderr=PIPE)
     children.append(child)
     return child
 
