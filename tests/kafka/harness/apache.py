@@ -27,7 +27,7 @@ def apache_kafka(folder, jvm=LIGHT_JVM, more_properties=""):
     run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", properties)
     process = start([*java("kafka.Kafka", jvm=jvm), properties], folder / "broker.log")
     try:
-        wait_for("Apache Kafka", lambda: connect(address)).close()
+        wait_for("Apache Kafka", lambda: connect(address), seconds=300).close()
         yield types.SimpleNamespace(address=address, process=process)
     finally:
         kill(process)

@@ -27,9 +27,9 @@ def kill(process):
     process.wait()
 
 
-def wait_for(what, condition):
+def wait_for(what, condition, seconds=SECONDS_MAX):
     """Returns the first true value of `condition`. A failed command or connection counts as false."""
-    deadline, pause, last = time.monotonic() + SECONDS_MAX, 0.02, None
+    deadline, pause, last = time.monotonic() + seconds, 0.02, None
     while time.monotonic() < deadline:
         try:
             if last := condition():

@@ -7,6 +7,7 @@ from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, Ka
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
+from kafka.errors import KafkaConnectionError
 
 
 class Listener(ConsumerRebalanceListener):
@@ -36,7 +37,11 @@ def produce(job):
 
 def read(job, consumer):
     while not job.ended.is_set():
-        for records in consumer.poll(timeout_ms=300).values():
+        try:
+            polled = consumer.poll(timeout_ms=300)
+        except KafkaConnectionError:  # it asked a killed broker for metadata, and leaves the retry to its caller
+            continue
+        for records in polled.values():
             for one in records:
                 job.emit_record(one.partition, one.offset, one.timestamp, one.key, one.value, one.headers)
 
@@ -59,6 +64,9 @@ def join(job):
     }
     with new(KafkaConsumer, job, **given) as consumer:
         consumer.subscribe([job.topic], listener=Listener(job))
+        # Loads the metadata first. Otherwise the client joins again when it arrives, and if a poll times out during that
+        # join, version 3.0.12 neither completes it nor sends heartbeats.
+        consumer.topics()
         read(job, consumer)
         if job.commit is not None:
             consumer.commit({TopicPartition(job.topic, 0): OffsetAndMetadata(job.commit)})
