@@ -159,7 +159,7 @@ impl Error {
             Error::Address { .. } => "Write it as quire://HOST:PORT, e.g. quire://127.0.0.1:9440.".into(),
             Error::Unreachable { .. } => "Check that the broker runs and that the address is right.".into(),
             Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.".into(),
-            Error::CertificateRefused { .. } => "Use the profile that belongs to this cluster; 'quire dev' writes a new one on every start.".into(),
+            Error::CertificateRefused { .. } => "Use the profile that belongs to this cluster. One that was revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew NAME', the administrator's by 'quire cluster profile --data DIR'.".into(),
             Error::CertificateName { .. } => "List the name in the broker's 'tls.names' and start it again; or write 'server_name' with a name that it has into the profile.".into(),
             // Once: many a broker's sentence ends with the suggestion.
             Error::Broker { suggestion: Some(name), message, .. } if !message.contains("did you mean") => {

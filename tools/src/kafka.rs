@@ -87,15 +87,14 @@ fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
     if access.login.is_some() {
         output::note(&format!("replace {PLACEHOLDER} with the user's password"));
     }
-    if matches!(args.library, Library::Librdkafka) && (access.login.is_some() || access.identity.is_some()) {
-        output::note("process lists show arguments: move secrets into a file for 'kcat -F'");
-    }
     output::print(&args.library.settings(&args.target.listener.to_string(), &access))
 }
 
 async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
     let (probe, first) = (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
-    let view = probe.look(first).await.map_err(|why| Failure::failed(format!("{first}: {why}")))?;
+    let view = probe.look(first).await.map_err(|why| {
+        Failure::failed(format!("{first}: {why}")).hint("--security and --user choose how to connect")
+    })?;
     let looks = join_all(view.brokers.iter().map(|(_, at)| probe.look(at))).await;
     let mut exit = Exit::Done;
     for ((id, at), look) in view.brokers.iter().zip(looks) {

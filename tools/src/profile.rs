@@ -19,7 +19,7 @@ pub enum ProfileCommand {
     List(JsonArg),
     /// Make a profile the default
     Use(UseArgs),
-    /// Show a profile without its key, and check it
+    /// Show a profile without its key, and check its syntax; 'quire ping' tries it
     Show(ShowArgs),
     /// Delete a profile with its key
     Remove(RemoveArgs),

@@ -90,7 +90,11 @@ pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure
     let work = async |client: &Client| match command {
         UserCommand::Create(args) => create(client, args).await,
         UserCommand::List(args) => list(client, args.json).await,
-        UserCommand::Renew(user) => print_profile(&client.admin().renew_user(user.name()?).await?),
+        UserCommand::Renew(user) => {
+            print_profile(&client.admin().renew_user(user.name()?).await?)?;
+            output::note(&format!("made another profile of {}", user.name));
+            Ok(())
+        }
         UserCommand::Password(args) => set_password(client, args.user.name()?, args.source.read()?).await,
         UserCommand::Revoke(args) => {
             let name = args.confirmed("Revoke all profiles and the password of")?;

@@ -108,7 +108,7 @@ impl Certificates {
             && !self.clock.is_compared_by_all()
         {
             return Err(RequestError::unavailable(
-                "the first user, and a rotation, need every broker to be running and newer than version 0.1.0",
+                "the first user, and a rotation, need every broker to be running and upgraded",
             ));
         }
         self.metadata.propose(Request::Login(request)).await?;

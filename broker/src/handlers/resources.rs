@@ -1,5 +1,6 @@
-//! Checks of the things that run out slowly: disk space, segments and certificates.
+//! Checks of the things that run out slowly: disk space, segments and certificates. Also of listeners that brokers lack.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_engine::controller::Image;
@@ -12,7 +13,6 @@ use crate::findings::{Check, Finding, Roughly};
 use crate::process;
 use crate::threads::blocking;
 
-const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most users that a finding names.
 const USERS_NAMED: usize = 5;
 
@@ -45,6 +45,10 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
             needs_action: true,
         }));
         findings.push(users_finding(now, user_expiries(&image)));
+        let listeners = image.brokers().filter(|broker| broker.is_active()).map(|broker| {
+            (broker.id, broker.kafka.iter().map(|address| address.listener.as_str()).collect())
+        });
+        findings.push(listeners_finding(&listeners.collect::<Vec<_>>()));
     }
     context.cluster.findings.report(Check::Resources, findings.into_iter().flatten().collect());
 }
@@ -91,9 +95,25 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     })
 }
 
+/// Kafka's clients find a broker only on a listener with the name of the one that they came in by.
+fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> {
+    let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect();
+    let lacking = brokers
+        .iter()
+        .flat_map(|(id, names)| all.difference(names).map(move |name| format!("broker {id} lacks {name:?}")));
+    let lacking: Vec<_> = lacking.collect();
+    (!lacking.is_empty()).then(|| Finding {
+        summary: "Kafka's clients cannot reach every broker".to_owned(),
+        detail: format!("{}; give all the same listeners with --kafka or kafka.listen", lacking.join(", ")),
+        needs_action: false,
+    })
+}
+
 fn expiring(now: Timestamp, end: Timestamp) -> Option<String> {
     match u64::try_from(end.0.saturating_sub(now.0)).map(Duration::from_millis) {
-        Ok(left) => (left <= EXPIRY_NOTICE).then(|| format!("expires in {}", Roughly(left))),
+        Ok(left) => {
+            (left <= limits::CERTIFICATE_WARNING_TIME).then(|| format!("expires in {}", Roughly(left)))
+        }
         Err(_) => Some("has expired".to_owned()),
     }
 }
@@ -101,6 +121,15 @@ fn expiring(now: Timestamp, end: Timestamp) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_listener_that_only_some_brokers_have_is_reported() {
+        let with = |id, names: &[&'static str]| (BrokerId(id), names.iter().copied().collect());
+        assert_eq!(listeners_finding(&[with(1, &[]), with(2, &[])]), None);
+        assert_eq!(listeners_finding(&[with(1, &["lan"]), with(2, &["lan"])]), None);
+        let finding = listeners_finding(&[with(1, &["lan"]), with(2, &[])]).expect("they differ");
+        assert!(finding.detail.starts_with("broker 2 lacks \"lan\"; "), "{finding:?}");
+    }
 
     #[test]
     fn limits_are_reported_well_before_they_are_reached() {

@@ -59,7 +59,7 @@ pub(super) async fn run(client: &Client, command: &AuthorityCommand) -> Result<(
                 let question = "Lock out every profile that was not used since the rotation began?";
                 question::agree(question, "the rotation was not finished")?;
             }
-            output::print(&describe(&admin.finish_rotation().await?))
+            output::print(&format!("the rotation is finished: {}", describe(&admin.finish_rotation().await?)))
         }
         AuthorityCommand::Rotate(_) => {
             output::print(&describe(&admin.begin_rotation().await?))?;

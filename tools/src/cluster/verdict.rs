@@ -19,7 +19,7 @@ pub(super) fn verdict(report: &ClusterReport) -> Verdict {
     if let Some(answering) = lost_quorum(status) {
         let (voters, verb) = (status.voters.len(), if answering == 1 { "answers" } else { "answer" });
         let text = format!(
-            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date"
+            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down"
         );
         return Verdict { text, is_well: false };
     }

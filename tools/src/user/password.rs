@@ -100,7 +100,10 @@ fn ask(prompt: &str) -> io::Result<String> {
     eprint!("{prompt}");
     let line = io::stdin().lines().next();
     tcsetattr(&stdin, OptionalActions::Now, &before)?;
-    line.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    line.unwrap_or_else(|| {
+        eprintln!();
+        Err(io::ErrorKind::UnexpectedEof.into())
+    })
 }
 
 fn generate() -> Result<Password, Failure> {

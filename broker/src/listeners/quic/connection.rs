@@ -10,7 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt};
+use quinn::{
+    Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, TransportErrorCode, VarInt,
+};
 use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
 };
@@ -118,6 +120,12 @@ async fn shake_hands(incoming: Incoming, context: &Context) -> Option<Connection
     let connecting = incoming.accept().ok()?;
     let why = match timeout(limits::HELLO_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
+        // Clients try several addresses side by side, and give up the slower ones.
+        Ok(Err(ConnectionError::ConnectionClosed(closed)))
+            if closed.error_code == TransportErrorCode::APPLICATION_ERROR =>
+        {
+            return None;
+        }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),
     };
