@@ -7,7 +7,8 @@
 
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::disk::{Disk, OpenMode};
 use crate::small_file::{self, Format, LoadError};
@@ -75,6 +76,10 @@ impl Suspicion {
 
     /// Holds it against the log in `dir`, durably, beside what already was. Gives all that is.
     pub(crate) fn add(self, disk: &dyn Disk, dir: &Path) -> io::Result<Suspicion> {
+        self.add_in(disk, &Turn::take(dir))
+    }
+
+    fn add_in(self, disk: &dyn Disk, &Turn(dir): &Turn<'_>) -> io::Result<Suspicion> {
         let before = Suspicion::load(disk, dir)?;
         let all = before.and(self);
         if all != before {
@@ -86,7 +91,8 @@ impl Suspicion {
     /// As [`Suspicion::add`], where the disk is in trouble already. If it takes no more bytes, the temporary file stays without
     /// any: the next open of the log learns from it that writes may be lost ([`unwritten_note`]).
     pub(crate) fn add_if_possible(self, disk: &dyn Disk, dir: &Path) {
-        let Err(error) = self.add(disk, dir) else { return };
+        let turn = Turn::take(dir);
+        let Err(error) = self.add_in(disk, &turn) else { return };
         let named = disk.open(&dir.join(unwritten_note()), OpenMode::CreateNew);
         if named.is_err() {
             tracing::warn!(log = %dir.display(), %error, why = %self, "cannot store that this replica is suspect: a restart forgets it");
@@ -95,11 +101,13 @@ impl Suspicion {
 
     /// Holds this against the log in `dir`, durably, and nothing else any more.
     pub(crate) fn store(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let _turn = Turn::take(dir);
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &[self.encode()])
     }
 
     /// Nothing is held against the log in `dir` any more, durably.
     pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let _turn = Turn::take(dir);
         small_file::remove(disk, dir, FILE_NAME).map(drop)
     }
 
@@ -124,6 +132,29 @@ impl Suspicion {
     }
 }
 
+/// The turn to change the file of one log. A sync and another job run side by side and fail together; without turns one renames the
+/// other's empty temporary file, which then reads as damage.
+struct Turn<'a>(&'a Path);
+
+static TAKEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static FREED: Condvar = Condvar::new();
+
+impl<'a> Turn<'a> {
+    fn take(dir: &'a Path) -> Turn<'a> {
+        let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = FREED.wait_while(taken, |taken| taken.iter().any(|other| other == dir));
+        taken.unwrap_or_else(PoisonError::into_inner).push(dir.to_owned());
+        Turn(dir)
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        TAKEN.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| dir != self.0);
+        FREED.notify_all();
+    }
+}
+
 impl fmt::Display for Suspicion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = [
@@ -140,7 +171,7 @@ impl fmt::Display for Suspicion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{CrashOptions, SimDisk};
+    use crate::disk::{CrashOptions, OsDisk, SimDisk};
 
     fn root() -> &'static Path {
         Path::new("/")
@@ -163,6 +194,26 @@ mod tests {
         Suspicion::remove(&disk, root()).expect("there");
         disk.crash(&CrashOptions::default());
         assert!(!Suspicion::load(&disk, root()).expect("none").is_any());
+    }
+
+    /// Two jobs of one log found no space at the same moment. They left an empty file, and the intact log counted as corrupt for good.
+    #[test]
+    fn two_jobs_that_fail_together_note_both_reasons_and_no_damage() {
+        for _ in 0..20 {
+            let (dir, start) = (tempfile::tempdir().expect("a temporary folder"), std::sync::Barrier::new(2));
+            let note = |why: Suspicion| {
+                start.wait();
+                why.add_if_possible(&OsDisk, dir.path());
+            };
+            std::thread::scope(|scope| {
+                scope.spawn(|| note(Suspicion::UNCLEAN));
+                note(Suspicion::LOST_WRITES);
+            });
+            assert_eq!(
+                Suspicion::load(&OsDisk, dir.path()).expect("readable"),
+                Suspicion::UNCLEAN.and(Suspicion::LOST_WRITES)
+            );
+        }
     }
 
     #[test]
