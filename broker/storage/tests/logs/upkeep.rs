@@ -302,7 +302,8 @@ fn a_busy_log_asks_for_one_snapshot_of_its_producers_a_checkpoint_and_stores_it(
     for _ in 0..100 {
         let sync = harness.log.next_job(SYNC).map(Job::run);
         if let Some(done) = sync {
-            harness.log.complete(done);
+            let completed = harness.log.complete(done);
+            harness.note(&completed);
         }
         harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
         if harness.log.wants_producers() {

@@ -50,12 +50,12 @@ fn a_rotation_leaves_no_broker_behind() {
     assert_eq!(ask(&mut cluster, LoginRequest::EndRotation), Err(Refusal::NotRotating));
     for (step, other) in [(LoginRequest::SwitchAuthority, Some(1)), (LoginRequest::EndRotation, None)] {
         assert_eq!(ask(&mut cluster, LoginRequest::BeginRotation([3].into())), Err(Refusal::Rotating));
-        cluster.fence(3);
+        cluster.fence(2);
         assert_eq!(
             ask(&mut cluster, step.clone()),
-            Err(Refusal::RotationNeedsBroker { broker: BrokerId(3) })
+            Err(Refusal::RotationNeedsBroker { broker: BrokerId(2) })
         );
-        cluster.unfence(3);
+        cluster.unfence(2);
         assert_eq!(ask(&mut cluster, step), Ok(()));
         assert_eq!(cluster.image().authority(), Some(&[2].into()));
         assert_eq!(cluster.image().logins().rotation().map(|rotation| rotation.other[0]), other);
