@@ -35,6 +35,10 @@ pub(crate) use departures::Departure;
 use departures::Departures;
 
 /// Somebody asks a coordinator.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all are requests, which a box would cost an allocation each"
+)]
 enum Ask {
     Request { request: Request, answer: oneshot::Sender<Result<Response, GroupRefusal>> },
     Positions(oneshot::Sender<Vec<GroupPosition>>),
