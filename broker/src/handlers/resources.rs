@@ -74,7 +74,7 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
     (segments >= limits::SEGMENTS_MAX / 4 * 3).then(|| Finding {
         summary: format!("{partition} is running out of segments"),
         detail: format!(
-            "it has {segments} and takes no records at {}; raise the topic's segment.bytes, and lower its retention or trim it",
+            "it has {segments} and takes no records at {}; old segments are merged while the disk has 1.1 GB free, up to 1 GiB each; trim the topic, lower its retention, or raise its segment.bytes",
             limits::SEGMENTS_MAX
         ),
         needs_action: true,

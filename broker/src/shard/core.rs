@@ -10,8 +10,8 @@ use quire_engine::replication::{Progress, Proposal};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, Retained,
-    RetentionClocks, Want,
+    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, MergeSettings,
+    Retained, RetentionClocks, Want,
 };
 
 use super::assignment::Assignment;
@@ -26,18 +26,24 @@ use crate::metrics::ShardMetrics;
 /// Most bytes handed to a log at once, unless a single batch has more.
 const APPEND_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// How replication is bounded.
+/// How replication and logs are bounded.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// A follower further behind than this leaves the in-sync replicas.
     pub replica_lag: Duration,
     /// What a shard may have been sent by leaders and not have appended yet (bytes).
     pub fetch_bytes: usize,
+    /// When small old segments become large ones.
+    pub merging: MergeSettings,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { replica_lag: limits::REPLICA_LAG_DEFAULT, fetch_bytes: limits::REPLICA_MEMORY_BYTES }
+        Limits {
+            replica_lag: limits::REPLICA_LAG_DEFAULT,
+            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            merging: MergeSettings::default(),
+        }
     }
 }
 
@@ -262,7 +268,7 @@ impl Core {
     /// Takes over settings and assignment, and shows them.
     pub(super) fn configure(&mut self, now: Now, assignment: &Arc<Assignment>, config: Arc<TopicConfig>) {
         self.log.set_options(log_options(&config));
-        if !config.cleanup.compacts() {
+        if self.config.cleanup.compacts() && !config.cleanup.compacts() {
             self.log.cancel_compaction();
         }
         self.shared.configure(Arc::clone(assignment), config.clone());
@@ -412,11 +418,19 @@ impl Core {
         }
     }
 
-    /// Has the log compacted if it is due; whether it is. Tombstones, and what they deleted, stay for a time: it is not due while
+    /// Has the log compacted or merged if it is due; whether it is. Tombstones, and what they deleted, stay for a time: it is not due while
     /// the clock may be wrong.
     pub(super) fn compact(&mut self, now: Now) -> bool {
-        if self.config.cleanup.compacts() && self.refusal.is_none() && now.is_trusted {
-            self.log.compact(now.timestamp, &compaction(&self.config));
+        if self.refusal.is_none() && now.is_trusted {
+            let (config, merging) = (&self.config, self.limits.merging);
+            if config.cleanup.compacts() {
+                // Compaction fills its segments itself.
+                self.log.compact(now.timestamp, &compaction(config));
+            } else if config.retention.is_some() || config.retention_bytes.is_some() {
+                self.log.merge(now.timestamp, &merging.under_retention());
+            } else {
+                self.log.merge(now.timestamp, &merging);
+            }
         }
         self.log.is_compacting()
     }

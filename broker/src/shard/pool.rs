@@ -164,8 +164,11 @@ fn start_shard(
     let inbox = Inbox { requests: requests_in, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let (now, metrics) = (options.clock.now(), options.metrics.clone());
-    let limits =
-        Limits { replica_lag: options.replica_lag, fetch_bytes: options.fetch_bytes / options.shards };
+    let limits = Limits {
+        replica_lag: options.replica_lag,
+        fetch_bytes: options.fetch_bytes / options.shards,
+        ..Limits::default()
+    };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     let bytes_per_second = options.scrub.bytes_per_second.div_ceil(options.shards as u64);
     shard.scrub(now, ScrubOptions { bytes_per_second, ..options.scrub });

@@ -46,7 +46,7 @@ pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
 pub use jobs::{Job, JobDone, JobKind, lack_of};
-pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, NewBatch, Want};
+pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, MergeSettings, NewBatch, Want};
 pub use poison::{Lack, PoisonReason};
 pub use producers::ProducerSnapshot;
 pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice};

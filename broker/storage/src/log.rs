@@ -9,6 +9,7 @@
 //! append needs of the file system beyond the write itself was done before, ahead of need, by a job.
 
 mod compacting;
+mod merging;
 mod replica;
 mod work;
 
@@ -40,6 +41,7 @@ use compacting::Compacting;
 use work::{Flush, SpaceWanted, Upkeep};
 
 pub use compacting::CompactionSettings;
+pub use merging::MergeSettings;
 pub use work::{Completed, Want};
 
 /// A log that was refused space has room again once there is so much (bytes), unless its segments are smaller.

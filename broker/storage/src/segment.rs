@@ -214,6 +214,13 @@ impl Segment {
         uptime_ms.saturating_sub(from_ms)
     }
 
+    /// A merged segment is no older than any of its sources is known to be.
+    pub(crate) fn inherit_age(&self, sources: &[Arc<Segment>]) {
+        let known = sources.iter().map(|source| source.aged_from_ms.load(Ordering::Relaxed));
+        let youngest = known.filter(|from_ms| *from_ms != u64::MAX).max();
+        self.aged_from_ms.store(youngest.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
     /// Bytes that appends may fill; what is allocated ahead ends here.
     pub(crate) fn size_limit(&self) -> u64 {
         self.size_limit

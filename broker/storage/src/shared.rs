@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -137,14 +138,13 @@ impl Shared {
         self.lock_opened().retain(|segment| segment.base_offset() >= log_start);
     }
 
-    /// The first `count` segments were compacted into these. Whoever reads the old ones keeps what it has.
-    pub(crate) fn swap_front(&self, count: usize, mut compacted: Vec<Arc<Segment>>) {
-        let segments = self.segments();
-        let (old, rest) = segments.split_at(count);
+    /// Some segments were compacted or merged into new ones. Whoever reads the old ones keeps what it has.
+    pub(crate) fn swap(&self, replaced: Range<usize>, new: Vec<Arc<Segment>>) {
+        let mut segments = self.segments().to_vec();
         let size = |segments: &[Arc<Segment>]| segments.iter().map(|segment| segment.position()).sum::<u64>();
-        let (before, after) = (size(old), size(&compacted));
-        compacted.extend_from_slice(rest);
-        self.segments.store(Arc::new(compacted));
+        let (before, after) = (size(&segments[replaced.clone()]), size(&new));
+        let old: Vec<_> = segments.splice(replaced, new).collect();
+        self.segments.store(Arc::new(segments));
         self.size_bytes.fetch_add(after, Ordering::AcqRel);
         self.size_bytes.fetch_sub(before, Ordering::AcqRel);
         self.lock_opened().retain(|opened| !old.iter().any(|old| Arc::ptr_eq(old, opened)));

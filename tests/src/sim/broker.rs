@@ -316,7 +316,11 @@ impl Broker {
     /// Starts, with the metadata that its disk has.
     pub fn start(&mut self, now: Now, entries: &[quorum::Entry<Entry>], effects: &mut Vec<Effect>) {
         let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS) };
-        let limits = Limits { replica_lag: REPLICA_LAG, fetch_bytes: limits::REPLICA_MEMORY_BYTES };
+        let limits = Limits {
+            replica_lag: REPLICA_LAG,
+            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            ..Limits::default()
+        };
         let metrics = ShardMetrics::none();
         let mut shard = Shard::new(now, self.id, store, RETENTION_INTERVAL, limits, metrics);
         shard.scrub(now, SCRUB);

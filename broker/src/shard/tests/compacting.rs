@@ -239,3 +239,22 @@ fn a_log_that_failed_while_it_was_compacted_does_not_hold_up_the_others() {
         assert_eq!(report.unlisted, Vec::<String>::new(), "what was written for it is gone");
     }
 }
+
+#[test]
+fn a_log_that_is_kept_forever_is_merged_long_before_one_under_retention() {
+    for (retention_bytes, is_merged) in [(None, true), (Some(u64::MAX), false)] {
+        let config = TopicConfig { retention: None, retention_bytes, ..compacted(CleanupPolicy::Delete) };
+        let mut rig = Rig::warm(config.clone());
+        let merging = &mut rig.shard.limits.merging;
+        (merging.segments_min, merging.growth, merging.precision) = (3, 2, 0);
+        let reader = PartitionHandle::of(rig.fill_other(config)).reader().clone();
+        let (segments, bytes) = (reader.segment_count(), reader.size_bytes());
+        rig.next_round();
+        rig.run_all();
+        assert!(segments > 3);
+        assert_eq!(
+            (reader.segment_count(), reader.size_bytes()),
+            (if is_merged { 2 } else { segments }, bytes)
+        );
+    }
+}

@@ -19,6 +19,7 @@
 //! It is done in steps, so that it can be given up between two, and so that its owner says how fast it goes.
 
 mod keys;
+mod merge;
 mod producers;
 
 use std::io;
@@ -52,7 +53,9 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) shared: Arc<Shared>,
-    /// The first segments of the log; the last of them is not empty.
+    /// Whether the sources are only merged.
+    pub(crate) is_merge: bool,
+    /// The first segments of the log, of which the last is not empty; or any neighbours that are merged.
     pub(crate) sources: Vec<Source>,
     /// How many of them were compacted before.
     pub(crate) compacted: usize,
@@ -121,9 +124,10 @@ pub(crate) enum Stepped {
     GivenUp,
 }
 
-/// Segments that are to take the place of a log's first ones.
+/// Segments that are to take the place of others.
 #[derive(Debug)]
 pub(crate) struct Written {
+    pub(crate) is_merge: bool,
     pub(crate) sources: Vec<SegmentName>,
     pub(crate) entries: Vec<SegmentEntry>,
     pub(crate) next_horizon: Option<Timestamp>,
@@ -161,7 +165,7 @@ impl Compaction {
             span_ms_max: plan.span_ms_max.unwrap_or(u64::MAX),
             index_interval: plan.index_interval,
         });
-        Compaction {
+        let mut compaction = Compaction {
             keys: Keys::new(plan.keys_max),
             producers,
             place: Place::before(first, &plan.sources[first]),
@@ -171,7 +175,11 @@ impl Compaction {
             next_horizon: None,
             tombstones_gone_to: Offset::ZERO,
             plan,
+        };
+        if compaction.plan.is_merge {
+            compaction.begin_merge();
         }
+        compaction
     }
 
     /// Whether it can not go on without the serial of a new segment.
@@ -193,6 +201,9 @@ impl Compaction {
     pub(crate) fn step(mut self: Box<Self>) -> Result<Stepped, StepError> {
         let done = match self.covered {
             None => self.note_keys().map(|()| false),
+            Some(covered) if self.plan.is_merge => {
+                self.check_room(self.place.source).and_then(|()| self.write(covered))
+            }
             Some(covered) => self.write(covered),
         };
         match done {
@@ -210,10 +221,14 @@ impl Compaction {
         self.outputs.discard();
     }
 
-    fn written(self) -> Written {
+    fn written(mut self) -> Written {
+        if self.plan.is_merge {
+            self.end_merge();
+        }
         let covered = &self.plan.sources[..self.covered.expect("it was written")];
         let sources = covered.iter().map(|source| source.segment.name()).collect();
         Written {
+            is_merge: self.plan.is_merge,
             sources,
             entries: self.outputs.done,
             next_horizon: self.next_horizon,
@@ -221,24 +236,24 @@ impl Compaction {
         }
     }
 
-    /// Whatever is left of the sources has room on the disk, beside what appends need meanwhile.
-    fn check_room(&self) -> Result<(), StepError> {
+    /// Whatever is left of the sources from `first` on has room on the disk, beside what appends need meanwhile.
+    fn check_room(&self, first: usize) -> Result<(), StepError> {
         let shared = &self.plan.shared;
         let free = shared.disk.free_bytes(&shared.dir).map_err(Failure::of("looking for free space"));
         let free = free.map_err(StepError::Failed)?;
-        let most: u64 = self.plan.sources.iter().map(|source| source.sealed.len).sum();
+        let most: u64 = self.plan.sources[first..].iter().map(|source| source.sealed.len).sum();
         let needed = most + limits::COMPACTION_DISK_RESERVE_BYTES;
         if free >= needed {
             return Ok(());
         }
         let what = format!("{free} bytes are free, up to {needed} are needed");
         let error = io::Error::new(io::ErrorKind::StorageFull, what);
-        let operation = "finding room for compacted segments";
+        let operation = "finding room for new segments";
         Err(StepError::Failed(Failure { operation, error, kind: FailureKind::DiskFull }))
     }
 
     fn note_keys(&mut self) -> Result<(), StepError> {
-        self.check_room()?;
+        self.check_room(0)?;
         let mut left = STEP_BYTES;
         while left > 0 {
             let at = self.place.source;
@@ -311,6 +326,9 @@ impl Compaction {
 
     /// Writes what stays of a frame; `false` if that needs a serial that is not there.
     fn put(&mut self, header: &FrameHeader, frame: Bytes, is_last: bool) -> Result<bool, Failure> {
+        if self.plan.is_merge {
+            return self.copy(header, frame);
+        }
         let batch = frame.slice(frame::HEADER_LEN..);
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
         let is_noted = header.base_offset < self.noted_to;
@@ -477,13 +495,15 @@ pub(crate) struct SwapWork {
     /// With the new segments.
     pub(crate) manifest: crate::manifest::Manifest,
     pub(crate) segments: Vec<Arc<Segment>>,
+    /// How many segments of the log lie before them.
+    pub(crate) first: usize,
     /// What they take the place of; the files go with another job, which appends do not wait for.
     pub(crate) replaced: Vec<SegmentName>,
 }
 
 impl super::Place {
     pub(super) fn swap(&self, work: SwapWork) -> Result<super::UpkeepDone, Failure> {
-        let SwapWork { shared, manifest, segments, replaced } = work;
+        let SwapWork { shared, manifest, segments, first, replaced } = work;
         if let Err(failure) = self.replace_manifest(&manifest) {
             if failure.kind != FailureKind::Fatal {
                 for segment in &segments {
@@ -493,7 +513,7 @@ impl super::Place {
             return Err(failure);
         }
         // Before any file goes, so that a reader that misses one finds what took its place.
-        shared.swap_front(replaced.len(), segments);
+        shared.swap(first..first + replaced.len(), segments);
         Ok(super::UpkeepDone::Compacted { manifest, replaced })
     }
 }

@@ -1,12 +1,13 @@
-//! When a log is compacted, and what its owner knows of a compaction under way. What is done is in `jobs/compact.rs`.
+//! When a log is compacted or merged, and what its owner knows of a compaction under way. What is done is in `jobs/compact.rs`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
-use super::Log;
 use super::work::Completed;
+use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{
     Compaction, Failure, FailureKind, Job, Plan, Source, StepError, Stepped, SwapWork, Written,
@@ -53,7 +54,7 @@ pub(super) struct Compacting {
     /// What was begun is to be given up.
     is_cancelled: bool,
     /// It is due, as it was decided then.
-    wanted: Option<(Timestamp, CompactionSettings)>,
+    wanted: Option<Wanted>,
     /// Listed no more, and still there.
     replaced: Vec<SegmentName>,
     /// When the last one was decided.
@@ -81,6 +82,13 @@ impl Compacting {
     }
 }
 
+/// Which kind of copy is due.
+#[derive(Debug, Clone, Copy)]
+enum Wanted {
+    Compaction(CompactionSettings),
+    Merge(MergeSettings),
+}
+
 /// The sealed segments that may be compacted, the first ones of a log.
 struct Eligible {
     count: usize,
@@ -99,10 +107,7 @@ impl Log {
     /// Until it is over nothing is deleted by retention. It needs room for another copy of what it reads; without any it is
     /// put off for [`limits::COMPACTION_RETRY_INTERVAL`]. Ask again now and then.
     pub fn compact(&mut self, now: Timestamp, settings: &CompactionSettings) {
-        if self.is_poisoned() || self.is_corrupt() || self.is_cutting() || self.is_compacting() {
-            return;
-        }
-        if self.compacting.put_off_until.is_some_and(|until| now < until) {
+        if !self.may_begin_copy(now) {
             return;
         }
         let eligible = self.eligible(now, settings);
@@ -123,14 +128,38 @@ impl Log {
                     .sealed
                     .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
         if is_dirty || is_overdue || has_expired {
-            self.compacting.wanted = Some((now, *settings));
-            self.compacting.decided_at = now;
-            self.compacting.put_off_until = None;
-            let last = self.manifest.segments[eligible.count - 1].sealed;
-            // A marker of a clean close goes before there are files that a clean open would leave.
-            self.upkeep.is_checkpoint_due |= self.upkeep.is_marked_clean
-                || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end());
+            self.want(Wanted::Compaction(*settings), eligible.count, now);
         }
+    }
+
+    /// Has the next jobs copy some small old segments into one, if that is due. Every frame stays as it is. In all other
+    /// respects a merge is a compaction: see [`Log::compact`].
+    pub fn merge(&mut self, now: Timestamp, settings: &MergeSettings) {
+        let settled = self.sealed_below(self.high_watermark().min(self.durable.next_offset));
+        if self.may_begin_copy(now) && settings.choose(&self.manifest, settled, now).is_some() {
+            self.want(Wanted::Merge(*settings), settled, now);
+        }
+    }
+
+    fn may_begin_copy(&self, now: Timestamp) -> bool {
+        !(self.is_poisoned() || self.is_corrupt() || self.is_cutting() || self.is_compacting())
+            && self.compacting.put_off_until.is_none_or(|until| until <= now)
+    }
+
+    /// A copy is due of segments among the first `count`.
+    fn want(&mut self, wanted: Wanted, count: usize, now: Timestamp) {
+        self.compacting.wanted = Some(wanted);
+        self.compacting.decided_at = now;
+        self.compacting.put_off_until = None;
+        let last = self.manifest.segments[count - 1].sealed;
+        // A marker of a clean close goes before there are files that a clean open would leave.
+        self.upkeep.is_checkpoint_due |= self.upkeep.is_marked_clean
+            || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end());
+    }
+
+    /// How many segments end at or before `end`. The last one does not count, because the log continues from it.
+    fn sealed_below(&self, end: Offset) -> usize {
+        self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
     /// Tombstones before this offset may go in their time, and none else: the end of what every replica of the log has on
@@ -163,7 +192,7 @@ impl Log {
         self.upkeep.checkpoint.min(self.upkeep.certain_high_watermark)
     }
 
-    /// Whether a compaction is due or under way.
+    /// Whether a compaction or a merge is due or under way.
     pub fn is_compacting(&self) -> bool {
         self.compacting.wanted.is_some() || self.compacting.is_busy()
     }
@@ -297,7 +326,7 @@ impl Log {
 
     /// What is due, once a checkpoint covers it.
     fn plan(&mut self) -> Option<Plan> {
-        let (now, settings) = self.compacting.wanted?;
+        let (now, wanted) = (self.compacting.decided_at, self.compacting.wanted?);
         // What retention is about to delete is not copied.
         let is_early = self.upkeep.is_checkpoint_due || self.upkeep.retain_from.is_some();
         if self.upkeep.is_under_way || is_early || self.compacting.written.is_some() {
@@ -307,21 +336,54 @@ impl Log {
         if self.upkeep.is_marked_clean {
             return None;
         }
-        let eligible = self.eligible(now, &settings);
+        match wanted {
+            Wanted::Compaction(settings) => self.plan_compaction(now, &settings),
+            Wanted::Merge(settings) => self.plan_merge(now, &settings),
+        }
+    }
+
+    fn plan_merge(&self, now: Timestamp, settings: &MergeSettings) -> Option<Plan> {
+        let run = settings.choose(&self.manifest, self.sealed_below(self.compactable_end()), now)?;
+        Some(Plan {
+            shared: Arc::clone(&self.shared),
+            is_merge: true,
+            compacted: if self.manifest.segments[run.start].is_compacted { run.len() } else { 0 },
+            sources: self.sources(run),
+            log_start: self.start_offset(),
+            tombstones_to: Offset::ZERO,
+            now,
+            delete_retention_ms: i64::MAX,
+            keys_max: 0,
+            segment_bytes: limits::SEGMENT_BYTES_MAX,
+            span_ms_max: None,
+            index_interval: self.options.index_interval_bytes,
+        })
+    }
+
+    fn sources(&self, range: Range<usize>) -> Vec<Source> {
+        let source = |(entry, segment): (&SegmentEntry, &Arc<Segment>)| {
+            assert_eq!(entry.name, segment.name(), "readers see what the manifest lists");
+            Some(Source { segment: Arc::clone(segment), sealed: entry.sealed? })
+        };
+        self.manifest.segments[range.clone()]
+            .iter()
+            .zip(&self.shared.segments()[range])
+            .map_while(source)
+            .collect()
+    }
+
+    fn plan_compaction(&self, now: Timestamp, settings: &CompactionSettings) -> Option<Plan> {
+        let eligible = self.eligible(now, settings);
         let entries = &self.manifest.segments;
         let end = self.compactable_end();
         let is_covered = |entry: &SegmentEntry| {
             entry.sealed.is_some_and(|sealed| sealed.end_offset <= end && sealed.len > 0)
         };
         let count = entries[..eligible.count].iter().rposition(is_covered).map_or(0, |last| last + 1);
-        let segments = self.shared.segments();
-        let source = |(entry, segment): (&SegmentEntry, &Arc<Segment>)| {
-            assert_eq!(entry.name, segment.name(), "readers see what the manifest lists");
-            Some(Source { segment: Arc::clone(segment), sealed: entry.sealed? })
-        };
-        let sources: Vec<_> = entries[..count].iter().zip(segments.iter()).map_while(source).collect();
+        let sources = self.sources(0..count);
         (!sources.is_empty()).then(|| Plan {
             shared: Arc::clone(&self.shared),
+            is_merge: false,
             compacted: eligible.compacted.min(sources.len()),
             sources,
             log_start: self.start_offset(),
@@ -347,7 +409,7 @@ impl Log {
                 return Completed { poisoned: Some((*reason).clone()), ..Completed::default() };
             }
             Err(StepError::Failed(Failure { operation, error, .. })) => {
-                tracing::warn!(log = %self.shared.dir.display(), operation, %error, "compaction is postponed");
+                tracing::warn!(log = %self.shared.dir.display(), operation, %error, "compacting or merging is postponed");
                 self.wait_with_compaction();
             }
         }
@@ -363,7 +425,8 @@ impl Log {
         let written = self.compacting.written.take()?;
         let count = written.sources.len();
         let names = self.manifest.segments.iter().map(|entry| entry.name);
-        let is_as_it_was = names.take(count).eq(written.sources.iter().copied());
+        let first = names.clone().position(|name| name == written.sources[0]).unwrap_or(0);
+        let is_as_it_was = names.skip(first).take(count).eq(written.sources.iter().copied());
         let after =
             self.manifest.segments.len() - count.min(self.manifest.segments.len()) + written.entries.len();
         // One of the replicas may have less than it had.
@@ -375,22 +438,29 @@ impl Log {
         }
         self.compacting.tombstones_gone_to = self.tombstones_gone_to().max(written.tombstones_gone_to);
         let mut manifest = self.manifest.clone();
-        // What is compacted behind the sources, if anything is, was not gone through this time.
-        let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
-        let before = self.next_horizon().filter(|_| !is_all);
-        let next_horizon = written.next_horizon.into_iter().chain(before).min();
-        manifest.compacted = Some(Compacted { next_horizon });
-        manifest.segments.splice(..count, written.entries.iter().copied());
+        if !written.is_merge {
+            // What is compacted behind the sources, if anything is, was not gone through this time.
+            let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
+            let before = self.next_horizon().filter(|_| !is_all);
+            let next_horizon = written.next_horizon.into_iter().chain(before).min();
+            manifest.compacted = Some(Compacted { next_horizon });
+        }
+        manifest.segments.splice(first..first + count, written.entries.iter().copied());
         let (size_limit, interval) = (self.options.segment_bytes, self.options.index_interval_bytes);
         let segment = |entry: &SegmentEntry| {
             let extent = Extent::of(&entry.sealed.expect("it was written to its end"));
             let limit = size_limit.max(extent.position);
-            Arc::new(Segment::found(entry.name, limit, interval, extent, None))
+            let segment = Segment::found(entry.name, limit, interval, extent, None);
+            if written.is_merge {
+                segment.inherit_age(&self.shared.segments()[first..first + count]);
+            }
+            Arc::new(segment)
         };
         Some(SwapWork {
             shared: Arc::clone(&self.shared),
             manifest,
             segments: written.entries.iter().map(segment).collect(),
+            first,
             replaced: written.sources,
         })
     }

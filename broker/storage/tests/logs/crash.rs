@@ -6,9 +6,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
-use quire_storage::{CompactionSettings, JobKind, Want};
+use quire_storage::{CompactionSettings, JobKind, MergeSettings, Want};
 
 use crate::harness::{Harness, NO_SYNC, SYNC, config, new_batch, open, options, read_all};
+use crate::merging::EAGER;
 
 /// Something that happens to a log.
 #[derive(Debug, Clone)]
@@ -29,6 +30,7 @@ enum Step {
     },
     /// Nothing has a key: everything is copied to other files, and nothing goes.
     Compact,
+    Merge,
     Tick {
         ms: i64,
     },
@@ -54,6 +56,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (prop::option::of(0u64..3000), prop::option::of(0u64..20_000))
             .prop_map(|(retention_ms, bytes)| Step::Retain { retention_ms, bytes }),
         2 => Just(Step::Compact),
+        3 => Just(Step::Merge),
         2 => (0i64..800).prop_map(|ms| Step::Tick { ms }),
         1 => Just(Step::Epoch),
         1 => Just(Step::Rest),
@@ -92,6 +95,7 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
             let settings = CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() };
             harness.log.compact(harness.now, &settings);
         }
+        Step::Merge => harness.log.merge(harness.now, &MergeSettings { growth: 1, ..EAGER }),
         Step::Tick { ms } => harness.now.0 += ms,
         Step::Epoch => harness.epoch = LeaderEpoch(harness.epoch.0 + 1),
         Step::Rest => harness.log.rest(),

@@ -1,0 +1,137 @@
+//! Merging segments changes nothing that a reader, a follower or retention can see, wherever it is interrupted.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk};
+use quire_storage::{MergeSettings, RetentionClocks, Scrub};
+
+use crate::harness::{DIR, Harness, NO_SYNC, new_batch, options};
+
+/// Merges up to four of these tests' segments as soon as it can.
+pub const EAGER: MergeSettings =
+    MergeSettings { segments_min: 0, segment_bytes_max: 10_000, growth: 2, precision: 0 };
+
+/// A committed log with one record in each segment, appended 10 ms apart.
+fn filled(seed: u64, segments: u8) -> Harness {
+    let mut harness = Harness::new(SimDisk::new(seed), options());
+    for tag in 0..segments {
+        harness.now.0 += 10;
+        harness.epoch = LeaderEpoch((tag / 3).into());
+        harness.append(vec![new_batch(1, 2200, tag, harness.now)]).expect("room");
+        harness.commit();
+    }
+    harness
+}
+
+/// Merges until nothing is due; how many segments are left.
+fn merge(harness: &mut Harness, settings: &MergeSettings) -> usize {
+    for _ in 0..100 {
+        harness.log.merge(harness.now, settings);
+        if !harness.log.is_compacting() || harness.disk.is_stopped() {
+            return harness.log.reader().segment_count();
+        }
+        harness.settle(NO_SYNC);
+    }
+    panic!("a merge is due and never runs");
+}
+
+fn log_files(harness: &Harness) -> Vec<String> {
+    let mut names = harness.disk.list(Path::new(DIR)).expect("the directory");
+    names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "log"));
+    names.sort();
+    names
+}
+
+#[test]
+fn readers_and_appends_continue_between_the_steps_of_a_merge() {
+    let mut harness = filled(1, 10);
+    let reader = harness.log.reader();
+    let mut scrub = Scrub::new();
+    for _ in 0..2 {
+        harness.log.merge(harness.now, &EAGER);
+        while let Some(job) = harness.log.next_job(NO_SYNC) {
+            let done = job.run();
+            harness.check();
+            scrub = reader.scrub(scrub, 1).expect("the chain holds").rest.unwrap_or_default();
+            harness.log.complete(done);
+            harness.try_append(vec![new_batch(1, 1, 0, harness.now)]).expect("room");
+        }
+    }
+    assert_eq!((reader.segment_count(), log_files(&harness).len()), (4, 4));
+    for (offset, time) in harness.frames[..9].iter().flat_map(|frame| frame.records()) {
+        harness.check_read(offset, 1, harness.end());
+        assert_eq!(reader.offset_at_time(time, harness.end()).expect("intact"), Some((offset, time)));
+    }
+    // A log that counted as compacted would refuse this cut.
+    harness.log.truncate(Offset(6));
+    assert_eq!(harness.log.run_jobs(NO_SYNC).cut, Some(Offset(6)));
+    harness.frames.truncate(6);
+    harness.check();
+}
+
+#[test]
+fn a_stop_at_every_operation_of_a_merge_loses_nothing_and_leaves_no_garbage() {
+    for operations in 0.. {
+        let mut was_stopped = false;
+        for seed in 0..4 {
+            let mut harness = filled(seed, 10);
+            harness.disk.inject(Fault::StopsAfter { operations });
+            merge(&mut harness, &EAGER);
+            was_stopped = harness.disk.is_stopped();
+            harness
+                .restart(|disk| if seed == 0 { disk.kill() } else { disk.crash(&CrashOptions::default()) });
+            harness.commit();
+            assert_eq!((merge(&mut harness, &EAGER), log_files(&harness).len()), (4, 4));
+            harness.check();
+        }
+        if !was_stopped {
+            assert!(operations > 40, "two merges take {operations} operations");
+            return;
+        }
+    }
+}
+
+#[test]
+fn retention_keeps_only_the_promised_part_too_much() {
+    let settings = MergeSettings { precision: 5, segment_bytes_max: u64::MAX, ..EAGER };
+    for is_by_time in [true, false] {
+        let mut harness = filled(1, 100);
+        let len = harness.log.size_bytes() / 100;
+        assert!(merge(&mut harness, &settings) < 35);
+        for wanted in (1..100).rev() {
+            let time = is_by_time.then(|| Duration::from_millis((wanted - 1) * 10));
+            harness.log.retain(harness.now, time, (!is_by_time).then_some(wanted * len));
+            harness.settle(NO_SYNC);
+            let kept = harness.frames.len() as u64;
+            assert!((wanted..=wanted + wanted / 5).contains(&kept), "{kept} kept for {wanted}");
+        }
+    }
+}
+
+#[test]
+fn merged_records_that_a_slow_clock_stamped_are_not_deleted_early() {
+    let mut harness = filled(1, 10);
+    let clocks = RetentionClocks { wall: Timestamp(50_000), uptime: Some(Duration::from_secs(1)) };
+    harness.log.note_growth(clocks, true);
+    assert_eq!(merge(&mut harness, &EAGER), 4);
+    harness.log.retain(clocks, Some(Duration::from_secs(10)), None);
+    assert_eq!(harness.settle(NO_SYNC).log_start, None);
+}
+
+#[test]
+fn a_merge_waits_for_room_and_copies_no_damage() {
+    let mut harness = filled(1, 10);
+    let files = log_files(&harness);
+    harness.disk.set_capacity(Some(1 << 20));
+    assert_eq!(merge(&mut harness, &EAGER), 10);
+    assert!(!harness.log.is_poisoned());
+    harness.disk.set_capacity(None);
+    harness.disk.flip_bit(&Path::new(DIR).join(&files[2]), 500, 0);
+    harness.now.0 += 3_600_000;
+    harness.log.merge(harness.now, &EAGER);
+    harness.settle(NO_SYNC);
+    assert!(harness.log.take_damage().is_some());
+    assert_eq!(log_files(&harness), files);
+}
