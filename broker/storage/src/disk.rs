@@ -107,6 +107,13 @@ pub trait DiskFile: Debug + Send + Sync {
     /// call must not be repeated.
     fn sync_data(&self) -> io::Result<()>;
 
+    /// Writes a range to the disk, so that the next [`DiskFile::sync_data`] has less to do. It promises no durability, and an
+    /// error counts as a failed sync.
+    fn write_back(&self, range: Range<u64>) -> io::Result<()> {
+        let _ = range;
+        Ok(())
+    }
+
     /// Begins to read a range into the page cache, and does not wait for it. A hint: what does not work out is found
     /// when the bytes are read. Of a file that no page cache holds (the simulator's) nothing happens.
     fn will_need(&self, range: Range<u64>) {

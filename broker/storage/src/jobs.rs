@@ -5,6 +5,7 @@ mod compact;
 mod cut;
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -74,6 +75,8 @@ pub struct JobDone {
 #[derive(Debug)]
 enum Task {
     Sync(SyncWork),
+    /// One piece of a large sync.
+    WriteBack(Place, Arc<dyn DiskFile>, Range<u64>),
     Upkeep(Place, UpkeepWork),
     Compact(Box<Compaction>),
     GiveUp(Box<Compaction>),
@@ -84,6 +87,7 @@ enum Task {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Synced { point: Checkpoint, bytes: u64, result: io::Result<()> },
+    WrittenBack { result: io::Result<()> },
     Upkeep { result: Result<UpkeepDone, Failure> },
     Compacted { result: Result<Stepped, StepError> },
 }
@@ -230,6 +234,10 @@ impl Job {
         Job { task: Task::Sync(work) }
     }
 
+    pub(crate) fn write_back(place: Place, file: Arc<dyn DiskFile>, range: Range<u64>) -> Job {
+        Job { task: Task::WriteBack(place, file, range) }
+    }
+
     pub(crate) fn upkeep(place: Place, work: UpkeepWork) -> Job {
         Job { task: Task::Upkeep(place, work) }
     }
@@ -249,7 +257,7 @@ impl Job {
     /// What it does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
-            Task::Sync(_) => JobKind::Sync,
+            Task::Sync(_) | Task::WriteBack(..) => JobKind::Sync,
             Task::Upkeep(_, UpkeepWork::Open(_)) => JobKind::Open,
             Task::Upkeep(_, UpkeepWork::Grow(_)) => JobKind::Grow,
             Task::Upkeep(_, UpkeepWork::Roll(_)) => JobKind::Roll,
@@ -267,7 +275,11 @@ impl Job {
     pub fn synced_bytes(&self) -> u64 {
         match &self.task {
             Task::Sync(work) => work.bytes,
-            Task::Upkeep(..) | Task::Compact(_) | Task::GiveUp(_) | Task::Remove(..) => 0,
+            Task::WriteBack(..)
+            | Task::Upkeep(..)
+            | Task::Compact(_)
+            | Task::GiveUp(_)
+            | Task::Remove(..) => 0,
         }
     }
 
@@ -275,7 +287,7 @@ impl Job {
     pub fn compacted_bytes(&self) -> u64 {
         match &self.task {
             Task::Compact(_) => Compaction::step_bytes(),
-            Task::Sync(_) | Task::Upkeep(..) | Task::GiveUp(_) | Task::Remove(..) => 0,
+            Task::Sync(_) | Task::WriteBack(..) | Task::Upkeep(..) | Task::GiveUp(_) | Task::Remove(..) => 0,
         }
     }
 
@@ -288,6 +300,13 @@ impl Job {
                     Suspicion::LOST_WRITES.add_if_possible(&*work.shared.disk, &work.shared.dir);
                 }
                 Outcome::Synced { point: work.point, bytes: work.bytes, result }
+            }
+            Task::WriteBack(place, file, range) => {
+                let result = file.write_back(range);
+                if result.is_err() {
+                    Suspicion::LOST_WRITES.add_if_possible(&*place.disk, &place.dir);
+                }
+                Outcome::WrittenBack { result }
             }
             Task::Upkeep(place, work) => {
                 let result = place.run(work);
@@ -314,7 +333,7 @@ impl JobDone {
     /// For who does not go on with the log.
     pub(crate) fn into_result(self) -> Result<(), CloseError> {
         match self.outcome {
-            Outcome::Synced { result, .. } => {
+            Outcome::Synced { result, .. } | Outcome::WrittenBack { result } => {
                 result.map_err(|source| CloseError::Io { operation: "syncing the log", source })
             }
             Outcome::Upkeep { result: Ok(_) } | Outcome::Compacted { .. } => Ok(()),

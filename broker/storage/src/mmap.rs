@@ -171,6 +171,15 @@ impl Map {
     }
 }
 
+/// Syncs a part of a file that is open for writing, with `msync`. Does nothing if the file cannot be mapped.
+///
+/// # Errors
+/// As `fdatasync`, which does not report the same error again.
+pub(crate) fn sync_range(file: &File, range: Range<u64>) -> io::Result<()> {
+    let len = (range.end - range.start) as usize;
+    MmapOptions::new().offset(range.start).len(len).map_raw_read_only(file).map_or(Ok(()), |map| map.flush())
+}
+
 /// A part of a map that lies wholly inside the file and was written.
 struct Slice {
     map: Arc<Map>,

@@ -12,7 +12,7 @@ use rustix::fs::{Access, Advice, AtFlags, FallocateFlags};
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, OpenMode};
-use crate::mmap::{Extent, Mapping};
+use crate::mmap::{self, Extent, Mapping};
 
 /// Only their owner may read records and metadata.
 const DIR_MODE: u32 = 0o700;
@@ -145,6 +145,10 @@ impl DiskFile for OsFile {
     fn sync_data(&self) -> io::Result<()> {
         // Not repeated on any error, EINTR included: a second call may say OK and mean nothing.
         Ok(rustix::fs::fdatasync(&self.file)?)
+    }
+
+    fn write_back(&self, range: Range<u64>) -> io::Result<()> {
+        mmap::sync_range(&self.file, range)
     }
 
     fn will_need(&self, range: Range<u64>) {

@@ -524,6 +524,15 @@ impl DiskFile for SimFile {
         state.record(Operation::Sync(self.path.clone()), ran)
     }
 
+    /// Uses up the report of a failure, as the kernel does, and makes nothing durable.
+    fn write_back(&self, _range: std::ops::Range<u64>) -> io::Result<()> {
+        let mut state = self.state()?;
+        let mut told = self.failures_told.load(Ordering::Relaxed);
+        let has_failed = state.inode_mut(self.inode).tell_failures(&mut told);
+        self.failures_told.store(told, Ordering::Relaxed);
+        if has_failed { Err(Errno::IO.into()) } else { Ok(()) }
+    }
+
     fn map(&self, _len: u64) -> io::Result<Option<Mapping>> {
         Ok(None)
     }

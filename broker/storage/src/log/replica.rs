@@ -181,6 +181,7 @@ impl Log {
         self.behind_to = self.behind_to.min(end);
         self.flush.unsynced_bytes = 0;
         self.flush.sealed.clear();
+        self.flush.written_back = None;
         self.producers = self.producers.take().filter(|known| known.covers <= end && !is_anew);
         self.producers_told_to = self.producers.as_ref().map_or(self.start_offset(), |known| known.covers);
         if is_anew {

@@ -3,10 +3,13 @@
 //! Two kinds run beside each other: one sync, and one piece of upkeep (space, segments, retention, checkpoints). While
 //! a sync is out, appends go on; the next sync covers all of them. That is group commit without a timer.
 
+mod pieces;
+
 use std::io;
 use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
+use quire_protocol::limits;
 
 use super::{Active, Log};
 use crate::checkpoint::{CLEAN_FILE_NAME, Checkpoint};
@@ -25,7 +28,7 @@ use crate::suspicion::Suspicion;
 
 /// The first allocation for a segment (bytes): what a log with a few records takes on disk.
 const FIRST_STEP_BYTES: u64 = 64 * 1024;
-/// Most that is allocated ahead at once (bytes).
+/// Most that is allocated ahead at once while the disk keeps up (bytes).
 const STEP_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Most that is filled with zeros ahead at once (bytes).
 const ZERO_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -73,13 +76,16 @@ pub(super) struct Flush {
     average_bytes: u64,
     /// Files of sealed segments with frames that no sync covered yet, in order.
     pub(super) sealed: Vec<Unsynced>,
+    /// While a sync is done in pieces: how much was written back after the durable end (bytes).
+    pub(super) written_back: Option<u64>,
 }
 
 /// A sealed segment's file that is to be synced.
 #[derive(Debug)]
 pub(super) struct Unsynced {
     pub(super) file: Arc<dyn DiskFile>,
-    end: Offset,
+    /// The point after its last frame.
+    end: Checkpoint,
 }
 
 /// Account of everything else that is done to files.
@@ -189,11 +195,11 @@ impl Log {
         if self.is_corrupt() && !self.is_cutting() {
             return self.next_verdict().or_else(|| self.next_compaction());
         }
-        if want.sync
+        if (want.sync || self.flush.written_back.is_some())
             && !self.is_cutting()
-            && let Some(work) = self.next_sync()
+            && let Some(job) = self.next_piece().or_else(|| self.next_sync().map(Job::sync))
         {
-            return Some(Job::sync(work));
+            return Some(job);
         }
         // A cut waits for the sync that is out, and syncs what is left itself; and for a compaction to be given up.
         let is_waiting = self.is_cutting() && (self.flush.is_under_way || self.compacting.is_busy());
@@ -232,6 +238,7 @@ impl Log {
     pub fn complete(&mut self, done: JobDone) -> Completed {
         match done.outcome {
             Outcome::Synced { point, bytes, result } => self.synced(point, bytes, result),
+            Outcome::WrittenBack { result } => self.sync_ended(result).unwrap_or_default(),
             Outcome::Upkeep { result } => self.kept_up(result),
             Outcome::Compacted { result } => self.compaction_stepped(result),
         }
@@ -338,6 +345,7 @@ impl Log {
             return None;
         }
         self.flush.is_under_way = true;
+        self.flush.written_back = None;
         let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
         let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
         let active = active.and_then(|active| active.file.clone());
@@ -429,7 +437,7 @@ impl Log {
         let Some(active) = self.active.as_ref().filter(|active| active.file.is_some()) else {
             return false;
         };
-        let last_step = (active.writable / 2).clamp(FIRST_STEP_BYTES, self.step_max());
+        let last_step = self.step(active.writable / 2);
         let left = active.writable.saturating_sub(active.segment.position());
         !self.upkeep.is_refused_ahead && active.writable < active.segment.size_limit() && left < last_step / 2
     }
@@ -437,7 +445,7 @@ impl Log {
     /// The next step of the active segment, at least up to `needed` (bytes).
     fn grow_work(&self, needed: u64) -> Option<UpkeepWork> {
         let active = self.active.as_ref().filter(|active| active.writable < needed || needed == 0)?;
-        let step = active.writable.clamp(FIRST_STEP_BYTES, self.step_max());
+        let step = self.step(active.writable);
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
         Some(UpkeepWork::Grow(GrowWork {
             file_name: active.segment.file_name(),
@@ -453,7 +461,7 @@ impl Log {
         let size_limit = self.options.segment_bytes;
         // A log that filled a segment will fill the next; one that is sealed by age stays small.
         let filled = self.active.as_ref().map_or(0, |active| active.segment.position());
-        let first = (filled / 8).clamp(FIRST_STEP_BYTES, self.step_max()).min(size_limit).max(bytes);
+        let first = self.step(filled / 8).min(size_limit).max(bytes);
         UpkeepWork::Roll(RollWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
@@ -522,11 +530,16 @@ impl Log {
         indexes
     }
 
-    fn synced(&mut self, point: Checkpoint, bytes: u64, result: io::Result<()>) -> Completed {
+    /// Poisons the log if a sync or a piece of one failed, and returns that.
+    fn sync_ended(&mut self, result: io::Result<()>) -> Option<Completed> {
         self.flush.is_under_way = false;
-        if let Err(error) = result {
-            let reason = self.poison("sync", &error);
-            return Completed { poisoned: Some((*reason).clone()), ..Completed::default() };
+        let reason = self.poison("sync", &result.err()?);
+        Some(Completed { poisoned: Some((*reason).clone()), ..Completed::default() })
+    }
+
+    fn synced(&mut self, point: Checkpoint, bytes: u64, result: io::Result<()>) -> Completed {
+        if let Some(failed) = self.sync_ended(result) {
+            return failed;
         }
         assert!(point.next_offset > self.durable.next_offset, "a sync covers what was unsynced");
         if self.durable.next_offset < self.acked_unsynced_to && self.acked_unsynced_to <= point.next_offset {
@@ -539,7 +552,7 @@ impl Log {
             0 => bytes,
             average => (average * 7 + bytes) / 8,
         };
-        self.flush.sealed.retain(|unsynced| unsynced.end > point.next_offset);
+        self.flush.sealed.retain(|unsynced| unsynced.end.next_offset > point.next_offset);
         self.upkeep.synced_bytes += bytes;
         if self.upkeep.synced_bytes >= self.options.checkpoint_interval_bytes {
             self.upkeep.is_checkpoint_due = true;
@@ -655,7 +668,7 @@ impl Log {
         if let Some(Active { segment, file: Some(file), .. }) = self.active.take()
             && segment.end() > self.durable.next_offset
         {
-            self.flush.sealed.push(Unsynced { file, end: segment.end() });
+            self.flush.sealed.push(Unsynced { file, end: self.tail });
         }
         let options = &self.options;
         let written = self.shared.written();
@@ -702,7 +715,13 @@ impl Log {
         self.flush.average_bytes.max(self.flush.unsynced_bytes) < SMALL_SYNC_BYTES
     }
 
-    fn step_max(&self) -> u64 {
-        if self.is_syncing_little() { ZERO_STEP_BYTES_MAX } else { STEP_BYTES_MAX }
+    /// How much is allocated at once (bytes).
+    fn step(&self, wanted: u64) -> u64 {
+        // Such a log is written faster than the disk answers, and its space must last through a checkpoint.
+        if !self.options.is_synced && self.flush.unsynced_bytes > STEP_BYTES_MAX {
+            return self.flush.unsynced_bytes.min(limits::SEGMENT_BYTES_DEFAULT);
+        }
+        let step_max = if self.is_syncing_little() { ZERO_STEP_BYTES_MAX } else { STEP_BYTES_MAX };
+        wanted.clamp(FIRST_STEP_BYTES, step_max)
     }
 }

@@ -315,3 +315,59 @@ fn a_busy_log_asks_for_one_snapshot_of_its_producers_a_checkpoint_and_stores_it(
     assert!((2..=4).contains(&asked), "{asked} snapshots for about 26,000 bytes");
     assert!(harness.log.reader().producers().expect("readable").is_some_and(|stored| stored.covers.0 > 50));
 }
+
+const MIB: u64 = 1 << 20;
+
+/// A log with `sync = interval`: one synced record, then 24 unsynced ones of 1 MiB, nine to a segment.
+fn ahead_of_the_disk(seed: u64) -> Harness {
+    let options = LogOptions { segment_bytes: 10 * MIB, is_synced: false, ..options() };
+    let mut harness = Harness::new(SimDisk::new(seed), options);
+    for tag in 0..25 {
+        harness.append(vec![new_batch(1, MIB as usize, tag, Timestamp(5))]).expect("room");
+        if tag == 0 {
+            harness.commit();
+        }
+    }
+    harness
+}
+
+#[test]
+fn a_large_sync_goes_on_in_pieces_until_everything_is_durable() {
+    let mut harness = ahead_of_the_disk(1);
+    let mut ends = Vec::new();
+    harness.hand_out(SYNC);
+    while !harness.out.is_empty() {
+        let is_sync = harness.out[0].kind() == JobKind::Sync;
+        harness.finish();
+        if is_sync {
+            ends.push(harness.log.durable_end().0);
+            harness.append(vec![new_batch(1, 10, 0, Timestamp(5))]).expect("appends go on");
+        }
+        harness.hand_out(NO_SYNC);
+    }
+    assert_eq!(ends, [1, 1, 9, 9, 9, 18, 18, 32]);
+    assert_eq!(harness.log.unsynced_bytes(), harness.frames[32].bytes.len() as u64);
+}
+
+#[test]
+fn a_power_loss_between_pieces_keeps_what_was_called_durable() {
+    for jobs in [1, 3, 4, 6] {
+        let mut harness = ahead_of_the_disk(jobs);
+        for _ in 0..jobs {
+            // The second one is a checkpoint, once a segment is complete.
+            harness.hand_out(SYNC);
+            harness.hand_out(SYNC);
+            harness.finish();
+        }
+        harness.restart(|disk| disk.crash(&CrashOptions::default()));
+    }
+}
+
+/// The kernel reports a lost write once, and the sync after the piece would succeed.
+#[test]
+fn a_piece_that_fails_poisons_the_log() {
+    let mut harness = ahead_of_the_disk(1);
+    harness.disk.inject(Fault::WriteBackFails { path: segment_files(&harness.disk).remove(0) });
+    assert!(harness.settle(SYNC).poisoned.is_some());
+    assert_eq!(harness.log.durable_end(), Offset(1));
+}

@@ -1,0 +1,42 @@
+//! Does a large sync in pieces, if no acknowledgement waits for it.
+//!
+//! One `fdatasync` queues everything that is dirty, and every other sync on the disk waits behind it. That stops the acknowledgements of
+//! other topics, and the appends of the same log when it needs a new segment. Each piece is a job, so that a busy disk is not taken for
+//! one that hangs.
+//!
+//! The pieces go on, whatever the owner wants meanwhile, until an ordinary sync covers the end of the log.
+
+use std::sync::Arc;
+
+use crate::jobs::{Job, SyncWork};
+use crate::log::Log;
+
+/// Most of one log that another sync waits behind (bytes).
+const PIECE_BYTES: u64 = 4 * 1024 * 1024;
+
+impl Log {
+    /// The next piece of the oldest unsynced segment, or the sync that completes a sealed one. `None` if an ordinary sync does the rest.
+    pub(super) fn next_piece(&mut self) -> Option<Job> {
+        if self.options.is_synced || self.flush.is_under_way || self.flush.unsynced_bytes <= PIECE_BYTES {
+            return None;
+        }
+        let (file, end) = match self.flush.sealed.first() {
+            Some(sealed) => (Arc::clone(&sealed.file), sealed.end),
+            None => (self.active.as_ref()?.file.clone()?, self.tail),
+        };
+        let start = if self.durable.segment_serial == end.segment_serial { self.durable.position } else { 0 };
+        let from = start + self.flush.written_back.unwrap_or(0);
+        let to = from + PIECE_BYTES;
+        let (job, written_back) = if to < end.position {
+            (Job::write_back(self.place(), file, from..to), to - start)
+        } else if end.next_offset < self.tail.next_offset {
+            let shared = Arc::clone(&self.shared);
+            (Job::sync(SyncWork { shared, files: vec![file], point: end, bytes: end.position - start }), 0)
+        } else {
+            return None;
+        };
+        self.flush.is_under_way = true;
+        self.flush.written_back = Some(written_back);
+        Some(job)
+    }
+}
