@@ -6,12 +6,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
 use quire_protocol::frame::{FrameError, FrameHeader, FrameSeed};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::{TopicPartition, limits};
+use tokio::io::AsyncReadExt;
 
 use super::Dial;
 use crate::shard::{Event, Fetched, Router, Uplink};
@@ -168,11 +169,10 @@ async fn receive(asked: &Asked, recv: &mut RecvStream) -> Result<(LeaderMessage,
     let message = LeaderMessage::decode(tag[0], body)?;
     let frames = match message {
         LeaderMessage::Frames { slot, length, .. } => {
-            let mut bytes = vec![0; length as usize];
-            read(recv, &mut bytes).await?;
+            let bytes = read_frames(recv, length as usize).await?;
             match asked.find(slot) {
                 Some((partition, seed)) => {
-                    split(seed, bytes.into()).map_err(|error| End::Damaged { partition, error })?
+                    split(seed, bytes).map_err(|error| End::Damaged { partition, error })?
                 }
                 None => Fetched::default(),
             }
@@ -191,6 +191,17 @@ async fn receive(asked: &Asked, recv: &mut RecvStream) -> Result<(LeaderMessage,
 
 async fn read(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), End> {
     recv.read_exact(bytes).await.map_err(|error| End::Lost(error.to_string()))
+}
+
+/// Reads into memory that is not cleared first.
+async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, End> {
+    let mut bytes = BytesMut::with_capacity(len).limit(len);
+    while bytes.has_remaining_mut() {
+        if recv.read_buf(&mut bytes).await.map_err(|error| End::Lost(error.to_string()))? == 0 {
+            return Err(End::Lost("the stream ended within a frame".into()));
+        }
+    }
+    Ok(bytes.into_inner().freeze())
 }
 
 /// The frames that these bytes are, each checked completely.
