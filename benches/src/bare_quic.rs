@@ -102,7 +102,7 @@ impl BareQuic {
         let (child, reached) = Child::start::<Reached>(&Role::BareQuic(tuning.clone()))?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(reached.certificate_pem.as_bytes())?)?;
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(aes_128_first()))
+        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(quire_quic::provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)
             .with_no_client_auth();
@@ -197,7 +197,7 @@ async fn drain(receive: &mut quinn::RecvStream) -> Result<u64> {
 pub(crate) async fn serve(tuning: &Tuning) -> Result<()> {
     let identity = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).map_err(anyhow::Error::msg)?;
-    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(aes_128_first()))
+    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(quire_quic::provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_single_cert(vec![identity.cert.der().clone()], key)?;
@@ -264,12 +264,4 @@ impl Tuning {
         }
         Ok(transport)
     }
-}
-
-fn aes_128_first() -> rustls::crypto::CryptoProvider {
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider
 }

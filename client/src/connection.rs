@@ -16,7 +16,7 @@ use quinn::{ConnectionError, RecvStream, SendStream};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::StreamKind;
-use quire_protocol::{BrokerId, ErrorCode, limits, window};
+use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::time::timeout;
 
 use crate::config::{Address, ClientConfig};
@@ -200,7 +200,7 @@ impl Link {
             return Err(Error::Protocol { address: address.to_string(), why });
         }
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
-        quic.set_send_window(window::send_window_bytes(quic.rtt()));
+        quire_quic::fit_send_window(&quic);
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
         let compares_nothing = AtomicBool::new(false);
         Ok(Connection { quic, address, config, greeting, streams, compares_nothing })

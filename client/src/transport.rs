@@ -6,15 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{
-    AckFrequencyConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, Runtime, TokioRuntime,
-    TransportConfig, VarInt,
-};
+use quinn::{Endpoint, EndpointConfig, IdleTimeout, Runtime, TokioRuntime, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
-use rustls::RootCertStore;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::{CipherSuite, RootCertStore};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::timeout;
 
@@ -178,27 +174,8 @@ fn settings(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientCon
 
 fn transport_config(idle_timeout: Duration) -> TransportConfig {
     let idle_timeout = idle_timeout.clamp(Duration::from_millis(100), limits::IDLE_TIME_MAX);
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX);
-    let mut congestion = CubicConfig::default();
-    congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
-    let mut acknowledgements = AckFrequencyConfig::default();
-    acknowledgements
-        .ack_eliciting_threshold(VarInt::from_u32(10))
-        .max_ack_delay(Some(Duration::from_millis(5)));
-
-    let mut transport = TransportConfig::default();
+    let mut transport = quire_quic::transport();
     transport
-        .max_concurrent_bidi_streams(VarInt::from_u32(0))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .stream_receive_window(VarInt::from_u32(limits::STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(limits::CONNECTION_WINDOW_BYTES))
-        .send_window(limits::SEND_WINDOW_BYTES_MIN)
-        .initial_rtt(limits::RTT_INITIAL)
-        .mtu_discovery_config(Some(discovery))
-        .congestion_controller_factory(Arc::new(congestion))
-        .ack_frequency_config(Some(acknowledgements))
-        .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(IdleTimeout::try_from(idle_timeout).expect("a few seconds fit")))
         .keep_alive_interval(Some((idle_timeout * 3 / 5).min(limits::KEEP_ALIVE_INTERVAL)));
     transport
@@ -206,14 +183,14 @@ fn transport_config(idle_timeout: Duration) -> TransportConfig {
 
 /// The provider is passed explicitly: a library must not depend on, nor set, the process's default.
 fn provider(cipher: Option<Cipher>) -> CryptoProvider {
-    let suite = |cipher| match cipher {
-        Cipher::Aes128Gcm => aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
-        Cipher::Aes256Gcm => aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
-        Cipher::ChaCha20Poly1305 => aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    };
-    let every = [Cipher::Aes128Gcm, Cipher::Aes256Gcm, Cipher::ChaCha20Poly1305];
-    let offered = every.into_iter().filter(|one| cipher.is_none_or(|only| *one == only));
-    CryptoProvider { cipher_suites: offered.map(suite).collect(), ..aws_lc_rs::default_provider() }
+    let only = cipher.map(|cipher| match cipher {
+        Cipher::Aes128Gcm => CipherSuite::TLS13_AES_128_GCM_SHA256,
+        Cipher::Aes256Gcm => CipherSuite::TLS13_AES_256_GCM_SHA384,
+        Cipher::ChaCha20Poly1305 => CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
+    });
+    let mut provider = quire_quic::provider();
+    provider.cipher_suites.retain(|suite| only.is_none_or(|only| suite.suite() == only));
+    provider
 }
 
 /// The first packets are always protected with AES-128-GCM under a key that everybody knows (RFC 9001, 5.2), whether it

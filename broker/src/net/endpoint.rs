@@ -5,11 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
-    AckFrequencyConfig, AsyncUdpSocket, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, Runtime,
-    ServerConfig, TokioRuntime, TransportConfig, VarInt,
+    AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
 use quire_protocol::limits;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -133,31 +131,10 @@ fn enlarge_buffers(socket: &Socket) {
     }
 }
 
-/// The transport of client connections, made for bulk on a LAN.
+/// The transport of client connections.
 pub(crate) fn transport() -> TransportConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX);
-    let mut congestion = CubicConfig::default();
-    congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
-    let mut acknowledgements = AckFrequencyConfig::default();
-    acknowledgements
-        .ack_eliciting_threshold(VarInt::from_u32(10))
-        .max_ack_delay(Some(Duration::from_millis(5)));
-
-    let mut transport = TransportConfig::default();
-    transport
-        .max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .stream_receive_window(VarInt::from_u32(limits::STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(limits::CONNECTION_WINDOW_BYTES))
-        .send_window(limits::SEND_WINDOW_BYTES_MIN)
-        .initial_rtt(limits::RTT_INITIAL)
-        .mtu_discovery_config(Some(discovery))
-        .congestion_controller_factory(Arc::new(congestion))
-        .ack_frequency_config(Some(acknowledgements))
-        .datagram_receive_buffer_size(None)
-        .max_idle_timeout(Some(IdleTimeout::try_from(limits::IDLE_TIME_MAX).expect("a few seconds fit")))
-        .keep_alive_interval(Some(limits::KEEP_ALIVE_INTERVAL));
+    let mut transport = quire_quic::transport();
+    transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
 }
 

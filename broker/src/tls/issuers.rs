@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quinn::crypto::rustls::NoInitialCipherSuite;
 use rustls::RootCertStore;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls_pki_types::CertificateDer;
@@ -51,10 +51,5 @@ impl Issuers {
 
 /// The provider with the suites in the order of their speed: AES-128-GCM first.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let cipher_suites = vec![
-        aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
-        aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
-        aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() })
+    Arc::new(quire_quic::provider())
 }

@@ -20,6 +20,11 @@ const ASYNC_AND_NETWORK: &[&str] =
 const CRATES: &[Crate] = &[
     Crate { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     Crate {
+        folder: "protocol/quic",
+        may_use: &["quire-protocol"],
+        may_not_touch: &["tokio", "socket2", "memmap2"],
+    },
+    Crate {
         folder: "broker/engine",
         may_use: &["quire-protocol"],
         may_not_touch: &[
@@ -41,10 +46,14 @@ const CRATES: &[Crate] = &[
     },
     Crate {
         folder: "broker",
-        may_use: &["quire-protocol", "quire-engine", "quire-storage"],
+        may_use: &["quire-protocol", "quire-quic", "quire-engine", "quire-storage"],
         may_not_touch: &["memmap2"],
     },
-    Crate { folder: "client", may_use: &["quire-protocol"], may_not_touch: &["memmap2", "axum"] },
+    Crate {
+        folder: "client",
+        may_use: &["quire-protocol", "quire-quic"],
+        may_not_touch: &["memmap2", "axum"],
+    },
     Crate {
         folder: "tools",
         may_use: &["quire-protocol", "quire-storage", "quire-broker", "quire-client"],

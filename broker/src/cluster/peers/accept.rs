@@ -9,7 +9,7 @@ use quinn::{Connection, Incoming, RecvStream, SendStream, ServerConfig, VarInt};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, Failure, HelloRequest, HelloResponse, request, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
-use quire_protocol::{BrokerId, ErrorCode, limits, window};
+use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -139,7 +139,7 @@ async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, 
         tracing::warn!(%address, broker = from.0, "refused a broker's connection: it has too many");
         return connection.close(close_code(ErrorCode::LimitExceeded), b"too many connections");
     };
-    connection.set_send_window(window::send_window_bytes(connection.rtt()));
+    quire_quic::fit_send_window(&connection);
     let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, greet(shared, lane, &connection)).await;
     if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
         tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");

@@ -8,7 +8,7 @@ use futures_util::future::select_ok;
 use quinn::{Connection, VarInt};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
-use quire_protocol::{BrokerId, limits, window};
+use quire_protocol::{BrokerId, limits};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -133,7 +133,7 @@ impl Link {
         let connecting = endpoint.connect_with(config, address, &broker_name(self.broker));
         let connection =
             connecting.map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
-        connection.set_send_window(window::send_window_bytes(connection.rtt()));
+        quire_quic::fit_send_window(&connection);
         self.greet(shared, &connection).await.inspect_err(|_| {
             connection.close(VarInt::from_u32(0), b"the hello exchange failed");
         })?;

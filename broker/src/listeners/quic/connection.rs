@@ -16,7 +16,7 @@ use quinn::{
 use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
 };
-use quire_protocol::{ErrorCode, limits, window};
+use quire_protocol::{ErrorCode, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -91,7 +91,7 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
         }
     };
     tracing::debug!(%address, login.principal, "client connected");
-    connection.set_send_window(window::send_window_bytes(connection.rtt()));
+    quire_quic::fit_send_window(&connection);
     let _alive = context.connections.enter();
     let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip());
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));

@@ -1,0 +1,42 @@
+//! Windows, datagram sizes and acknowledgements, chosen for bulk transfer on a LAN.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::congestion::CubicConfig;
+use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quire_protocol::{limits, window};
+
+/// The settings of a connection on which the other side may open no streams.
+pub fn transport() -> TransportConfig {
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX);
+    let mut congestion = CubicConfig::default();
+    congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
+    let mut acknowledgements = AckFrequencyConfig::default();
+    acknowledgements
+        .ack_eliciting_threshold(VarInt::from_u32(10))
+        .max_ack_delay(Some(Duration::from_millis(5)));
+
+    let mut transport = TransportConfig::default();
+    transport
+        .max_concurrent_bidi_streams(VarInt::from_u32(0))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .stream_receive_window(VarInt::from_u32(limits::STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(limits::CONNECTION_WINDOW_BYTES))
+        .send_window(limits::SEND_WINDOW_BYTES_MIN)
+        .initial_rtt(limits::RTT_INITIAL)
+        .mtu_discovery_config(Some(discovery))
+        .congestion_controller_factory(Arc::new(congestion))
+        .ack_frequency_config(Some(acknowledgements))
+        .datagram_receive_buffer_size(None)
+        .max_idle_timeout(Some(IdleTimeout::try_from(limits::IDLE_TIME_MAX).expect("a few seconds fit")))
+        .keep_alive_interval(Some(limits::KEEP_ALIVE_INTERVAL));
+    transport
+}
+
+/// Sizes the send window for the connection's path. The shortest round trip counts, because those of a handshake include the time
+/// for signatures and certificates.
+pub fn fit_send_window(connection: &Connection) {
+    connection.set_send_window(window::send_window_bytes(connection.min_rtt()));
+}
