@@ -77,6 +77,7 @@ impl Running {
     ) -> Result<Running, StartError> {
         let began = Instant::now();
         descriptors::raise_limit();
+        crate::controller::raft::prepare();
         let clock = SystemClock::of_member();
         let (directory, member) = prepare(&config, Arc::clone(&disk), &clock).await?;
         if config.tls.anonymous {

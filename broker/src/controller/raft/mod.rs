@@ -679,3 +679,9 @@ fn give(node: &Node, input: Option<Input>) {
         node.driver().give(input).expect("only a committed entry can contradict the image");
     }
 }
+
+/// Starts building the tables of openraft's histograms. They take 27 MB and most of the processor time of a start, which waits for
+/// the disk meanwhile.
+pub(crate) fn prepare() {
+    tokio::task::spawn_blocking(base2histogram::Histogram::<()>::new);
+}
