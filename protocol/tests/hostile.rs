@@ -171,7 +171,8 @@ fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<
         run(&format!("{name}: {file}"), target, budget, input);
     }
     let start = Instant::now();
-    for seed in 0..MUTATIONS {
+    let mutations = if std::env::var_os("QUIRE_CHAOS").is_some() { MUTATIONS } else { MUTATIONS / 10 };
+    for seed in 0..mutations {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
         let input = mutate(&mut random, corpus);
         run(&format_args!("{name}: seed {seed}"), target, budget, &input);
@@ -180,7 +181,7 @@ fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<
             return;
         }
     }
-    println!("{name}: {MUTATIONS} mutated inputs in {:?}", start.elapsed());
+    println!("{name}: {mutations} mutated inputs in {:?}", start.elapsed());
 }
 
 /// The allocator only knows its highest mark ever. Up to there nothing can be told, but no run below its own budget

@@ -11,6 +11,7 @@ const CRATE_FOLDERS: &[&str] =
 
 /// What may stand at the top of the repository.
 const TOP: &[&str] = &[
+    ".cargo",
     ".ci",
     ".gitattributes",
     ".gitignore",
@@ -215,9 +216,10 @@ fn every_limit_is_in_use() {
     assert!(names.len() > 30 && names.contains(&"BATCH_BYTES_MAX".to_owned()), "limits were found");
     let used: Vec<_> =
         shipped().into_iter().filter(|source| source.path != "protocol/src/limits.rs").collect();
-    let is_used =
-        |name: &str| used.iter().any(|source| source.code_lines().any(|(_, line)| has_word(line, name)));
-    let unused = names.into_iter().filter(|name| !is_used(name)).collect();
+    let lines = used.iter().flat_map(SourceFile::code_lines);
+    let words: std::collections::HashSet<_> =
+        lines.flat_map(|(_, line)| line.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();
+    let unused = names.into_iter().filter(|name| !words.contains(name.as_str())).collect();
     assert_none("a limit that nothing obeys is a promise not kept", unused);
 }
 

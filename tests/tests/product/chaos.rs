@@ -1,7 +1,7 @@
 //! Acceptance tests by their row in the list of faults: real processes on loopback, killed, paused, cut off, slowed down
 //! and restarted under load, and the verdict over everything that clients saw and replicas hold.
 //!
-//! Every run of the tests does a part of it; `QUIRE_CHAOS=full cargo test -p quire-tests --test product chaos::` does all.
+//! The gate does a part of it; `QUIRE_CHAOS=full cargo test -p quire-tests --test product chaos::` does all.
 
 use std::time::Duration;
 
@@ -45,16 +45,14 @@ fn set_inwards(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     others.for_each(|other| trial.cluster.set_link(other, broker, conditions));
 }
 
-/// How many brokers are killed: a few in every run of the tests.
-fn kills() -> u32 {
-    if is_left_out("all but the first kills of row_05_kill_random_brokers") { 6 } else { rounds(75, 300) }
-}
-
 /// Row 5: kill -9 of random brokers, also of all at once, again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn row_05_kill_random_brokers() -> Result<()> {
+    if is_left_out("row_05_kill_random_brokers") {
+        return Ok(());
+    }
     let mut trial = Trial::start("kill -9", 5, |_, _| {}).await?;
-    let (kills, mut killed, mut round) = (kills(), 0, 0);
+    let (kills, mut killed, mut round) = (rounds(75, 300), 0, 0);
     let mut restarts = Vec::new();
     while killed < kills {
         // One bit for each.

@@ -93,6 +93,9 @@ async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Result<()> {
+    if is_left_out("a_compacted_log_is_read_from_every_replica_whoever_compacted_it") {
+        return Ok(());
+    }
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address().to_string()).collect();

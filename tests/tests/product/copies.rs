@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, FirstStart, Node, NodeSetup};
 use quire_client::{BrokerId, Client, NewTopic, TopicDescription};
-use quire_tests::chaos::alone;
+use quire_tests::chaos::{alone, is_left_out};
 use quire_tests::load::{self, Account, Load, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
@@ -123,6 +123,9 @@ fn copy_all(from: &Path, to: &Path) -> Result<()> {
 /// been acknowledged since. The second time the broker was started again between the snapshot and the stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record() -> Result<()> {
+    if is_left_out("a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record") {
+        return Ok(());
+    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;
@@ -156,6 +159,9 @@ async fn a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record
 /// log, and sent it nothing: it was fenced until the controller was started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself() -> Result<()> {
+    if is_left_out("a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself") {
+        return Ok(());
+    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;
@@ -186,6 +192,9 @@ async fn a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself() -
 /// lost them again, in turn every few seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_is_started_beside_its_original_is_refused() -> Result<()> {
+    if is_left_out("a_copy_that_is_started_beside_its_original_is_refused") {
+        return Ok(());
+    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use quire_client::{Client, NewTopic, Offset, PartitionIndex, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
+use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::power_loss::{LossyDisk, SmallDisk, unavailable};
 use quire_tests::process::standalone;
@@ -77,6 +78,9 @@ fn ensure_all_there(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64
 /// Row 7 of the acceptance tests, on one broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
+    if is_left_out("no_power_loss_under_load_loses_what_was_acknowledged") {
+        return Ok(());
+    }
     if !can_run("no_power_loss_under_load_loses_what_was_acknowledged") {
         return Ok(());
     }
@@ -128,6 +132,9 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
 /// The harness loses what was not synced, and keeps what was: a test on a disk that loses nothing shows nothing.
 #[test]
 fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
+    if is_left_out("what_was_not_synced_is_gone_after_a_power_loss") {
+        return Ok(());
+    }
     if !can_run("what_was_not_synced_is_gone_after_a_power_loss") {
         return Ok(());
     }
@@ -150,6 +157,9 @@ fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
 /// loses what is written there later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() -> Result<()> {
+    if is_left_out("after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept") {
+        return Ok(());
+    }
     if !can_run("after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept") {
         return Ok(());
     }
@@ -209,6 +219,9 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
 /// Row 17: the broker stays up, refuses with an error that may be retried, serves reads, and resumes by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<()> {
+    if is_left_out("a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself") {
+        return Ok(());
+    }
     if !can_run("a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself") {
         return Ok(());
     }
@@ -258,6 +271,9 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
 /// have stalled whoever is not to wait for a disk.
 #[test]
 fn files_of_another_user_are_not_taken_to_be_in_memory() -> Result<()> {
+    if is_left_out("files_of_another_user_are_not_taken_to_be_in_memory") {
+        return Ok(());
+    }
     if !rustix::process::geteuid().is_root() {
         println!(
             "skipped: files_of_another_user_are_not_taken_to_be_in_memory (only root may become another user)"

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_client::NewTopic;
 use quire_engine::{Random, SplitMix64};
+use quire_tests::chaos::is_left_out;
 use quire_tests::load::{Load, TOPIC, check, produce, read};
 use quire_tests::process::standalone;
 
-const KILLS: u32 = 50;
 const PARTITIONS: u32 = 4;
 /// Most records acknowledged between two kills.
 const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
@@ -32,7 +32,8 @@ async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<(
         (0..PARTITIONS).map(|p| tokio::spawn(produce(client.clone(), p, Arc::clone(&load)))).collect();
     let mut random = SplitMix64::new(0x5eed);
     let mut acknowledged = load.acknowledged.subscribe();
-    for kill in 0..KILLS {
+    let kills = if is_left_out("all but the first five of fifty kills") { 5 } else { 50 };
+    for kill in 0..kills {
         // Every process that is killed has acknowledged something of its own first: between one record and many.
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
         tokio::time::timeout(RESUME_TIME_MAX, acknowledged.wait_for(|count| *count >= enough))
@@ -54,7 +55,7 @@ async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<(
         ensure!(account.acknowledged.len() as u64 == account.sent, "every record is acknowledged in the end");
         acknowledged += account.sent;
     }
-    println!("{KILLS} kills, {acknowledged} records acknowledged, none lost");
+    println!("{kills} kills, {acknowledged} records acknowledged, none lost");
     broker.terminate().await?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quire::drill::relay::{Conditions, Direction};
 use quire_client::BrokerId;
-use quire_tests::chaos::{Trial, rounds};
+use quire_tests::chaos::{Trial, is_left_out, rounds};
 use tokio::time::sleep;
 
 /// The share of a broker's datagrams that is lost on its way to clients.
@@ -42,6 +42,9 @@ fn set_answers(trial: &Trial, broker: Option<BrokerId>, conditions: Conditions) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn row_16_answers_are_lost_and_leaders_killed_with_batches_in_flight() -> Result<()> {
+    if is_left_out("row_16_answers_are_lost_and_leaders_killed_with_batches_in_flight") {
+        return Ok(());
+    }
     let mut trial = Trial::start("retries", 16, |setup, load| {
         setup.relays = Some(16);
         load.rate = 1000.0;

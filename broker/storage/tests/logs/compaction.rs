@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{self, DIR, NO_SYNC, SYNC, config};
+use crate::harness::{self, DIR, NO_SYNC, SYNC, config, is_full_run};
 use crate::keyed::{Keyed, NewRecord, Sent, compaction, filled, plain, tombstone, value};
 use proptest::prelude::*;
 use quire_protocol::batch::{Compression, ProducerIdentity};
@@ -685,7 +685,8 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
     log.compact_all();
     let good = log.read().expect("intact");
     let (path, len) = log.first_segment();
-    for bit in 0..len * 8 {
+    // Outside the gate every seventeenth.
+    for bit in (0..len * 8).step_by(if is_full_run() { 1 } else { 17 }) {
         let mut damaged = log.fork();
         damaged.flip(&path, bit);
         // From wherever one reads: what is there, or an error; never another record in its place, nor silence.

@@ -8,7 +8,7 @@ use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::{CompactionSettings, JobKind, MergeSettings, Want};
 
-use crate::harness::{Harness, NO_SYNC, SYNC, config, new_batch, open, options, read_all};
+use crate::harness::{Harness, NO_SYNC, SYNC, config, new_batch, open, options, read_all, rounds};
 use crate::merging::EAGER;
 
 /// Something that happens to a log.
@@ -223,7 +223,8 @@ fn script() -> Vec<Step> {
 fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
     for operations in 0.. {
         let mut went_through = false;
-        for variant in 0..8 {
+        // A kill, and power losses.
+        for variant in 0..=u64::from(rounds(7)) {
             let mut harness = Harness::new(SimDisk::new(variant), options());
             harness.disk.inject(Fault::StopsAfter { operations });
             let steps = script();

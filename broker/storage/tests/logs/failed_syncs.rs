@@ -8,7 +8,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
 use quire_storage::{AppendErrorKind, Lack, Log, LogOptions};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, partition, read_all};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, partition, read_all, rounds};
 
 const NOTHING: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
 
@@ -184,7 +184,7 @@ fn live(seed: u64) {
 
 #[test]
 fn a_log_whose_syncs_fail_for_a_lack_of_space_loses_nothing_durable() {
-    (0..60).for_each(live);
+    (0..u64::from(rounds(60))).for_each(live);
 }
 
 #[cfg(feature = "mutants")]

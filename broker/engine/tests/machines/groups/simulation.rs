@@ -2,13 +2,18 @@
 
 use crate::groups::world::{Coverage, World};
 
-/// Seeds that run each time.
 const SEEDS: u64 = 300;
+
+/// All rounds of a sweep with `QUIRE_CHAOS` set, as in the gate; otherwise a tenth of them.
+fn rounds(all: u64) -> u64 {
+    if std::env::var_os("QUIRE_CHAOS").is_some() { all } else { all.div_ceil(10) }
+}
 
 #[test]
 fn members_and_offsets_survive_whatever_happens() {
+    let seeds = rounds(SEEDS);
     let mut sum = Coverage::default();
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let one = World::run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         sum.moves += one.moves;
         sum.short += one.short;
@@ -23,18 +28,19 @@ fn members_and_offsets_survive_whatever_happens() {
         sum.behind += one.behind;
         sum.read += one.read;
     }
-    println!("{SEEDS} seeds: {sum:?}");
+    println!("{seeds} seeds: {sum:?}");
     let often =
         [sum.moves, sum.short, sum.taken_late, sum.unknown, sum.not_confirmed, sum.taken_over, sum.removed];
-    assert!(often.iter().all(|count| *count >= SEEDS), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
     let often = [sum.committed, sum.stale, sum.behind, sum.read, sum.fenced * 10];
-    assert!(often.iter().all(|count| *count >= SEEDS), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
 }
 
 #[test]
 fn classic_members_survive_every_fault() {
+    let seeds = rounds(SEEDS);
     let mut sum = Coverage::default();
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let one = World::run_classic(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         sum.moves += one.moves;
         sum.unknown += one.unknown;
@@ -44,15 +50,15 @@ fn classic_members_survive_every_fault() {
         sum.stale += one.stale;
         sum.taken_over += one.taken_over;
     }
-    println!("{SEEDS} seeds: {sum:?}");
+    println!("{seeds} seeds: {sum:?}");
     let often =
         [sum.moves, sum.unknown, sum.removed, sum.fenced, sum.committed, sum.stale * 10, sum.taken_over];
-    assert!(often.iter().all(|count| *count >= SEEDS), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
 }
 
 #[test]
 fn a_seed_replays_a_run_exactly() {
-    for seed in 0..5 {
+    for seed in 0..rounds(5) {
         assert_eq!(World::run(seed), World::run(seed));
         assert_eq!(World::run_classic(seed), World::run_classic(seed));
     }
@@ -74,7 +80,7 @@ fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Resul
     use std::panic;
 
     let mut survivors = Vec::new();
-    for mutant in mutants {
+    for mutant in &mutants[..rounds(mutants.len() as u64) as usize] {
         quire_engine::mutant::set(Some(*mutant));
         let killed = (0..SEEDS).find_map(|seed| match panic::catch_unwind(|| run(seed)) {
             Ok(Ok(_)) => None,

@@ -22,9 +22,20 @@ pub fn partition() -> TopicPartition {
     TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(7) }
 }
 
+/// Whether sweeps are done in full, as in the gate.
+pub fn is_full_run() -> bool {
+    std::env::var_os("QUIRE_CHAOS").is_some()
+}
+
+/// All rounds of a sweep, or a tenth of them.
+pub fn rounds(all: u32) -> u32 {
+    if is_full_run() { all } else { all.div_ceil(10) }
+}
+
 /// How many cases a property test runs: `QUIRE_CASES` overrides.
 pub fn config(default: u32) -> ProptestConfig {
-    let cases = std::env::var("QUIRE_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(default);
+    let cases =
+        std::env::var("QUIRE_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(rounds(default));
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
 }
 

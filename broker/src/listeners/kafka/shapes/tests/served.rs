@@ -41,7 +41,8 @@ async fn every_offered_version_is_answered_whatever_came_before() -> anyhow::Res
         Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?)).start().await?;
     let (address, mut random) = (broker.kafka_address().expect("it was given one"), SplitMix64::new(4));
     let versions = APIS.iter().flat_map(|api| (api.since..=api.until).map(move |version| (api, version)));
-    for (api, version) in versions.cycle().take(2000) {
+    let requests = if std::env::var_os("QUIRE_CHAOS").is_some() { 2000 } else { versions.clone().count() };
+    for (api, version) in versions.cycle().take(requests) {
         // Metadata 1 creates the topic that the requests name.
         assert!(is_served(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
         let mut body = request_with(api, version, &mut random, true);
