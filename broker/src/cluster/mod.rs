@@ -20,6 +20,7 @@ mod remembered;
 mod renewing;
 mod returning;
 mod service;
+mod stalls;
 mod stopping;
 mod upkeep;
 mod usage;
@@ -221,7 +222,7 @@ impl Cluster {
                 member: LogMember { broker: identity.broker, host, port },
                 transport: Arc::new(PeerTransport::new(peers.clone())),
                 timing: Timing::for_round_trip(config.additions().round_trip_max),
-                session: config.cluster.session,
+                session: config.session(),
                 leader_return: config.cluster.leader_return,
                 clock_offset_max: config.additions().clock_offset_max,
             });
@@ -235,7 +236,7 @@ impl Cluster {
         // No other node reaches this one yet, so that it cannot vote before it is known whether it has forgotten votes.
         let standing = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
-            let (broker, patience) = (identity.broker, registration::patience(config.cluster.session));
+            let (broker, patience) = (identity.broker, registration::patience(config.session()));
             let asking = async move {
                 metadata.allow_candidacy(false);
                 let standing = returning::ask(&peers, &metadata, (broker, &at), patience).await;
@@ -280,7 +281,7 @@ impl Cluster {
             metadata: Arc::new(metadata.clone()),
             peers: peers.clone(),
             interval: config.cluster.heartbeat,
-            session: config.cluster.session,
+            session: config.session(),
             registration: registered,
             clock,
         };
@@ -552,15 +553,21 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
 struct Waited {
     what: &'static str,
     told: Option<Instant>,
+    /// When the wait becomes an error; `None` once that is logged.
+    alarm: Option<Instant>,
 }
 
 impl Waited {
+    const ALARM_AFTER: Duration = Duration::from_secs(30);
+
     fn new(what: &'static str) -> Waited {
-        Waited { what, told: None }
+        Waited { what, told: None, alarm: Some(Instant::now() + Waited::ALARM_AFTER) }
     }
 
     fn tell(&mut self, why: &str) {
-        if self.told.is_none_or(|told| told.elapsed() >= PATIENCE) {
+        if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
+            tracing::error!(why, "{}: check that the other brokers run and can be reached", self.what);
+        } else if self.told.is_none_or(|told| told.elapsed() >= PATIENCE) {
             self.told = Some(Instant::now());
             tracing::warn!(why, "{}", self.what);
         }

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::Request;
 use quire_engine::controller::rebuild::{self, Absences, Obstacle, Plan};
-use quire_protocol::BrokerId;
+use quire_engine::controller::usage::Usage;
+use quire_engine::controller::{Image, Request};
+use quire_protocol::{BrokerId, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::ClusterView;
+use super::stalls::Stalls;
+use super::usage::{self, ReplicaSizes};
 use crate::findings::{Check, Finding, Roughly};
 use crate::metadata_log::Metadata;
 use crate::threads::blocking;
@@ -19,18 +22,29 @@ use crate::threads::blocking;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// After copies were started: small ones are done by then.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+/// A copy has stalled once it gains nothing for the delay of a rebuild, within these bounds.
+const STALL_TIME_MIN: Duration = Duration::from_secs(5);
+const STALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// Most stalled copies that a finding names.
+const COPIES_NAMED: usize = 5;
+
+/// A partition, and the broker that it is copied to.
+type Replica = (TopicPartition, BrokerId);
 
 /// Rebuilds the replicas of brokers that are fenced for `delay`.
 pub(super) async fn run(cluster: ClusterView, delay: Duration) {
     let (origin, mut absences) = (Instant::now(), Absences::default());
+    let mut stalls = Stalls::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));
     loop {
-        let mut absent = absences.observe(Time::after_origin(origin.elapsed()), &cluster.metadata.image());
+        let now = Time::after_origin(origin.elapsed());
+        let mut absent = absences.observe(now, &cluster.metadata.image());
         // A broker that restarts is seen once at most, and is not worth a report.
         absent.retain(|_, time| !time.is_zero());
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
             let waits = absent.into_iter().map(|(broker, time)| (broker, delay.saturating_sub(time)));
-            step(&cluster, waits.collect()).await
+            step(&cluster, waits.collect(), &mut stalls, now).await
         } else {
+            stalls.observe(now, []);
             cluster.findings.report(Check::Rebuild, Vec::new());
             false
         };
@@ -39,21 +53,29 @@ pub(super) async fn run(cluster: ClusterView, delay: Duration) {
 }
 
 /// `waits` is the time until each fenced broker counts as lost. Returns whether copies were started.
-async fn step(cluster: &ClusterView, mut waits: BTreeMap<BrokerId, Duration>) -> bool {
-    let usage = cluster.usage().await;
+async fn step(
+    cluster: &ClusterView,
+    mut waits: BTreeMap<BrokerId, Duration>,
+    stalls: &mut Stalls<Replica>,
+    now: Time,
+) -> bool {
+    let (usage, sizes) = usage::collect(&cluster.peers, &cluster.metadata.image()).await;
     let image = cluster.metadata.image();
     waits.retain(|broker, _| !image.is_active(*broker));
     let planned = Arc::clone(&image);
-    let (plan, findings) = blocking(move || {
+    let (plan, copies, mut findings) = blocking(move || {
         let lost: BTreeSet<_> = waits.keys().copied().filter(|broker| waits[broker].is_zero()).collect();
         let outlook = rebuild::plan(&planned, &waits.keys().copied().collect(), &usage);
         let counts = planned.replica_counts();
         let held = |broker| counts.get(broker).copied().unwrap_or(0);
         let findings =
             waits.iter().filter_map(|(broker, wait)| describe(*broker, held(broker), *wait, &outlook));
-        (rebuild::plan(&planned, &lost, &usage), findings.collect())
+        let plan = rebuild::plan(&planned, &lost, &usage);
+        let copies = lacking(copies(&planned, &lost, &plan), &usage, &sizes);
+        (plan, copies, Vec::from_iter(findings))
     })
     .await;
+    findings.extend(describe_stall(&image, &stalls.observe(now, copies), stalls.patience));
     cluster.findings.report(Check::Rebuild, findings);
     let mut has_started = false;
     for reassign in plan.start {
@@ -75,8 +97,48 @@ async fn step(cluster: &ClusterView, mut waits: BTreeMap<BrokerId, Duration>) ->
     has_started
 }
 
+/// The replicas that a rebuild waits for. Planned ones count, because the controller may refuse them again and again.
+fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
+    let mut copies = Vec::new();
+    for (topic, partition) in
+        image.topics().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it)))
+    {
+        let id = TopicPartition { topic, partition: partition.index };
+        let target = match plan.start.iter().find(|reassign| reassign.partition == id) {
+            Some(reassign) => reassign.replicas.clone().unwrap_or_default(),
+            None if partition.removing.iter().any(|broker| lost.contains(broker)) => {
+                partition.target().collect()
+            }
+            None => continue,
+        };
+        let behind =
+            target.into_iter().filter(|broker| !partition.in_sync.contains(broker) && !lost.contains(broker));
+        copies.extend(behind.map(|broker| (id, broker)));
+    }
+    copies
+}
+
+fn lacking(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Replica, u64)> {
+    let bytes = |copy: Replica| usage.bytes(copy.0).saturating_sub(sizes.get(&copy).copied().unwrap_or(0));
+    copies.into_iter().map(|copy| (copy, bytes(copy))).collect()
+}
+
+fn describe_stall(image: &Image, stalled: &[Replica], patience: Duration) -> Option<Finding> {
+    let name = |(id, broker): &Replica| format!("{} on broker {broker}", image.partition_name(*id));
+    (!stalled.is_empty()).then(|| Finding {
+        summary: "the rebuild of replicas has stalled".to_owned(),
+        detail: format!(
+            "{} made no progress in {}; check the disk and the log there, and the topic's catch.up.bytes.per.second",
+            Vec::from_iter(stalled.iter().take(COPIES_NAMED).map(name)).join(", "),
+            Roughly(patience)
+        ),
+        needs_action: true,
+    })
+}
+
 fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> Option<Finding> {
     let blocked = outlook.blocked.iter().filter(|((lost, _), _)| *lost == broker);
+    let possible = replicas.saturating_sub(blocked.clone().map(|(_, count)| count).sum());
     let obstacles: Vec<_> =
         blocked.map(|((_, why), count)| format!("for {count} of {replicas}, {}", explain(*why))).collect();
     let needs_action = wait.is_zero() && !obstacles.is_empty();
@@ -86,11 +148,21 @@ fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> 
             format!("broker {broker} is lost and holds no replicas"),
             format!("start it, or run 'quire cluster remove {broker}'"),
         ),
-        (_, false) => {
-            let but = if obstacles.is_empty() { "" } else { "; but " };
-            let detail = format!("in {}, unless it returns{but}{}", Roughly(wait), obstacles.join("; "));
-            (format!("the replicas of broker {broker} will be rebuilt on other brokers"), detail)
-        }
+        (_, false) if obstacles.is_empty() => (
+            format!("the replicas of broker {broker} will be rebuilt on other brokers"),
+            format!("in {}, unless it returns", Roughly(wait)),
+        ),
+        (_, false) => (
+            format!(
+                "{} of the replicas of broker {broker} can be rebuilt",
+                if possible == 0 { "none" } else { "only some" }
+            ),
+            format!(
+                "{}; the rebuild is due in {}, unless the broker returns",
+                obstacles.join("; "),
+                Roughly(wait)
+            ),
+        ),
         _ if needs_action => (format!("replicas of broker {broker} cannot be rebuilt"), obstacles.join("; ")),
         _ => (format!("the replicas of broker {broker} are being rebuilt"), format!("{replicas} left")),
     };
@@ -104,5 +176,22 @@ fn explain(obstacle: Obstacle) -> &'static str {
         Obstacle::NoSpace => {
             "no other broker reports enough space (free some, add a broker, or finish the upgrade)"
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rebuild_is_promised_only_as_far_as_it_is_possible() {
+        let summary = |blocked: Option<u32>| {
+            let mut outlook = Plan::default();
+            outlook.blocked.extend(blocked.map(|count| ((BrokerId(2), Obstacle::NoBroker), count)));
+            describe(BrokerId(2), 21, Duration::from_secs(600), &outlook).expect("it has replicas").summary
+        };
+        assert_eq!(summary(None), "the replicas of broker 2 will be rebuilt on other brokers");
+        assert_eq!(summary(Some(20)), "only some of the replicas of broker 2 can be rebuilt");
+        assert_eq!(summary(Some(21)), "none of the replicas of broker 2 can be rebuilt");
     }
 }

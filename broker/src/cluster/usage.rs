@@ -1,5 +1,6 @@
 //! Brokers report their disk usage to the one that plans moves of replicas.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use futures_util::future::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::{DiskSpace, Usage};
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
-use quire_protocol::{PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
 
 use super::peers::Peers;
 use crate::process;
@@ -18,13 +19,16 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// No log is larger, and sums of such sizes do not overflow.
 const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
 
+/// The size of each replica (bytes).
+pub(super) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
+
 /// Asks all brokers that are not fenced. Those that do not answer, or run an older version, are left out.
-pub(super) async fn collect(peers: &Peers, image: &Image) -> Usage {
+pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
         (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), ANSWER_TIME_MAX).await)
     };
     let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
-    let mut usage = Usage::default();
+    let (mut usage, mut sizes) = (Usage::default(), ReplicaSizes::new());
     for (broker, answer) in join_all(brokers.into_iter().map(ask)).await {
         let Ok(response::Body::Usage(answer)) = answer else { continue };
         usage.disks.insert(
@@ -34,11 +38,12 @@ pub(super) async fn collect(peers: &Peers, image: &Image) -> Usage {
         for replica in answer.replicas {
             let Some(topic) = TopicId::from_slice(&replica.topic_id) else { continue };
             let id = TopicPartition { topic, partition: PartitionIndex(replica.partition) };
+            sizes.insert((id, broker), replica.bytes);
             let largest = usage.partitions.entry(id).or_default();
             *largest = replica.bytes.clamp(*largest, LOG_BYTES_MAX);
         }
     }
-    usage
+    (usage, sizes)
 }
 
 /// This broker's answer.

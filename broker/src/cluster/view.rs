@@ -10,7 +10,7 @@ use super::heartbeat::HeartbeatHandle;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
-use crate::findings::{Check, Finding, Findings};
+use crate::findings::{Check, Finding, Findings, Roughly};
 use crate::metadata_log::Metadata;
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,6 +36,18 @@ impl ClusterView {
         self.heartbeat.lapsed_for() > 7 * self.metadata.timing().election_max
     }
 
+    /// Reports a lost controller, with the age of this broker's metadata.
+    pub(crate) fn quorum_finding(&self) -> Option<Finding> {
+        (self.has_lost_controller() && !self.is_removed()).then(|| Finding {
+            summary: format!("broker {} reaches no quorum", self.broker),
+            detail: format!(
+                "its view of the cluster is {} old; start the brokers that are down, or check the network between them",
+                Roughly(self.heartbeat.lapsed_for())
+            ),
+            needs_action: true,
+        })
+    }
+
     /// Whether this broker was removed. The record of that may never reach it.
     pub(crate) fn is_removed(&self) -> bool {
         self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
@@ -43,7 +55,7 @@ impl ClusterView {
 
     /// Asks the brokers for their disk usage.
     pub(crate) async fn usage(&self) -> Usage {
-        usage::collect(&self.peers, &self.metadata.image()).await
+        usage::collect(&self.peers, &self.metadata.image()).await.0
     }
 
     /// To each broker that this one calls.

@@ -91,6 +91,14 @@ impl Config {
         &self.network.sockets
     }
 
+    /// The session of brokers. Over slow links it is at least the default one, grown in proportion.
+    pub(crate) fn session(&self) -> Duration {
+        match self.additions().round_trip_max.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT) {
+            ..=1.0 => self.cluster.session,
+            factor => self.cluster.session.max(limits::BROKER_SESSION_DEFAULT.mul_f64(factor)),
+        }
+    }
+
     /// To change the settings that are no fields of the configuration.
     pub fn additions_mut(&mut self) -> &mut Additions {
         &mut self.network.sockets
@@ -101,6 +109,16 @@ impl Config {
 mod tests {
     use super::super::{ClusterConfig, NetworkConfig};
     use super::*;
+
+    #[test]
+    fn slow_links_lengthen_the_session() {
+        for (round_trip, session, expected) in [(75, 300, 300), (150, 1000, 2000), (150, 9000, 9000)] {
+            let mut config = Config::new("data");
+            config.additions_mut().round_trip_max = Duration::from_millis(round_trip);
+            config.cluster.session = Duration::from_millis(session);
+            assert_eq!(config.session().as_millis(), expected);
+        }
+    }
 
     /// Programs name every released field, as this does: it does not compile with another one.
     #[test]

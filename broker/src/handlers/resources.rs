@@ -1,4 +1,4 @@
-//! Checks of the things that run out slowly: disk space, segments and certificates. Also of listeners that brokers lack.
+//! Checks of the things that run out slowly: disk space, segments and certificates. Also of the quorum, and of listeners that brokers lack.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,6 +28,7 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
     let expiry = context.certificates.expiry();
     let longest = context.partitions.all().iter().map(|it| (it.reader().segment_count(), it.id())).max();
     let mut findings = vec![
+        context.cluster.quorum_finding(),
         disk.and_then(|disk| disk_finding(broker, disk)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
         expiry.broker.and_then(|end| expiring(now, end)).map(|when| Finding {

@@ -104,7 +104,7 @@ impl Opening<'_> {
             ..self.registration()
         };
         self.progress.enter(StartPhase::Registering);
-        cluster.register(registration, &partitions, self.config.cluster.session).await?;
+        cluster.register(registration, &partitions, self.config.session()).await?;
         cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
         cluster.keep_certificates(self.config, broker, certificate_names(self.config)).await;
         cluster.unfenced().await;

@@ -69,6 +69,8 @@ struct Leaving {
     waiting: HashSet<TopicPartition>,
     /// Being closed, and their files removed.
     removing: HashSet<TopicPartition>,
+    /// Their last removal failed, and that is logged.
+    failed: HashSet<TopicPartition>,
 }
 
 /// Something that was spawned is done.
@@ -135,7 +137,7 @@ impl Assigner {
                         if assigned.as_ref().is_some_and(|now| is_over(assigner.broker, &now.image, now.registration, id)) {
                             leaving.found.remove(&id);
                             leaving.removing.insert(id);
-                            under_way.spawn(assigner.clone().leave(id));
+                            under_way.spawn(assigner.clone().leave(id, leaving.failed.remove(&id)));
                         }
                     }
                     Ok(Done::Left(id)) => {
@@ -144,6 +146,7 @@ impl Assigner {
                     Ok(Done::Stayed(id)) => {
                         leaving.removing.remove(&id);
                         leaving.found.insert(id);
+                        leaving.failed.insert(id);
                     }
                     Ok(Done::Other) | Err(_) => {}
                 },
@@ -312,14 +315,16 @@ impl Assigner {
         // By a clock that may be wrong the time could be over at once.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
         tokio::time::sleep(self.deletion_grace.saturating_sub(age)).await;
-        let id = topic.id;
+        let (id, mut has_failed) = (topic.id, false);
         loop {
             let store = self.store.clone();
             let Ok(removed) = tokio::task::spawn_blocking(move || remove_topic(&store, id)).await else {
                 return;
             };
             let Err(error) = removed else { break };
-            tracing::error!(topic = %topic.name, %error, "cannot remove the files of a deleted topic; trying again");
+            if !std::mem::replace(&mut has_failed, true) {
+                tracing::error!(topic = %topic.name, %error, "cannot remove the files of a deleted topic; trying again");
+            }
             tokio::time::sleep(self.retry_interval).await;
         }
         let confirmation = Request::ConfirmTopicDeletion { id, broker: self.broker };
@@ -367,7 +372,7 @@ impl Assigner {
     }
 
     /// Closes a replica that is elsewhere now, and removes its files.
-    async fn leave(self: Arc<Self>, id: TopicPartition) -> Done {
+    async fn leave(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> Done {
         let (done, is_done) = oneshot::channel();
         self.way_in(id).direct.send(Event::Remove { partition: id, done });
         // A shard that is closing does not tell: the next start finds what is left.
@@ -384,7 +389,9 @@ impl Assigner {
             }
             Ok(Err(error)) => {
                 let partition = self.metadata.image().partition_name(id);
-                tracing::error!(partition, %error, "cannot remove the files of a partition that other brokers hold now; trying again");
+                if !has_failed {
+                    tracing::error!(partition, %error, "cannot remove the files of a partition that other brokers hold now; trying again");
+                }
                 tokio::time::sleep(self.retry_interval).await;
                 return Done::Stayed(id);
             }
