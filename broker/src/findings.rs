@@ -20,9 +20,11 @@ pub(crate) struct Finding {
 /// Which check made a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Check {
+    Outages,
     Rebuild,
     Resources,
     RoundTrips,
+    Traces,
 }
 
 /// The current findings of one broker. Cheap to clone.

@@ -32,6 +32,8 @@
 pub mod catalog;
 pub mod config;
 pub mod recovery;
+#[doc(hidden)]
+pub mod traces;
 
 mod clock;
 mod cluster;

@@ -192,6 +192,22 @@ const READY_SECONDS: Description = Description {
     help: "From the start of the broker until it served.",
 };
 
+const SPANS_EXPORTED: Description = Description {
+    name: "quire_spans_exported_total",
+    unit: Unit::Count,
+    help: "Spans that the collector of traces accepted.",
+};
+const SPANS_DROPPED: Description = Description {
+    name: "quire_spans_dropped_total",
+    unit: Unit::Count,
+    help: "Spans that were lost: their queue was full, or the collector did not accept them.",
+};
+const TRACE_BATCHES_SKIPPED: Description = Description {
+    name: "quire_trace_batches_skipped_total",
+    unit: Unit::Count,
+    help: "Batches that were not searched for traces, because too many waited for that.",
+};
+
 const KAFKA_REQUEST_SECONDS: Description = Description {
     name: "quire_kafka_request_seconds",
     unit: Unit::Seconds,
@@ -249,6 +265,11 @@ pub(crate) struct Metrics {
     pub(crate) responses: Keyed<(&'static str, &'static str)>,
     /// By error code.
     pub(crate) produce_errors: Keyed<&'static str>,
+    /// By kind of Kafka's request and error code; `None` if the request ended its connection.
+    pub(crate) kafka_responses: Keyed<(&'static str, Option<i16>)>,
+    pub(crate) spans_exported: Counter,
+    pub(crate) spans_dropped: Counter,
+    pub(crate) trace_batches_skipped: Counter,
     handshake_log: LogThrottle,
     pub(crate) shards: Arc<ShardMetrics>,
 }
@@ -319,6 +340,10 @@ impl Metrics {
             principal_produce_bytes: Keyed::new(),
             responses: Keyed::new(),
             produce_errors: Keyed::new(),
+            kafka_responses: Keyed::new(),
+            spans_exported: registry.counter(&SPANS_EXPORTED),
+            spans_dropped: registry.counter(&SPANS_DROPPED),
+            trace_batches_skipped: registry.counter(&TRACE_BATCHES_SKIPPED),
             handshake_log: LogThrottle::default(),
             shards: Arc::new(ShardMetrics {
                 appended_records: registry.counter(&LOG_APPENDED_RECORDS),
@@ -353,6 +378,16 @@ impl Metrics {
             seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &METADATA),
             received_bytes: counter(&KAFKA_RECEIVED_BYTES),
             sent_bytes: counter(&KAFKA_SENT_BYTES),
+        }
+    }
+
+    /// Counts an answer once for each of its error codes, or as code 0 if it has none. `None`: the connection was closed instead.
+    pub(crate) fn kafka_answered(&self, api: &'static str, errors: Option<&[i16]>) {
+        let count = |code| self.kafka_responses.of(&(api, code)).increment(1);
+        match errors {
+            None => count(None),
+            Some([]) => count(Some(0)),
+            Some(errors) => errors.iter().for_each(|code| count(Some(*code))),
         }
     }
 

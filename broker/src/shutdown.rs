@@ -128,9 +128,16 @@ mod tests {
         let mut budget = StopBudget::begin(Duration::from_secs(9));
         let farewell: fn(StopBudget) -> Duration = StopBudget::farewell;
         let mut waited = Duration::ZERO;
-        for wait in
-            [StopBudget::handover, farewell, StopBudget::answers, farewell, farewell, farewell, farewell]
-        {
+        for wait in [
+            StopBudget::handover,
+            farewell,
+            StopBudget::answers,
+            farewell,
+            farewell,
+            farewell,
+            farewell,
+            farewell,
+        ] {
             let time = wait(budget);
             budget.began -= time;
             waited += time;

@@ -95,6 +95,9 @@
 //! # }
 //! ```
 //!
+//! # Traces
+//! [`ProducerBuilder::traced`] and [`ConsumedRecord::receive_span`] carry a trace from a producer to its consumers.
+//!
 //! # Errors
 //! Every error says whether a retry can help ([`Error::is_retriable`]) and what to do ([`Error::advice`]). The client
 //! itself retries what can be retried: a producer until its delivery timeout, a consumer until its retry timeout. What a
@@ -126,6 +129,7 @@ mod replay;
 mod retry;
 mod sockets;
 mod streams;
+mod traces;
 mod transport;
 
 pub use admin::{

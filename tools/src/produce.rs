@@ -5,6 +5,7 @@
 //! ```
 
 mod given;
+mod trace;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IsTerminal};
@@ -35,6 +36,7 @@ use crate::signals::StopSignals;
 use crate::time;
 
 use given::Given;
+use trace::Trace;
 
 /// Longest time from handing over a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,6 +86,9 @@ pub struct ProduceArgs {
     /// How batches are compressed
     #[arg(short = 'z', long, value_enum, default_value_t = CompressionArg::None)]
     compression: CompressionArg,
+    /// Give records a traceparent header, of the trace in TRACEPARENT or of a new one; OTEL_ variables say where its span goes
+    #[arg(long)]
+    trace: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -195,6 +200,9 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
         true => Some(Stopped::Interrupted),
         false => run.account.failed.take().map(Stopped::NotDelivered).or(outcome.err()),
     };
+    if let Some(trace) = run.trace.take() {
+        trace.end(stopped.is_some()).await;
+    }
     match stopped {
         None => {
             if let Some(file) = args.typed_value().filter(|value| Path::new(value).is_file()) {
@@ -270,6 +278,7 @@ impl NotDelivered {
 struct Run<'a> {
     args: &'a ProduceArgs,
     producer: Producer,
+    trace: Option<Trace>,
     records: mpsc::Receiver<Result<Read, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
     /// The line after the last one handed over.
@@ -307,6 +316,7 @@ impl<'a> Run<'a> {
             args,
             producer,
             records,
+            trace: args.trace.then(|| Trace::begin(&args.topic)),
             outstanding: VecDeque::new(),
             next_line: args.from_line,
             account: Account::default(),
@@ -338,7 +348,10 @@ impl<'a> Run<'a> {
     }
 
     async fn hand_over(&mut self, read: Read) -> Result<(), Stopped> {
-        let InputRecord { line, record, note } = self.args.given.complete(read.input);
+        let InputRecord { line, mut record, note } = self.args.given.complete(read.input);
+        if let Some(trace) = &self.trace {
+            trace.mark(&mut record);
+        }
         if let Some(note) = note {
             self.progress.note(&note);
         }

@@ -19,6 +19,7 @@ use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
 use crate::shutdown::{Stopping, Underway};
+use crate::traces::Tracer;
 
 /// What every connection shares.
 pub(crate) struct Context {
@@ -30,6 +31,8 @@ pub(crate) struct Context {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
     pub(crate) metrics: Metrics,
+    /// `None` while traces are off.
+    pub(crate) tracer: Option<Tracer>,
     pub(crate) memory: Memory,
     /// Streams being served.
     pub(crate) streams: Underway,

@@ -15,6 +15,8 @@ use super::access::Permission;
 use super::caller::Caller;
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, ProduceRequest, Reply};
+use crate::traces::AppendTrace;
+use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 
 /// One caller's way into one partition, for one leader epoch.
 pub(crate) struct Appender<'a> {
@@ -84,6 +86,15 @@ impl<'a> Appender<'a> {
                 Err(RequestError::new(ErrorCode::MemoryFull, message))
             }
         }
+    }
+
+    /// Continues the traces of a batch that is about to be appended; `None` while traces are off.
+    pub(crate) fn trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
+        let tracer = self.caller.context.tracer.as_ref()?;
+        let (id, image) = (self.partition.id(), self.caller.context.metadata.image());
+        let mut span = Span::begin(KIND_SERVER, "append", &image.topic(id.topic)?.name);
+        span.attributes.push(Attribute::text("messaging.destination.partition.id", id.partition.to_string()));
+        tracer.follow(batch.header, &batch.bytes, span, self.acks != Acks::None)
     }
 
     /// Returns once the batch is in the shard's queue. The shard answers to `reply`.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::outages::Outages;
 use crate::handlers::context::Context;
 use crate::handlers::resources;
 
@@ -11,6 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Keeps metrics small and findings current, until the broker stops.
 pub(super) async fn run(context: Arc<Context>) {
     let mut stopping = context.stopping.clone();
+    let mut outages = Outages::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
@@ -21,6 +23,10 @@ pub(super) async fn run(context: Arc<Context>) {
         metrics.principal_produce_bytes.make_room();
         for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
             counters.retain(|topic| image.topic(*topic).is_some());
+        }
+        // The metadata of a removed broker stand still.
+        if !context.cluster.is_removed() {
+            outages.check(&image);
         }
         resources::check(&context, resources::disk_space(&context).await);
     }

@@ -8,6 +8,7 @@ mod error;
 mod listening;
 mod maintenance;
 mod opening;
+mod outages;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::{ShutdownReport, StopBudget, StopSignal, Stopping, Underway};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
+use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
 use credentials::{prepare, set_up_tls};
 use listening::{bind_admin, bind_kafka};
@@ -67,6 +69,7 @@ struct Parts {
     logs: Logs,
     admin: Option<AdminServer>,
     kafka: Vec<KafkaServer>,
+    exporter: Option<Exporter>,
 }
 
 impl Running {
@@ -132,7 +135,9 @@ impl Running {
             }
         };
         let (stop, stopping) = StopSignal::new();
-        let context = Arc::new(context(config, &logs, metrics, stopping));
+        let findings = logs.cluster.view.findings.clone();
+        let (tracer, exporter) = Tracer::start(&logs.directory.identity, &metrics, findings).unzip();
+        let context = Arc::new(context(config, &logs, metrics, tracer, stopping));
         progress.enter(StartPhase::OpeningLogs);
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
@@ -143,7 +148,16 @@ impl Running {
 
         // From here on dropping it closes the logs, also if the caller stops waiting.
         let mut running = Running {
-            parts: Some(Parts { context: Arc::clone(&context), endpoint, socket, stop, logs, admin, kafka }),
+            parts: Some(Parts {
+                context: Arc::clone(&context),
+                endpoint,
+                socket,
+                stop,
+                logs,
+                admin,
+                kafka,
+                exporter,
+            }),
             address,
             admin_address,
             kafka_address,
@@ -215,7 +229,7 @@ impl Running {
     /// Stops in order: no new work, answers to what was taken, then the connections, then the logs.
     pub(crate) async fn shutdown(mut self) -> ShutdownReport {
         let began = Instant::now();
-        let Parts { context, endpoint, socket, stop, logs, admin, kafka } =
+        let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
             self.parts.take().expect("a broker is shut down once");
         let budget = StopBudget::begin(context.config.drain);
         let connections = context.connections.count();
@@ -243,6 +257,9 @@ impl Running {
         }
         // It holds the metadata, and that the way to the other brokers.
         drop(context);
+        if let Some(exporter) = exporter {
+            exporter.finish(budget.farewell()).await;
+        }
         if timeout(CLOSE_TIME_MAX, socket.released()).await.is_err() {
             tracing::warn!("the address for clients is still in use");
         }
@@ -285,7 +302,13 @@ impl fmt::Debug for Running {
     }
 }
 
-fn context(config: Config, logs: &Logs, metrics: Metrics, stopping: Stopping) -> Context {
+fn context(
+    config: Config,
+    logs: &Logs,
+    metrics: Metrics,
+    tracer: Option<Tracer>,
+    stopping: Stopping,
+) -> Context {
     let metadata: Arc<dyn Metadata> = Arc::new(logs.cluster.metadata.clone());
     let partitions = logs.shards.partitions();
     let broker = logs.directory.identity.broker;
@@ -312,6 +335,7 @@ fn context(config: Config, logs: &Logs, metrics: Metrics, stopping: Stopping) ->
         coordinators,
         producer_ids: ProducerIds::default(),
         metrics,
+        tracer,
         streams: Underway::new(),
         connections: Underway::new(),
         stopping,

@@ -49,7 +49,7 @@ pub(crate) fn client_config(
     Ok(Arc::new(builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?))
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(issuers::provider());
     provider
         .cipher_suites

@@ -30,7 +30,7 @@ pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;
 pub(crate) use history::Reached;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,10 +44,12 @@ use quire_protocol::frame::Chain;
 use quire_protocol::stream::Start;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp};
 use tokio::task::JoinSet;
+use tracing::Span;
 
 use crate::client::Client;
 use crate::offsets::{self, Waiting};
 use crate::position::Position;
+use crate::traces;
 
 use cursor::{Cursor, Next};
 use merge::{Front, Merge};
@@ -70,6 +72,18 @@ pub struct ConsumedRecord {
     pub value: Option<Bytes>,
     /// Named values carried along.
     pub headers: Vec<Header>,
+}
+
+impl ConsumedRecord {
+    /// A `receive` span to process this record in. `set_parent` gets the span and the record's text headers, such as `traceparent`,
+    /// by their names in lower case. With `tracing-opentelemetry` it is
+    /// `|span, headers| span.set_parent(propagator.extract(headers))`; its result is ignored.
+    pub fn receive_span<T>(&self, set_parent: impl FnOnce(&Span, &HashMap<String, String>) -> T) -> Span {
+        let span = traces::receive_span(&self.topic);
+        set_parent(&span, &traces::text_headers(&self.headers));
+        traces::note_place(&span, self.partition, self.offset);
+        span
+    }
 }
 
 /// How far a consumer is behind in one partition.

@@ -9,8 +9,10 @@ use quire_protocol::frame::Chain;
 use quire_protocol::stream::Ack;
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
+use tracing::Span;
 
 use crate::connection::lock;
+use crate::traces;
 
 use super::SendError;
 
@@ -52,6 +54,15 @@ impl Delivery {
         Delivery { completion, index, timestamp, waker: None }
     }
 
+    /// Keeps the record's span open until its batch ends, also if this delivery is dropped.
+    pub(super) fn end_with_batch(&self, span: Span) {
+        let outcome = match &mut *lock(&self.completion.state) {
+            State::Pending { spans, .. } => return spans.push((self.index, span)),
+            State::Done(outcome) => outcome.clone(),
+        };
+        self.completion.note(&span, self.index, &outcome);
+    }
+
     /// The partition that the record goes to.
     pub fn partition(&self) -> PartitionIndex {
         self.completion.partition
@@ -84,7 +95,11 @@ pub(super) struct Completion {
 
 #[derive(Debug)]
 enum State {
-    Pending(Vec<Waker>),
+    /// Each span comes with its record's number in the batch.
+    Pending {
+        wakers: Vec<Waker>,
+        spans: Vec<(u32, Span)>,
+    },
     Done(Outcome),
 }
 
@@ -94,7 +109,12 @@ impl Completion {
         partition: PartitionIndex,
         timestamp_type: MessageTimestampType,
     ) -> Completion {
-        Completion { topic, partition, timestamp_type, state: Mutex::new(State::Pending(Vec::new())) }
+        Completion {
+            topic,
+            partition,
+            timestamp_type,
+            state: Mutex::new(State::Pending { wakers: Vec::new(), spans: Vec::new() }),
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -104,11 +124,21 @@ impl Completion {
     /// Ends the batch. Only the first outcome counts.
     fn complete(&self, outcome: Outcome) {
         let mut state = lock(&self.state);
-        if let State::Pending(wakers) = &mut *state {
-            let wakers = std::mem::take(wakers);
-            *state = State::Done(outcome);
+        if let State::Pending { wakers, spans } = &mut *state {
+            let (wakers, spans) = (std::mem::take(wakers), std::mem::take(spans));
+            *state = State::Done(outcome.clone());
             drop(state);
+            spans.into_iter().for_each(|(index, span)| self.note(&span, index, &outcome));
             wakers.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn note(&self, span: &Span, index: u32, outcome: &Outcome) {
+        match outcome {
+            Ok(ack) => {
+                traces::note_place(span, self.partition, self.metadata(ack, index, Timestamp::NONE).offset)
+            }
+            Err(error) => traces::note_error(span, error),
         }
     }
 
@@ -122,7 +152,7 @@ impl Completion {
     fn poll(&self, context: &mut Context<'_>, slot: &mut Option<usize>) -> Poll<Outcome> {
         match &mut *lock(&self.state) {
             State::Done(outcome) => Poll::Ready(outcome.clone()),
-            State::Pending(wakers) => {
+            State::Pending { wakers, .. } => {
                 match slot.and_then(|slot| wakers.get_mut(slot)) {
                     Some(waker) => waker.clone_from(context.waker()),
                     None => {

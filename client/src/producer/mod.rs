@@ -25,6 +25,7 @@ pub use error::SendError;
 pub use obstacle::Obstacle;
 pub use partitioner::{PartitionFunction, Partitioner};
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -35,12 +36,14 @@ use quire_protocol::stream::Acks;
 use quire_protocol::{PartitionIndex, limits};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
+use tracing::Span;
 
 use crate::client::Client;
 use crate::connection::lock;
 use crate::metadata::TopicMetadata;
 use crate::patience::{self, Hindrance};
 use crate::retry::{Jitter, Retry};
+use crate::traces::{self, Injector};
 
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use ids::ProducerIds;
@@ -74,6 +77,7 @@ pub(crate) struct ProducerOptions {
     pub delivery_timeout: Duration,
     pub partitioner: Partitioner,
     pub is_idempotent: bool,
+    pub injector: Option<Injector>,
 }
 
 impl Client {
@@ -94,6 +98,7 @@ impl ProducerBuilder {
             delivery_timeout: Duration::from_secs(30),
             partitioner: Partitioner::KeyHash,
             is_idempotent: true,
+            injector: None,
         };
         ProducerBuilder { client, options }
     }
@@ -156,6 +161,18 @@ impl ProducerBuilder {
     #[must_use]
     pub fn idempotent(mut self, is_idempotent: bool) -> ProducerBuilder {
         self.options.is_idempotent = is_idempotent;
+        self
+    }
+
+    /// Gives each record a `send` span, which ends when the record is acknowledged or has failed. `inject` writes the span's context
+    /// into headers for the record, unless that has a `traceparent` already. With `tracing-opentelemetry` it is
+    /// `|span, headers| propagator.inject_context(&span.context(), headers)`. Default: no spans, and no added headers.
+    #[must_use]
+    pub fn traced(
+        mut self,
+        inject: impl Fn(&Span, &mut HashMap<String, String>) + Send + Sync + 'static,
+    ) -> ProducerBuilder {
+        self.options.injector = Some(Injector(Arc::new(inject)));
         self
     }
 
@@ -253,9 +270,7 @@ impl Producer {
     /// # Errors
     /// If the topic is not known, the record cannot be sent as it is, or no room came within the delivery timeout.
     pub async fn enqueue(&self, topic: &str, record: Record) -> Result<Delivery, SendError> {
-        let topic = self.shared.topic(topic).await?;
-        let choice = self.shared.options.partitioner.choose(&record, topic.metadata.partitions());
-        self.shared.append(&topic, choice, &record).await
+        self.shared.enqueue(topic, None, record).await
     }
 
     /// As [`Producer::enqueue`], to this partition.
@@ -268,13 +283,7 @@ impl Producer {
         partition: PartitionIndex,
         record: Record,
     ) -> Result<Delivery, SendError> {
-        let topic = self.shared.topic(topic).await?;
-        let partitions = topic.metadata.partitions();
-        if partition.0 >= partitions {
-            let topic = topic.metadata.name.to_string();
-            return Err(SendError::UnknownPartition { topic, partition, partitions });
-        }
-        self.shared.append(&topic, Choice::Partition(partition.0), &record).await
+        self.shared.enqueue(topic, Some(partition), record).await
     }
 
     /// The partitions whose records wait since something stands in the way that may pass: the broker refuses for now (its disk
@@ -316,6 +325,42 @@ impl Producer {
 }
 
 impl Shared {
+    async fn enqueue(
+        self: &Arc<Self>,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        mut record: Record,
+    ) -> Result<Delivery, SendError> {
+        let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
+        let enqueued = self.place(topic, partition, &record).await;
+        match (span, &enqueued) {
+            (None, _) => {}
+            (Some(span), Ok(delivery)) => delivery.end_with_batch(span),
+            (Some(span), Err(error)) => traces::note_error(&span, error),
+        }
+        enqueued
+    }
+
+    /// Puts a record into a batch of this partition, or of the one that the partitioner chooses.
+    async fn place(
+        self: &Arc<Self>,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        record: &Record,
+    ) -> Result<Delivery, SendError> {
+        let topic = self.topic(topic).await?;
+        let partitions = topic.metadata.partitions();
+        let choice = match partition {
+            None => self.options.partitioner.choose(record, partitions),
+            Some(partition) if partition.0 < partitions => Choice::Partition(partition.0),
+            Some(partition) => {
+                let topic = topic.metadata.name.to_string();
+                return Err(SendError::UnknownPartition { topic, partition, partitions });
+            }
+        };
+        self.append(&topic, choice, record).await
+    }
+
     /// The topic's queues; looked up, with retries until the delivery timeout, the first time.
     async fn topic(self: &Arc<Self>, name: &str) -> Result<Arc<TopicQueues>, SendError> {
         if self.is_closed.load(Ordering::Acquire) {

@@ -14,7 +14,7 @@ const FLOORS: &[&[&str]] = &[
     &["listeners"],
     &["handlers"],
     &["cluster"],
-    &["coordinator", "replication"],
+    &["coordinator", "replication", "traces"],
     &["config"],
     &["shard", "tls"],
     &["controller"],

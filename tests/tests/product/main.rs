@@ -19,5 +19,6 @@ mod pages;
 mod readers;
 mod relieved_leaders;
 mod retries;
+mod traces;
 mod turmoil;
 mod upgrades;

@@ -33,6 +33,24 @@ impl Operator {
         Ok(operator)
     }
 
+    /// One broker with these environment variables.
+    pub async fn of_one(settings: &[&str]) -> Result<Operator> {
+        let folder = tempfile::tempdir()?;
+        let wrappers = [(BrokerId(1), environment(settings))].into();
+        let setup = ClusterSetup { wrappers, ..ClusterSetup::new(&quire_binary()?, folder.path(), 1) };
+        let operator = Operator { cluster: Cluster::start(setup).await?, folder };
+        operator.run("cluster profile --data broker-1").await?;
+        Ok(operator)
+    }
+
+    /// Waits until a broker has logged this, and checks that it did so once.
+    pub async fn logs_once(&mut self, broker: u64, line: &str) -> Result<()> {
+        let path = self.node(broker).log();
+        let log = eventually(async || containing(std::fs::read_to_string(&path)?, line)).await?;
+        ensure!(log.matches(line).count() == 1, "{line:?} is repeated:\n{log}");
+        Ok(())
+    }
+
     pub fn node(&mut self, broker: u64) -> &mut Node {
         &mut self.cluster.nodes_mut()[broker as usize - 1]
     }
@@ -53,11 +71,18 @@ impl Operator {
         Ok(Node::new(setup).await?)
     }
 
-    /// The exit code of a `quire` command, and its output followed by its errors.
+    /// The exit code of a `quire` command, and its output followed by its errors. The line may begin with variables.
     pub async fn attempt(&self, line: &str) -> Result<(Option<i32>, String)> {
         let home = self.folder.path();
         let mut command = Command::new(quire_binary()?);
-        command.args(line.split(' ')).env_clear().env("HOME", home).current_dir(home).kill_on_drop(true);
+        let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
+        command
+            .args(line.split(' ').skip(variables.len()))
+            .env_clear()
+            .envs(variables)
+            .env("HOME", home)
+            .current_dir(home)
+            .kill_on_drop(true);
         let output = timeout(TIME_MAX, command.output()).await.with_context(|| line.to_owned())??;
         Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }

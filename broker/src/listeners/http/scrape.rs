@@ -14,6 +14,7 @@ use quire_storage::LogReader;
 use crate::clock::Clock;
 use crate::handlers::context::Context;
 use crate::handlers::resources::user_expiries;
+use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
 use crate::process;
 use crate::shard::PartitionState;
@@ -154,6 +155,11 @@ fn traffic(page: &mut Page, context: &Context, image: &Image) {
         page.family("quire_principal_produce_bytes_total", "Bytes of batches received from a user.");
     for (principal, bytes) in metrics.principal_produce_bytes.values() {
         family.add(&[("principal", &principal)], bytes);
+    }
+    let help = "Requests of Kafka's clients, once for each error code in the answer; NONE without an error, CLOSED if the connection was closed instead.";
+    let mut family = page.family("quire_kafka_responses_total", help);
+    for ((api, code), count) in metrics.kafka_responses.values() {
+        family.add(&[("api", &api), ("code", &code_name(code))], count);
     }
     let help = "Native control requests answered, by kind and error code; OK without an error.";
     let mut family = page.family("quire_responses_total", help);

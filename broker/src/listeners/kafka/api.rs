@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::client::Client;
 use super::frames::{Close, Request};
+use super::outcomes::{Errors, HasErrors};
 use super::shape::{self, Shape};
 use super::{
     commits, configs, epochs, fetch, group_admin, groups, members, metadata, offsets, producers, replicas,
@@ -147,22 +148,27 @@ impl Head {
     }
 
     /// The whole answer.
-    pub(super) fn encode(self, answer: &impl Encodable) -> Result<Answer<'static>, Close> {
+    pub(super) fn encode(self, answer: &(impl Encodable + HasErrors)) -> Result<Answer<'static>, Close> {
         self.encode_as(self.version, answer)
     }
 
     /// As another version than the request's.
-    pub(super) fn encode_as(self, version: i16, answer: &impl Encodable) -> Result<Answer<'static>, Close> {
+    pub(super) fn encode_as(
+        self,
+        version: i16,
+        answer: &(impl Encodable + HasErrors),
+    ) -> Result<Answer<'static>, Close> {
         let unanswerable = |error| Close::refused(format!("cannot answer {}: {error}", self.api.name));
         let mut bytes = self.begin(answer.compute_size(version).map_err(unanswerable)?);
         answer.encode(&mut bytes, version).map_err(unanswerable)?;
-        Ok(Answer::of(bytes))
+        Ok(Answer { errors: answer.errors(), ..Answer::of(bytes) })
     }
 }
 
 /// An answer as it is sent: pieces, one after another, and the memory that they occupy until then.
 pub(super) struct Answer<'a> {
     pub(super) pieces: Vec<Bytes>,
+    pub(super) errors: Errors,
     pub(super) cold_read: Option<ColdRead<'a>>,
     pub(super) control: Option<OwnedSemaphorePermit>,
 }
@@ -172,7 +178,7 @@ impl Answer<'_> {
     pub(super) fn of(mut bytes: BytesMut) -> Self {
         let length = (bytes.len() - 4) as i32;
         bytes[..4].copy_from_slice(&length.to_be_bytes());
-        Answer { pieces: vec![bytes.freeze()], cold_read: None, control: None }
+        Answer { pieces: vec![bytes.freeze()], errors: Errors::default(), cold_read: None, control: None }
     }
 }
 

@@ -23,7 +23,7 @@ use super::api::{self, Answer};
 use super::client::Client;
 use super::frames::{Budget, Close, Request, Requests};
 use super::{produce, producers};
-use crate::metrics::KafkaApiMetrics;
+use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// Most pieces of an answer that are written with one call; more is the kernel's limit.
 const PIECES_MAX: usize = 256;
@@ -38,6 +38,8 @@ struct Started<'a> {
     is_produce: bool,
     len: usize,
     answer: Answering<'a>,
+    api: &'static str,
+    totals: &'a Metrics,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
 }
@@ -73,13 +75,17 @@ async fn exchange(
             client.hurry.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
-            let len = request.body.len();
+            let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
             metrics.received_bytes.increment(len as u64);
             let answer: Answering<'_> = match is_produce {
-                true => Box::pin(produce::start(client, request).await?),
+                true => Box::pin(
+                    produce::start(client, request)
+                        .await
+                        .inspect_err(|_| totals.kafka_answered(api, None))?,
+                ),
                 false => Box::pin(async move { api::answer(client, request).await.map(Some) }),
             };
-            started.push_back(Started { is_produce, len, answer, metrics, at });
+            started.push_back(Started { is_produce, len, answer, api, totals, metrics, at });
         }
         let is_idle = started.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
@@ -118,6 +124,8 @@ async fn first<'a>(started: &mut VecDeque<Started<'a>>) -> Result<Option<Answer<
     if let Ok(Some(answer)) = &answer {
         oldest.metrics.sent_bytes.increment(answer.pieces.iter().map(|piece| piece.len() as u64).sum());
     }
+    let errors = answer.as_ref().ok().map(|answer| answer.as_ref().map_or(&[][..], |it| &it.errors.0));
+    oldest.totals.kafka_answered(oldest.api, errors);
     started.pop_front();
     answer
 }
@@ -139,7 +147,7 @@ async fn write_ready<'a>(
 }
 
 pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), answer: Answer<'_>) -> Result<(), Close> {
-    let Answer { pieces, cold_read: _cold_read, control: _control } = answer;
+    let Answer { pieces, cold_read: _cold_read, control: _control, errors: _ } = answer;
     let written = timeout(limits::CONSUME_STALL_MAX, async {
         write_all(to, pieces).await?;
         to.flush().await

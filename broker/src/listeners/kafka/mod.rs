@@ -32,6 +32,7 @@ mod members;
 mod metadata;
 mod offsets;
 mod operations;
+pub(super) mod outcomes;
 mod partitions;
 pub(crate) mod probe;
 mod produce;

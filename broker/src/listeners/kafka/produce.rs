@@ -103,6 +103,9 @@ pub(super) async fn start<'a>(
     // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
     let passed = checker.passed;
     let (collected, slots) = Collected::new(passed.len(), Some(memory));
+    let traces =
+        passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
+    let traces: Vec<_> = traces.collect();
     send(passed, slots).await;
     // The client's time limits the wait for other replicas only.
     let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
@@ -111,6 +114,11 @@ pub(super) async fn start<'a>(
     Ok(async move {
         let _ = timeout_at(received + wait, collected.complete()).await;
         let replies = collected.take();
+        for (at, trace) in traces {
+            if let Some(reply) = &replies[at] {
+                trace.answered(reply);
+            }
+        }
         let metrics = &client.caller.context.metrics;
         metrics
             .produce_batches

@@ -86,7 +86,7 @@ pub(super) async fn log_in(
             .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
             .with_error_message(Some(why.into()));
         // The failure is logged also if the client has left.
-        let _ = write(dialogue.stream, head.encode(&answer)?).await;
+        let _ = dialogue.answer(head.api.name, head.encode(&answer)?).await;
     }
     Err(Close::refused(format!(
         "the login of {} failed: {why}",
@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
     async fn handshake(&mut self) -> Result<Option<Hash>, Close> {
         let mut request = self.request().await?;
         while request.api.key == api::API_VERSIONS {
-            write(self.stream, versions::answer(&mut request)?).await?;
+            self.answer(request.api.name, versions::answer(&mut request)?).await?;
             request = self.request().await?;
         }
         let head = expect(&request, api::SASL_HANDSHAKE)?;
@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
         let answer = SaslHandshakeResponse::default()
             .with_error_code(if chosen.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM })
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
-        write(self.stream, head.encode(&answer)?).await?;
+        self.answer(head.api.name, head.encode(&answer)?).await?;
         self.is_bare = head.version == 0;
         chosen.ok_or_else(|| Close::refused("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
     }
@@ -188,6 +188,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
             )?,
             None => Answer::of([&[0; 4], token.as_bytes()].concat()[..].into()),
         };
+        self.answer("SaslAuthenticate", answer).await
+    }
+
+    async fn answer(&mut self, api: &'static str, answer: Answer<'_>) -> Result<(), Close> {
+        self.context.metrics.kafka_answered(api, Some(&answer.errors.0));
         write(self.stream, answer).await
     }
 

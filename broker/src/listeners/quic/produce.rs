@@ -27,6 +27,7 @@ use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::produce::{self, Appender, Batch, check, check_len};
 use crate::shard::ProduceReply;
+use crate::traces::AppendTrace;
 
 const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 /// Bytes of a batch that tell its length.
@@ -96,10 +97,10 @@ async fn exchange(
     }
 }
 
-/// The batches of a stream that the shard has and has not answered, oldest first: when each was received.
+/// The batches of a stream that the shard has and has not answered, oldest first: when each was received, and its trace.
 struct Unanswered {
     window: Semaphore,
-    since: Mutex<VecDeque<Instant>>,
+    since: Mutex<VecDeque<(Instant, Option<Box<AppendTrace>>)>>,
 }
 
 impl Default for Unanswered {
@@ -116,14 +117,18 @@ impl Unanswered {
         }
     }
 
-    fn received(&self) {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back(Instant::now());
+    fn received(&self, trace: Option<Box<AppendTrace>>) {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back((Instant::now(), trace));
     }
 
     /// Notes the oldest as answered; gives the time it was received.
-    fn answered(&self) -> Option<Instant> {
-        self.window.add_permits(1);
-        self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+    fn answered(&self, reply: &ProduceReply) -> Option<Instant> {
+        self.window.add_permits(reply.is_ok().into());
+        let (since, trace) = self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
+        if let Some(trace) = trace {
+            trace.answered(reply);
+        }
+        Some(since)
     }
 }
 
@@ -145,8 +150,9 @@ impl Batches<'_> {
             let Some(first) = self.next_batch(recv).await? else { return Ok(()) };
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::too_slow("a batch"))??;
+            let trace = self.appender.trace(&batch);
             if self.header.acks != Acks::None {
-                self.unanswered.received();
+                self.unanswered.received(trace);
             }
             self.appender.append(batch, reply.clone().into()).await?;
         }
@@ -233,11 +239,12 @@ async fn answer_all(
     while replies.recv_many(&mut ready, WINDOW).await > 0 {
         let mut refused = None;
         for reply in ready.drain(..) {
+            let since = unanswered.answered(&reply);
             match reply {
                 Ok(ack) => {
                     Answer::Ack(ack).encode(&mut bytes);
                     context.metrics.produce_batches.increment(1);
-                    if let Some(since) = unanswered.answered() {
+                    if let Some(since) = since {
                         context.metrics.produce_seconds.record(since.elapsed());
                     }
                 }

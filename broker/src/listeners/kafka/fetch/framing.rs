@@ -9,6 +9,7 @@ use super::part::Part;
 use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{Answer, Head};
+use crate::listeners::kafka::outcomes::Errors;
 
 /// Batches shorter than this are copied between the headers (bytes): a slice costs more.
 const SLICE_BYTES_MIN: usize = 2048;
@@ -32,6 +33,7 @@ pub(super) struct Framing {
     /// Bytes of the pieces.
     len: usize,
     copied: usize,
+    errors: Errors,
     /// The new leaders that errors name.
     endpoints: BTreeMap<i32, Endpoint>,
 }
@@ -49,7 +51,10 @@ impl Framing {
             bytes.put_i32(0);
         }
         let (version, is_flexible) = (head.version, head.is_flexible());
+        let mut errors = Errors::default();
+        errors.add(error);
         Framing {
+            errors,
             version,
             is_flexible,
             pieces: vec![length],
@@ -90,6 +95,7 @@ impl Framing {
     fn part(&mut self, part: Part) {
         self.bytes.put_i32(part.index);
         self.bytes.put_i16(part.error);
+        self.errors.add(part.error);
         self.bytes.put_i64(part.high_watermark);
         // The last stable offset.
         self.bytes.put_i64(part.high_watermark);
@@ -156,7 +162,7 @@ impl Framing {
         let length = (self.len + self.bytes.len()) as i32;
         self.pieces[0] = Bytes::copy_from_slice(&length.to_be_bytes());
         self.pieces.push(self.bytes.freeze());
-        Answer { pieces: self.pieces, cold_read: memory, control: None }
+        Answer { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
     }
 
     /// Of bytes, or of an array.

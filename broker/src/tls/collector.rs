@@ -1,0 +1,51 @@
+//! TLS to a collector of traces, which has no certificate of the cluster's authority.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::pem::{Error, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+/// Where systems keep their trusted authorities.
+const BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Trusts the authorities in a file, or else the system's. `identity` names the files of a certificate and its key. Blocking.
+pub(crate) fn client_config(
+    authority: Option<&str>,
+    identity: Option<(String, String)>,
+) -> Result<Arc<ClientConfig>, String> {
+    let authority = authority.or_else(|| BUNDLES.into_iter().find(|path| Path::new(path).exists()));
+    let authority =
+        authority.ok_or("this system has no trusted authorities: set OTEL_EXPORTER_OTLP_CERTIFICATE")?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates(authority)?);
+    if roots.is_empty() {
+        return Err(format!("{authority} holds no certificate"));
+    }
+    let builder = ClientConfig::builder_with_provider(super::tcp::provider())
+        .with_safe_default_protocol_versions()
+        .expect("there are suites for both versions")
+        .with_root_certificates(roots);
+    let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let secret = PrivateKeyDer::from_pem_file(&key).map_err(|error| unreadable(&key, &error))?;
+    let config = builder.with_client_auth_cert(certificates(&certificate)?, secret);
+    config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
+}
+
+fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
+}
+
+/// Quotes nothing, because the file may hold a key.
+fn unreadable(path: &str, error: &Error) -> String {
+    match error {
+        Error::Io(error) => format!("cannot read {path}: {error}"),
+        _ => format!("{path} is not the expected PEM file"),
+    }
+}

@@ -1,0 +1,189 @@
+//! A span for each sampled `traceparent` in a produced batch, from the batch's arrival to its answer.
+//!
+//! Brokers do not open batches otherwise, and that may mean decompressing them. So a thread of its own reads a copy, while the batch
+//! is appended. The spans leave once both are done.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use metrics::Counter;
+use quire_protocol::batch::{BatchHeader, Header, Records};
+use quire_protocol::{Offset, limits};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::export::{Exporter, Reports};
+use super::otlp::{Attribute, Span};
+use super::parent::TraceParent;
+use crate::findings::Findings;
+use crate::identity::BrokerIdentity;
+use crate::metrics::Metrics;
+use crate::shard::ProduceReply;
+use crate::threads;
+
+/// Copies that wait to be read: their bytes, and their number.
+const COPIED_BYTES_MAX: usize = 2 * limits::BATCH_BYTES_MAX;
+const COPIES_MAX: usize = 4096;
+/// A longer `tracestate` is left out.
+const STATE_BYTES_MAX: usize = 512;
+
+/// Follows batches.
+pub(crate) struct Tracer {
+    copies: mpsc::Sender<Copied>,
+    memory: Arc<Semaphore>,
+    skipped: Counter,
+}
+
+/// One batch that is followed. Dropping it ends its spans.
+pub(crate) struct AppendTrace {
+    joint: Arc<Joint>,
+    span: Span,
+    base_offset: Option<Offset>,
+    error: Option<String>,
+}
+
+struct Copied {
+    header: BatchHeader,
+    bytes: Bytes,
+    joint: Arc<Joint>,
+    _memory: OwnedSemaphorePermit,
+}
+
+/// Where the reading and the answer meet. Dropping it exports the spans.
+#[derive(Default)]
+struct Joint {
+    parents: OnceLock<BTreeMap<TraceParent, Traced>>,
+    ended: OnceLock<(Span, Option<Offset>)>,
+}
+
+/// The records of a batch that have one parent.
+struct Traced {
+    /// The place of the first one in the batch.
+    first: u64,
+    count: u64,
+    state: String,
+    /// Taken at once, so that the queue also bounds the spans that wait for an answer.
+    place: mpsc::OwnedPermit<Span>,
+}
+
+impl Tracer {
+    /// `None` unless the `OTEL_` variables name a collector. The exporter can finish once the tracer is dropped.
+    pub(crate) fn start(
+        identity: &BrokerIdentity,
+        metrics: &Metrics,
+        findings: Findings,
+    ) -> Option<(Tracer, Exporter)> {
+        let (exported, dropped) = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
+        let reports = Reports {
+            findings,
+            who: format!("broker {}", identity.broker),
+            exported,
+            dropped: dropped.clone(),
+        };
+        let instance = format!("{}-{}", identity.cluster_id, identity.broker);
+        let exporter = Exporter::start(
+            &[("service.name", "quire"), ("service.instance.id", &instance)],
+            Duration::MAX,
+            reports,
+        )?;
+        let (queue, (copies, mut waiting)) = (exporter.queue.clone(), mpsc::channel::<Copied>(COPIES_MAX));
+        let reader = threads::spawn("traces".to_owned(), move || {
+            while let Some(copy) = waiting.blocking_recv() {
+                copy.joint.parents.get_or_init(|| copy.parents(&queue, &dropped));
+            }
+        });
+        reader.inspect_err(|error| tracing::warn!(%error, "cannot start the thread for traces")).ok()?;
+        let memory = Arc::new(Semaphore::new(COPIED_BYTES_MAX));
+        Some((Tracer { copies, memory, skipped: metrics.trace_batches_skipped.clone() }, exporter))
+    }
+
+    /// Each span of the batch is a copy of `span`. `None` if the reading is too far behind.
+    pub(crate) fn follow(
+        &self,
+        header: BatchHeader,
+        batch: &[u8],
+        span: Span,
+        is_answered: bool,
+    ) -> Option<Box<AppendTrace>> {
+        let memory = Arc::clone(&self.memory).try_acquire_many_owned(batch.len() as u32);
+        let (Ok(memory), Ok(place)) = (memory, self.copies.try_reserve()) else {
+            self.skipped.increment(1);
+            return None;
+        };
+        let joint = Arc::<Joint>::default();
+        place.send(Copied {
+            header,
+            bytes: Bytes::copy_from_slice(batch),
+            joint: Arc::clone(&joint),
+            _memory: memory,
+        });
+        let error = is_answered.then(|| "the batch was not acknowledged".to_owned());
+        Some(Box::new(AppendTrace { joint, span, base_offset: None, error }))
+    }
+}
+
+impl AppendTrace {
+    pub(crate) fn answered(mut self, reply: &ProduceReply) {
+        match reply {
+            Ok(ack) => (self.base_offset, self.error) = (Some(ack.base_offset), None),
+            Err(error) => {
+                self.span.attributes.push(Attribute::text("error.type", error.code.name()));
+                self.error = Some(error.message.clone());
+            }
+        }
+    }
+}
+
+impl Drop for AppendTrace {
+    fn drop(&mut self) {
+        self.span.end(self.error.as_deref());
+        self.joint.ended.get_or_init(|| (std::mem::take(&mut self.span), self.base_offset));
+    }
+}
+
+impl Copied {
+    /// As far as the records can be read.
+    fn parents(&self, queue: &mpsc::Sender<Span>, dropped: &Counter) -> BTreeMap<TraceParent, Traced> {
+        let (mut parents, mut last_dropped) = (BTreeMap::<_, Traced>::new(), None);
+        // The producer's base offset means nothing.
+        let records = Records::open(&BatchHeader { base_offset: Offset::ZERO, ..self.header }, &self.bytes);
+        for record in records.into_iter().flatten().flatten() {
+            let parent = value(&record.headers, TraceParent::HEADER).and_then(TraceParent::parse);
+            let Some(parent) = parent.filter(|parent| parent.is_sampled) else { continue };
+            if let Some(traced) = parents.get_mut(&parent) {
+                traced.count += 1;
+            } else if let Ok(place) = queue.clone().try_reserve_owned() {
+                let state = value(&record.headers, "tracestate")
+                    .filter(|it| it.len() <= STATE_BYTES_MAX && it.is_ascii());
+                let state = String::from_utf8_lossy(state.unwrap_or_default()).into_owned();
+                parents.insert(parent, Traced { first: record.offset.0, count: 1, state, place });
+            } else if last_dropped.replace(parent) != Some(parent) {
+                dropped.increment(1);
+            }
+        }
+        parents
+    }
+}
+
+/// The last header of a name counts, as in Kafka's clients.
+fn value<'a>(headers: &'a [Header], name: &str) -> Option<&'a [u8]> {
+    headers.iter().rfind(|header| header.key.eq_ignore_ascii_case(name))?.value.as_deref()
+}
+
+impl Drop for Joint {
+    fn drop(&mut self) {
+        let (Some(parents), Some((span, base_offset))) = (self.parents.take(), self.ended.take()) else {
+            return;
+        };
+        for (parent, Traced { first, count, state, place }) in parents {
+            let mut span =
+                Span { trace_state: state, ..span.clone() }.identified(parent.child(), Some(parent));
+            span.attributes.push(Attribute::number("messaging.batch.message_count", count));
+            let offset = base_offset.and_then(|base| base.checked_add(first));
+            span.attributes
+                .extend(offset.map(|offset| Attribute::number("messaging.quire.offset", offset.0)));
+            place.send(span);
+        }
+    }
+}

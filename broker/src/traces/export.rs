@@ -1,0 +1,234 @@
+//! Sends finished spans to the collector, many in one request.
+
+use std::time::Duration;
+
+use metrics::Counter;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::otlp::{Attribute, Request, Response, Span};
+use super::settings::Settings;
+use crate::findings::{Check, Finding, Findings};
+use crate::random::random;
+
+/// The first pause before a retry; each further one is twice as long.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Of a collector's own words.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+/// A queue of spans, and the task that empties it.
+#[derive(Debug)]
+pub struct Exporter {
+    pub(super) queue: mpsc::Sender<Span>,
+    task: JoinHandle<()>,
+}
+
+/// Where an exporter reports how it fares.
+pub(super) struct Reports {
+    pub(super) findings: Findings,
+    /// Names the process in a finding.
+    pub(super) who: String,
+    pub(super) exported: Counter,
+    pub(super) dropped: Counter,
+}
+
+/// Spans that the collector did not take.
+#[derive(Debug, PartialEq, Eq)]
+struct Loss {
+    spans: u64,
+    why: String,
+}
+
+impl Exporter {
+    /// For a command; `None` unless the `OTEL_` variables name a collector. An export takes at most `time_max`, and a failure is
+    /// logged as a warning.
+    pub fn of_command(time_max: Duration) -> Option<Exporter> {
+        let (findings, who) = (Findings::default(), "this command".to_owned());
+        let reports = Reports { findings, who, exported: Counter::noop(), dropped: Counter::noop() };
+        Exporter::start(&[("service.name", "quire-cli")], time_max, reports)
+    }
+
+    /// Wrong variables only turn traces off: they are often set for all programs of a machine.
+    pub(super) fn start(defaults: &[(&str, &str)], time_max: Duration, reports: Reports) -> Option<Exporter> {
+        let settings = Settings::read(&|name| std::env::var(name).ok());
+        let mut settings = settings.map_err(|why| reports.trouble(Some(why))).ok()??;
+        settings.timeout = settings.timeout.min(time_max);
+        for (key, value) in defaults.iter().chain(&[("service.version", env!("CARGO_PKG_VERSION"))]) {
+            settings.resource.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
+        }
+        tracing::info!(collector = settings.collector.url.authority, "exporting traces");
+        let (queue, spans) = mpsc::channel(settings.queue_spans);
+        Some(Exporter { queue, task: tokio::spawn(run(settings, spans, reports)) })
+    }
+
+    /// Queues a span, unless the queue is full.
+    pub fn add(&self, span: Span) {
+        let _ = self.queue.try_send(span);
+    }
+
+    /// Waits for at most `time` until all spans are exported.
+    pub async fn finish(self, time: Duration) {
+        let Exporter { queue, mut task } = self;
+        drop(queue);
+        if timeout(time, &mut task).await.is_err() {
+            tracing::warn!("the collector of traces did not take the last spans in time");
+            task.abort();
+        }
+    }
+}
+
+impl Reports {
+    fn trouble(&self, why: Option<String>) {
+        let summary = format!("{} cannot export traces", self.who);
+        let finding = why.map(|detail| Finding { summary, detail, needs_action: false });
+        self.findings.report(Check::Traces, Vec::from_iter(finding));
+    }
+}
+
+async fn run(settings: Settings, mut queue: mpsc::Receiver<Span>, reports: Reports) {
+    while let Some(first) = queue.recv().await {
+        let (mut spans, due) = (vec![first], Instant::now() + settings.delay);
+        while spans.len() < settings.request_spans
+            && let Ok(Some(span)) = timeout_at(due, queue.recv()).await
+        {
+            spans.push(span);
+        }
+        let count = spans.len() as u64;
+        let loss = export(&settings, spans).await.err();
+        let lost = loss.as_ref().map_or(0, |loss| loss.spans);
+        reports.exported.increment(count - lost);
+        reports.dropped.increment(lost);
+        reports.trouble(
+            loss.map(|loss| format!("collector {}: {}", settings.collector.url.authority, loss.why)),
+        );
+    }
+}
+
+/// Retries what OTLP allows to, until the timeout.
+async fn export(settings: &Settings, spans: Vec<Span>) -> Result<(), Loss> {
+    let count = spans.len() as u64;
+    let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
+    let message = Request::new(resource, spans).encode_to_vec();
+    let (due, mut backoff) = (Instant::now() + settings.timeout, RETRY_PAUSE);
+    loop {
+        let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
+            Ok(Ok(answer)) if answer.status < 300 => {
+                return rejected(&answer.body, count).map_or(Ok(()), Err);
+            }
+            Ok(Ok(answer)) => {
+                let may_retry = matches!(answer.status, 429 | 502..=504);
+                (
+                    format!("it answers with HTTP status {}", answer.status),
+                    may_retry.then_some(answer.retry_after),
+                )
+            }
+            Ok(Err(error)) => (error.to_string(), Some(Duration::ZERO)),
+            Err(_) => ("it does not answer in time".to_owned(), None),
+        };
+        let jittered = backoff + backoff * u32::from(random::<1>()[0]) / 512;
+        let pause = pause_min.map(|least| least.max(jittered));
+        sleep(pause.filter(|pause| *pause < due - Instant::now()).ok_or(Loss { spans: count, why })?).await;
+        backoff *= 2;
+    }
+}
+
+/// The part of a successful request that the collector did not keep.
+fn rejected(body: &[u8], sent: u64) -> Option<Loss> {
+    let partial = Response::decode(body).ok()?.partial_success.filter(|it| it.rejected_spans > 0)?;
+    let message: String = partial.error_message.chars().take(MESSAGE_CHARS_MAX).collect();
+    Some(Loss {
+        spans: sent.min(partial.rejected_spans as u64),
+        why: format!("it rejects spans: {message:?}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quire_protocol::BrokerId;
+    use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::super::settings::tests::read;
+    use super::*;
+    use crate::tls::clients::BrokerCertificate;
+    use crate::tls::member::{self, Before};
+    use crate::tls::trust::Trust;
+
+    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+
+    /// Keeps the connection open until the client leaves.
+    async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
+        let _ = stream.write_all(answer.as_bytes()).await;
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    }
+
+    async fn export_three(variables: &str) -> Result<(), Loss> {
+        export(&read(variables).expect("valid").expect("on"), vec![Span::default(); 3]).await
+    }
+
+    #[tokio::test]
+    async fn only_passing_failures_are_retried() {
+        let partial = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n\x0a\x05\r\n5\r\n\x08\x02\x12\x01x\r\n0\r\n\r\n";
+        for (first, expected) in [
+            ("HTTP/1.1 503 Busy\r\n\r\n", None),
+            ("HTTP/1.1 429 Slow\r\nRetry-After: 600\r\n\r\n", Some((3, "it answers with HTTP status 429"))),
+            (
+                "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 401 No\r\n\r\n",
+                Some((3, "it answers with HTTP status 401")),
+            ),
+            (partial, Some((2, "it rejects spans: \"x\""))),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let variables =
+                format!("~ENDPOINT=http://{} ~TIMEOUT=60000", listener.local_addr().expect("bound"));
+            tokio::spawn(async move {
+                for text in [first, OK] {
+                    answer(listener.accept().await.expect("a client").0, text).await;
+                }
+            });
+            assert_eq!(
+                export_three(&variables).await.err(),
+                expected.map(|(spans, why)| Loss { spans, why: why.into() })
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn https_verifies_the_collector_and_shows_a_certificate() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        let [own, other] = dirs.each_ref().map(|dir| {
+            member::found(dir.path(), BrokerId(1), &["127.0.0.1".to_owned()], Before::Served).expect("made");
+            member::open(dir.path(), None).expect("it is there")
+        });
+        let certificate = Arc::new(BrokerCertificate::new(&own.broker, &own.authority_pem).expect("usable"));
+        let trust = Arc::new(Trust::new(&own.authority_pem).expect("usable"));
+        let tls = tokio_rustls::TlsAcceptor::from(crate::tls::tcp::server_config(&trust, &certificate, true));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound");
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                if let Ok(stream) = tls.accept(stream).await {
+                    answer(stream, OK).await;
+                }
+            }
+        });
+        for (authority, status) in [(&own.authority_pem, Some(200)), (&other.authority_pem, None)] {
+            let mut variables = format!("~ENDPOINT=https://{address}");
+            for (option, pem) in [
+                ("CERTIFICATE", authority),
+                ("CLIENT_CERTIFICATE", &own.client.certificate_pem),
+                ("CLIENT_KEY", &own.client.key_pem),
+            ] {
+                let path = dirs[0].path().join(option);
+                std::fs::write(&path, pem).expect("room");
+                variables += &format!(" ~{option}={}", path.display());
+            }
+            let answer = read(&variables).expect("valid").expect("on").collector.post(b"").await;
+            assert_eq!(answer.ok().map(|answer| answer.status), status);
+        }
+    }
+}
