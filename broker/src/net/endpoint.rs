@@ -186,6 +186,26 @@ mod tests {
         member::open(dir, None).expect("it is there")
     }
 
+    /// Only one packet in 20 ms was answered.
+    #[tokio::test]
+    async fn every_unknown_connection_of_a_burst_is_reset() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let broker = open_broker(
+            socket("127.0.0.1:0".parse().expect("an address")).expect("a port"),
+            &read(dir.path()),
+        );
+        let clients = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+        clients.connect(broker.local_addr().expect("it is bound")).await.expect("loopback");
+        for connection in 0..100 {
+            // A short header, which a connection id follows.
+            clients.send(&[&[0x40][..], &[connection; 99]].concat()).await.expect("sent");
+        }
+        for _ in 0..100 {
+            let reset = tokio::time::timeout(Duration::from_secs(20), clients.recv(&mut [0; 200])).await;
+            assert!(reset.expect("each is answered").expect("received") < 100, "it amplifies nothing");
+        }
+    }
+
     #[test]
     fn a_client_learns_from_the_next_start_that_the_broker_was_killed() {
         let dir = tempfile::tempdir().expect("a temporary folder");

@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
+use quire_tests::chaos::{alone, is_left_out};
 use quire_tests::process::{FailingSyncs, can_trace};
 use tokio::net::UnixDatagram;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,6 +35,20 @@ async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
+    if is_left_out("the_controller_leaves_twice_under_load_and_nothing_is_lost") {
+        return Ok(());
+    }
+    let _alone = alone().await;
+    // A busy machine lengthens a pause now and then; a slow handover does so each time.
+    let mut pauses = Vec::new();
+    while pauses.last().is_none_or(|pause| *pause >= Duration::from_secs(2)) {
+        ensure!(pauses.len() < 3, "the producer's longest pauses: {pauses:?}");
+        pauses.push(longest_pause_while_shrinking().await?);
+    }
+    Ok(())
+}
+
+async fn longest_pause_while_shrinking() -> Result<Duration> {
     let mut operator = Operator::of_three(&[], None).await?;
     operator.run("topic create orders --partitions 1 --replicas 3").await?;
     let producer = Client::connect_with(operator.cluster.profile()?).await?.producer().build();
@@ -55,7 +70,7 @@ async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<
     println!("the producer's longest pause: {longest:?}");
     let rest = operator.run("consume orders --group billing --no-follow").await?;
     ensure!(rest.lines().filter(|line| line.parse::<u64>().is_ok()).eq(&sent[5..]), "{rest}");
-    Ok(())
+    Ok(longest)
 }
 
 /// From three brokers to one, after a group has committed five records.
@@ -82,8 +97,15 @@ async fn shrink(operator: &mut Operator) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Result<()> {
+    if is_left_out("a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them") {
+        return Ok(());
+    }
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
     write_orders(&operator, 3).await?;
+    // At this pace a record takes 15 s, which is a stall.
+    fs::write(operator.folder.path().join("large"), ("x".repeat(1_000_000) + "\n").repeat(5))?;
+    operator.run("produce orders --file large --partition 0").await?;
+    operator.run("topic alter orders --config catch.up.bytes.per.second=65536").await?;
     operator.node(2).kill()?;
     let blocked =
         "replicas of broker 2 cannot be rebuilt: for 3 of 3, every serving broker has a replica already";
@@ -92,6 +114,10 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
     let at = operator.node(1).address();
     let mut fourth = operator.new_node(4, FirstStart::Join { at, token }).await?;
     fourth.start()?;
+    operator
+        .status_says("the rebuild of replicas has stalled: orders-0 on broker 4 made no progress")
+        .await?;
+    operator.run("topic alter orders --config catch.up.bytes.per.second=-1").await?;
     operator.status_says("broker 2 is lost and holds no replicas").await?;
     operator.run("cluster remove 2").await?;
     let status = operator.status_where(|status| status["verdict"] == "all well").await?;
@@ -108,7 +134,8 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
     );
     let logs = fs::read_to_string(operator.node(1).log())? + &fs::read_to_string(operator.node(3).log())?;
     for line in [
-        "WARN the replicas of broker 2 will be rebuilt on other brokers: in ",
+        "WARN none of the replicas of broker 2 can be rebuilt: for 3 of 3",
+        "ERROR the rebuild of replicas has stalled",
         "ERROR replicas of broker 2 cannot be rebuilt",
         "INFO no longer reported: replicas of broker 2 cannot be rebuilt",
     ] {
@@ -119,6 +146,9 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()> {
+    if is_left_out("a_cluster_stops_at_once_and_meets_again_on_new_addresses") {
+        return Ok(());
+    }
     // A broker that waited for another to take over would outlast the patience of `terminate`.
     let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
     write_orders(&operator, 3).await?;
@@ -152,6 +182,9 @@ async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Result<()> {
+    if is_left_out("round_trips_of_150_ms_are_reported_and_work_with_the_setting") {
+        return Ok(());
+    }
     let mut operator = Operator::of_three(&[], Some(1)).await?;
     let slow = Conditions { delay: Duration::from_millis(75), ..Conditions::default() };
     for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
@@ -193,4 +226,35 @@ async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> R
     drop(syncs);
     operator.node(2).start()?;
     operator.status_says("all well").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_outage_is_one_error_and_its_end_one_info() -> Result<()> {
+    if is_left_out("each_outage_is_one_error_and_its_end_one_info") {
+        return Ok(());
+    }
+    // Long sessions, so that a busy machine causes no outage of its own.
+    let mut operator = Operator::of_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
+    write_orders(&operator, 1).await?;
+    operator.run("topic create strict --partitions 1 --replicas 3 --config min.insync.replicas=3").await?;
+    operator.node(2).kill()?;
+    operator.logs_once(1, "ERROR partitions have no leader: orders-").await?;
+    operator.node(3).kill()?;
+    operator.logs_once(1, "ERROR broker 1 reaches no quorum").await?;
+    let (code, status) = operator.attempt("cluster status").await?;
+    ensure!(
+        code == Some(1) && status.starts_with("no quorum: 1 of 3") && status.contains(" seconds old"),
+        "{status}"
+    );
+    [2, 3].into_iter().try_for_each(|broker| operator.node(broker).start())?;
+    for outage in [
+        "broker 1 reaches no quorum",
+        "broker 2 is down",
+        "partitions have no leader",
+        "partitions have too few",
+    ] {
+        operator.logs_once(1, &format!("INFO no longer reported: {outage}")).await?;
+        operator.logs_once(1, &format!("ERROR {outage}")).await?;
+    }
+    Ok(())
 }

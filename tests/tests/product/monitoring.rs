@@ -1,11 +1,13 @@
 //! The rules and the dashboard of `config/monitoring`, against Prometheus itself.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use quire_tests::chaos::is_left_out;
 use quire_tests::repository::root;
 use serde_json::{Value, json};
 
@@ -43,6 +45,51 @@ fn every_alert_has_instructions_and_fires_only_in_trouble() -> Result<()> {
         passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))?;
     }
     Ok(())
+}
+
+/// Scrapes of a real cluster, as a test of `promtool`. Each is held for half an hour, because alerts wait for up to 15 minutes.
+#[derive(Default)]
+struct Recording {
+    /// The value of each series in each stage that has it.
+    series: BTreeMap<String, BTreeMap<usize, String>>,
+    stages: Vec<Value>,
+}
+
+impl Recording {
+    /// Scrapes the brokers that run. Exactly these alerts must fire.
+    async fn stage(&mut self, operator: &Operator, alerts: &[&str]) -> Result<()> {
+        let stage = self.stages.len();
+        for node in operator.cluster.nodes().iter().filter(|node| node.process().is_some()) {
+            let page = get(node.admin(), "/metrics", 200).await?;
+            for (series, value) in
+                page.lines().filter(|it| !it.starts_with('#')).filter_map(|it| it.rsplit_once(' '))
+            {
+                let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
+                let series = format!(r#"{name}{{job="quire",instance="{}",{labels}"#, node.id());
+                self.series.entry(series).or_default().insert(stage, value.to_owned());
+            }
+        }
+        let firing = alerts
+            .iter()
+            .map(|alert| json!({"labels": format!(r#"{{alertname="Quire{alert}"}}"#), "value": 1}));
+        // Two alerts depend on the machine that runs the test.
+        let query = r#"group by (alertname) (ALERTS{alertstate="firing",alertname!~"Quire(DiskFilling|RoundTripsTooSlow)"})"#;
+        let time = format!("{}m", stage * 30 + 29);
+        self.stages.push(json!({"expr": query, "eval_time": time, "exp_samples": Vec::from_iter(firing)}));
+        Ok(())
+    }
+
+    fn test_rules(&self, file: PathBuf) -> Result<()> {
+        let input = self.series.iter().map(|(series, values)| {
+            let held =
+                |stage| values.get(&stage).map_or("stale _x29".to_owned(), |value| format!("{value}+0x29"));
+            json!({"series": series, "values": Vec::from_iter((0..self.stages.len()).map(held)).join(" ")})
+        });
+        let test =
+            json!({"interval": "1m", "input_series": Vec::from_iter(input), "promql_expr_test": self.stages});
+        fs::write(&file, json!({"rule_files": [shipped("rules.yml")], "tests": [test]}).to_string())?;
+        passes(Command::new("promtool").args(["test", "rules"]).arg(file))
+    }
 }
 
 struct Prometheus {
@@ -85,6 +132,9 @@ impl Prometheus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
+    if is_left_out("prometheus_sees_a_cluster_in_trouble") {
+        return Ok(());
+    }
     if !has_prometheus("prometheus_sees_a_cluster_in_trouble") {
         return Ok(());
     }
@@ -106,6 +156,9 @@ async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
     prometheus.finds(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
     // A scrape wrote to the groups' log.
     prometheus.finds("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
+    let mut recording = Recording::default();
+    operator.status_says("all well").await?;
+    recording.stage(&operator, &[]).await?;
     operator.node(2).kill()?;
     operator.run("produce orders --file records").await?;
     operator.run("consume orders --from beginning --count 1").await?;
@@ -139,6 +192,15 @@ async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
         fs::write(&page, get(operator.node(broker).admin(), "/metrics", 200).await?)?;
         passes(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(page)?))?;
     }
+    recording
+        .stage(
+            &operator,
+            &["BrokerDown", "PartitionsOffline", "PartitionsBelowMinimum", "PartitionsUnderReplicated"],
+        )
+        .await?;
     operator.node(3).kill()?;
-    prometheus.finds(r#"ALERTS{alertname="QuireNoController"}"#).await
+    prometheus.finds(r#"ALERTS{alertname="QuireNoController"}"#).await?;
+    prometheus.finds("quire_ready == 0").await?;
+    recording.stage(&operator, &["NoController", "BrokerNotReady"]).await?;
+    recording.test_rules(operator.folder.path().join("recorded.yml"))
 }

@@ -300,3 +300,33 @@ async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
     introduce(&caller, &called, 1);
     assert_eq!(called_as(&caller).await, Ok(3));
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
+    // The wildcard of the loopback device alone.
+    let sockets = crate::net::sockets::Sockets::new(|address| {
+        let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::DGRAM, None)?;
+        socket.bind_device(Some(b"lo"))?;
+        socket.set_only_v6(false)?;
+        socket.bind(&address.into())?;
+        quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket.into())
+    });
+    if let Some(Err(error)) = sockets.bind("[::1]:0".parse().expect("an address")) {
+        return println!("skipped: a_broker_on_the_ipv6_wildcard_reaches_both_families ({error})");
+    }
+    let cluster = Cluster::new();
+    let open = |broker, listen: &str, sockets| {
+        let options = cluster.options(broker, &cluster.identity(&broker_subject(BrokerId(broker), &[])));
+        Peers::open(PeersOptions { listen: listen.parse().expect("an address"), sockets, ..options })
+            .expect("it opens")
+    };
+    let caller = open(9, "[::]:0", sockets);
+    for (broker, listen) in [(1, "127.0.0.1:0"), (2, "[::1]:0")] {
+        let called = open(broker, listen, Default::default());
+        called.serve(Arc::new(Echo::default()));
+        introduce(&caller, &called, broker);
+        caller.call(BrokerId(broker), heartbeat(), PATIENCE).await.expect(listen);
+        caller.open_stream(BrokerId(broker), StreamKind::Replicate, 0).await.expect(listen);
+    }
+}

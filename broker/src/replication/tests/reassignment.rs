@@ -2,6 +2,7 @@
 //! files, and with nothing else.
 
 use quire_engine::controller::Reassign;
+use quire_storage::disk::Operation;
 
 use super::*;
 use crate::shard::PartitionState;
@@ -85,6 +86,29 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
         cluster.start_broker(id).await;
         assert_eq!(cluster.brokers[&id].shards.partitions().suspects(), []);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_removal_of_a_moved_replica_is_tried_again() {
+    let cluster = Cluster::maintained_every(Duration::from_secs(3600), Duration::from_millis(100)).await;
+    let topic = cluster.spread().await;
+    let before = cluster.replicas(partition(topic, 0));
+    // A directory in a log cannot be removed as a file.
+    let (disk, in_the_way) =
+        (&cluster.disks[&before[1]], PathBuf::from(format!("/data/topics/{topic}/0/in-the-way")));
+    disk.create_dir_all(&in_the_way).expect("there is room");
+    disk.take_trace();
+    cluster.reassign(partition(topic, 0), &[before[0], third(&before)]);
+    let removal = Operation::Remove(in_the_way.clone());
+    cluster
+        .until("the removal fails", |_| {
+            disk.take_trace().iter().any(|it| it.operation == removal && !it.succeeded)
+        })
+        .await;
+    disk.remove_dir(&in_the_way).expect("it is empty");
+    cluster
+        .until("its files are gone", |it| !it.directories(before[1], topic).contains(&"0".to_owned()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
