@@ -91,7 +91,6 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
         }
     };
     tracing::debug!(%address, login.principal, "client connected");
-    quire_quic::fit_send_window(&connection);
     let _alive = context.connections.enter();
     let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip());
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
@@ -219,6 +218,8 @@ async fn dispatch(
     if session.caller.context.stopping.is_requested() {
         return Err(RequestError::shutting_down());
     }
+    // Not before hello: until then the only round trip that the broker has measured is the handshake.
+    quire_quic::fit_send_window(&session.connection);
     match kind {
         StreamKind::Produce => match read_produce_header(recv, version).await? {
             Some(header) => Box::pin(produce::serve(&session.caller, header, send, recv)).await,
