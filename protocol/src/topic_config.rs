@@ -287,7 +287,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "sync",
-        doc: "always: acknowledged means on disk. interval: faster, a power loss takes up to sync.interval.ms with it.",
+        doc: "always: acknowledged means on disk. interval: faster, a power loss takes up to sync.interval.ms with it, and more if producers outrun the disk.",
         set: |c, v| {
             c.sync = match v {
                 "always" => Sync::Always,

@@ -1,6 +1,7 @@
 //! Whose turn it is to be compacted: one log of a shard at a time, since the keys of each take memory.
 //!
-//! A round looks at every log of the shard once, and begins at the retention's pace. Most have nothing to be done.
+//! A round looks at every log of the shard once, and begins at the retention's pace. Most have nothing to be done. Merges take long and
+//! are never urgent, so a round has at most one, and logs take turns for it.
 
 use std::collections::VecDeque;
 
@@ -16,6 +17,8 @@ pub(super) struct Compacting {
     current: Option<TopicPartition>,
     /// Those whose turn comes in this round.
     waiting: VecDeque<TopicPartition>,
+    /// The log that was merged in this round.
+    merged: Option<TopicPartition>,
 }
 
 impl Compacting {
@@ -23,6 +26,10 @@ impl Compacting {
     pub(super) fn begin_round(&mut self, partitions: impl Iterator<Item = TopicPartition>) {
         if self.waiting.is_empty() {
             self.waiting.extend(partitions);
+            let merged = self.merged.take();
+            if let Some(at) = self.waiting.iter().position(|id| Some(*id) == merged) {
+                self.waiting.rotate_left(at + 1);
+            }
         }
     }
 }
@@ -39,9 +46,12 @@ impl Shard {
             self.compacting.current = None;
         }
         while let Some(id) = self.compacting.waiting.pop_front() {
-            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
-                && partition.compact(now)
-            {
+            let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id) else { continue };
+            let is_merge = !partition.shared().config().cleanup.compacts();
+            if !(is_merge && self.compacting.merged.is_some()) && partition.compact(now) {
+                if is_merge {
+                    self.compacting.merged = Some(id);
+                }
                 self.compacting.current = Some(id);
                 self.touch(id);
                 return;

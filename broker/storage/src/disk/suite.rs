@@ -47,6 +47,7 @@ fn bytes_are_read_as_written_and_holes_as_zeros() {
         file.allocate(3000).expect("room");
         file.allocate(10).expect("already there");
         assert_eq!(file.len().expect("a length"), 3000);
+        file.write_back(1001..1005).expect("a range need not be aligned");
         file.sync_data().expect("synced");
         let bytes = content(disk, &dir.join("f"));
         assert_eq!((&bytes[1000..1010], bytes.len()), (b"de--rted\0\0".as_slice(), 3000));

@@ -55,6 +55,8 @@ pub(super) struct Compacting {
     is_cancelled: bool,
     /// It is due, as it was decided then.
     wanted: Option<Wanted>,
+    /// Whether the copy that was decided last is a merge.
+    pub(super) is_merge: bool,
     /// Listed no more, and still there.
     replaced: Vec<SegmentName>,
     /// When the last one was decided.
@@ -149,6 +151,7 @@ impl Log {
     /// A copy is due of segments among the first `count`.
     fn want(&mut self, wanted: Wanted, count: usize, now: Timestamp) {
         self.compacting.wanted = Some(wanted);
+        self.compacting.is_merge = matches!(wanted, Wanted::Merge(_));
         self.compacting.decided_at = now;
         self.compacting.put_off_until = None;
         let last = self.manifest.segments[count - 1].sealed;

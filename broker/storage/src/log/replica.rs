@@ -140,6 +140,10 @@ impl Log {
     /// The same at somebody's request. A log that is copied to others begins with a whole frame: `to` is where one does.
     pub fn delete_before(&mut self, to: Offset) {
         if to > self.start_offset() {
+            // A merge may take longer than the request waits, and can start again later.
+            if self.compacting.is_merge {
+                self.cancel_compaction();
+            }
             self.retain_from(to, RetentionReason::Request);
         }
     }

@@ -615,8 +615,10 @@ impl Log {
                 self.manifest = manifest;
                 self.compaction_listed(replaced);
                 self.upkeep.is_cut_unstored = false;
-                // Segments end elsewhere now: retention chooses again.
-                self.upkeep.retain_from.take_if(|_| self.upkeep.is_segment_end);
+                // If no segment ends there any more, retention chooses again.
+                let is_boundary =
+                    |offset| self.manifest.segments.iter().any(|entry| entry.name.base_offset == offset);
+                self.upkeep.retain_from.take_if(|from| self.upkeep.is_segment_end && !is_boundary(*from));
             }
             UpkeepDone::Marked { manifest } => {
                 self.manifest = manifest;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk};
-use quire_storage::{MergeSettings, RetentionClocks, Scrub};
+use quire_storage::{JobKind, MergeSettings, RetentionClocks, Scrub};
 
 use crate::harness::{DIR, Harness, NO_SYNC, new_batch, options};
 
@@ -134,4 +134,32 @@ fn a_merge_waits_for_room_and_copies_no_damage() {
     harness.settle(NO_SYNC);
     assert!(harness.log.take_damage().is_some());
     assert_eq!(log_files(&harness), files);
+}
+
+/// Ten segments, of which the first four are being merged.
+fn merging() -> Harness {
+    let mut harness = filled(1, 10);
+    harness.log.merge(harness.now, &EAGER);
+    while harness.out.first().is_none_or(|job| job.kind() != JobKind::Compact) {
+        harness.finish();
+        harness.out.push(harness.log.next_job(NO_SYNC).expect("a merge is due"));
+    }
+    harness
+}
+
+#[test]
+fn retention_that_was_decided_during_a_merge_follows_it() {
+    let mut harness = merging();
+    harness.log.retain(harness.now, Some(Duration::from_millis(30)), None);
+    harness.settle(NO_SYNC);
+    assert_eq!(harness.log.start_offset(), Offset(6));
+}
+
+#[test]
+fn a_trim_cancels_a_merge() {
+    let mut harness = merging();
+    harness.log.delete_before(Offset(1));
+    harness.settle(NO_SYNC);
+    assert_eq!((harness.log.start_offset(), log_files(&harness).len()), (Offset(1), 9));
+    harness.check();
 }

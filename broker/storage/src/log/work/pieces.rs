@@ -11,8 +11,10 @@ use std::sync::Arc;
 use crate::jobs::{Job, SyncWork};
 use crate::log::Log;
 
-/// Most of one log that another sync waits behind (bytes).
+/// How much of one log another sync waits behind while the disk keeps up (bytes).
 const PIECE_BYTES: u64 = 4 * 1024 * 1024;
+/// Each piece costs a flush. Pieces grow with the backlog, so that a disk with slow flushes still reaches its full bandwidth.
+const PIECES_MAX: u64 = 64;
 
 impl Log {
     /// The next piece of the oldest unsynced segment, or the sync that completes a sealed one. `None` if an ordinary sync does the rest.
@@ -26,7 +28,7 @@ impl Log {
         };
         let start = if self.durable.segment_serial == end.segment_serial { self.durable.position } else { 0 };
         let from = start + self.flush.written_back.unwrap_or(0);
-        let to = from + PIECE_BYTES;
+        let to = from + PIECE_BYTES.max(self.flush.unsynced_bytes / PIECES_MAX);
         let (job, written_back) = if to < end.position {
             (Job::write_back(self.place(), file, from..to), to - start)
         } else if end.next_offset < self.tail.next_offset {
