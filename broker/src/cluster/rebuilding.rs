@@ -120,7 +120,9 @@ fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica>
 
 fn lacking(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Replica, u64)> {
     let bytes = |copy: Replica| usage.bytes(copy.0).saturating_sub(sizes.get(&copy).copied().unwrap_or(0));
-    copies.into_iter().map(|copy| (copy, bytes(copy))).collect()
+    // Each replica compacts by itself, so a copy may be the largest while it is behind. Its size then says nothing about progress.
+    let is_largest = |copy: &Replica| bytes(*copy) == 0 && usage.bytes(copy.0) > 0;
+    copies.into_iter().filter(|copy| !is_largest(copy)).map(|copy| (copy, bytes(copy))).collect()
 }
 
 fn describe_stall(image: &Image, stalled: &[Replica], patience: Duration) -> Option<Finding> {

@@ -46,6 +46,6 @@ pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::check(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;
-    tokio::time::sleep(SPREAD_TIME + caller.context.config.cluster.session.min(10 * SPREAD_TIME)).await;
+    tokio::time::sleep(SPREAD_TIME + caller.context.config.session().min(10 * SPREAD_TIME)).await;
     Ok(())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metrics::Counter;
@@ -25,6 +25,8 @@ use crate::threads;
 /// Copies that wait to be read: their bytes, and their number.
 const COPIED_BYTES_MAX: usize = 2 * limits::BATCH_BYTES_MAX;
 const COPIES_MAX: usize = 4096;
+/// A copy that waited longer is skipped: small batches may take long to decompress.
+const COPY_AGE_MAX: Duration = Duration::from_secs(2);
 /// A longer `tracestate` is left out.
 const STATE_BYTES_MAX: usize = 512;
 
@@ -46,6 +48,7 @@ pub(crate) struct AppendTrace {
 struct Copied {
     header: BatchHeader,
     bytes: Bytes,
+    made_at: Instant,
     joint: Arc<Joint>,
     _memory: OwnedSemaphorePermit,
 }
@@ -88,8 +91,13 @@ impl Tracer {
             reports,
         )?;
         let (queue, (copies, mut waiting)) = (exporter.queue.clone(), mpsc::channel::<Copied>(COPIES_MAX));
+        let skipped = metrics.trace_batches_skipped.clone();
         let reader = threads::spawn("traces".to_owned(), move || {
             while let Some(copy) = waiting.blocking_recv() {
+                if copy.made_at.elapsed() > COPY_AGE_MAX {
+                    skipped.increment(1);
+                    continue;
+                }
                 copy.joint.parents.get_or_init(|| copy.parents(&queue, &dropped));
             }
         });
@@ -115,6 +123,7 @@ impl Tracer {
         place.send(Copied {
             header,
             bytes: Bytes::copy_from_slice(batch),
+            made_at: Instant::now(),
             joint: Arc::clone(&joint),
             _memory: memory,
         });
