@@ -253,6 +253,10 @@ fn every_command_of_the_readme_works() -> Result<()> {
 
 #[test]
 fn every_command_of_the_tour_works() -> Result<()> {
+    // It runs benchmarks.
+    if quire_tests::chaos::is_left_out("every_command_of_the_tour_works") {
+        return Ok(());
+    }
     every_command_works("tools/README.md")
 }
 

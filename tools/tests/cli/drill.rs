@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, is_left_out, path, text};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -38,6 +38,9 @@ fn folders(home: &Home) -> Vec<PathBuf> {
 
 #[test]
 fn a_broker_that_is_killed_loses_nothing_that_it_acknowledged() {
+    if is_left_out() {
+        return;
+    }
     let home = Home::new();
     let kept = home.path().join("kept");
     let args = ["drill", "--duration", "6s", "--rate", "500", "--seed", "7", "--json", "--keep", path(&kept)];
@@ -75,6 +78,9 @@ fn a_broker_alone_is_drilled_too() {
 
 #[test]
 fn a_running_cluster_is_put_under_load_and_left_alone() {
+    if is_left_out() {
+        return;
+    }
     let dev = Dev::start();
     let args = ["drill", "--cluster", "--duration", "4s", "--rate", "200", "--json"];
     let report = dev.home.json(&args).remove(0);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::cluster::{Three, address, data, example};
-use crate::support::{Home, Running, path, text};
+use crate::support::{Home, Running, is_left_out, path, text};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -45,6 +45,9 @@ fn lines(count: u32) -> String {
 
 #[test]
 fn one_machine_of_three_is_left_and_becomes_the_cluster() {
+    if is_left_out() {
+        return;
+    }
     let places = [1, 2, 3, 4].map(Place::new);
     let Three { home, mut brokers } =
         Three::start_by(|home, broker, flags| places[broker as usize - 1].start(home, flags));

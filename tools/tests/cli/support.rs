@@ -255,3 +255,12 @@ pub fn sample() -> PathBuf {
 pub fn path(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }
+
+/// Whether a trial that loads or kills a cluster is left to the gate, which sets `QUIRE_CHAOS`.
+pub fn is_left_out() -> bool {
+    let is_left_out = std::env::var_os("QUIRE_CHAOS").is_none();
+    if is_left_out {
+        println!("skipped: QUIRE_CHAOS is not set");
+    }
+    is_left_out
+}
