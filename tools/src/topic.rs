@@ -125,7 +125,7 @@ pub struct ReassignArgs {
 pub struct ElectArgs {
     /// The topic's name
     topic: String,
-    /// Acknowledged records are lost: have any broker lead this partition, which has no leader
+    /// Acknowledged records are lost: have any broker lead this partition, which has no leader, or one that no replica can confirm
     #[arg(long, value_name = "PARTITION")]
     unclean: Option<u32>,
     /// Do not ask (there is no question without a terminal)

@@ -42,6 +42,8 @@ pub enum Mutant {
     OneProcess,
     /// A follower does not cut what it knows to be committed for a leader that lacks it.
     KeepCommitted,
+    /// A leader that was elected while no replica was in sync is confirmed by a replica with a log of its own.
+    WitnessFirst,
     /// A broker that cannot write records hands its leaderships to other brokers.
     RelievedOfLeading,
     /// Records are not deleted for their age while the wall clock may be wrong, nor before the broker has had them for so long.
@@ -117,6 +119,7 @@ impl Mutant {
         Mutant::RememberedEpoch,
         Mutant::OneProcess,
         Mutant::KeepCommitted,
+        Mutant::WitnessFirst,
         Mutant::RelievedOfLeading,
         Mutant::TrustedClock,
         Mutant::StampedAfterJump,

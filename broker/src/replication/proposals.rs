@@ -91,9 +91,7 @@ pub(super) async fn distrust_leader(
 /// Whether it has to be told again.
 async fn tell_distrust(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
     let image = metadata.image();
-    let is_counted = image
-        .partition(partition)
-        .is_some_and(|known| known.in_sync.contains(&broker) || known.eligible.contains(&broker));
+    let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(broker));
     let Some(epoch) = image.broker(broker).map(|known| known.epoch).filter(|_| is_counted) else {
         return false;
     };

@@ -20,10 +20,12 @@ pub struct Assignment {
     pub is_current: bool,
     /// The replicas.
     pub membership: Membership,
-    /// Whether the metadata counts on the broker's replica: it is in sync, or eligible to lead.
+    /// Whether the metadata counts on the broker's replica: it is in sync, eligible to lead, or a witness.
     pub is_counted: bool,
     /// The last leadership that began without a replica that held everything committed.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The witnesses that the broker's replica waits for, if all of them are down.
+    pub absent_witnesses: Vec<BrokerId>,
 }
 
 impl Assignment {
@@ -37,6 +39,7 @@ impl Assignment {
             membership: Membership::alone(broker, 1),
             is_counted: true,
             unclean_epoch: None,
+            absent_witnesses: Vec::new(),
         }
     }
 
@@ -50,12 +53,14 @@ impl Assignment {
     ) -> Assignment {
         let replica = |id: &BrokerId| {
             let known = image.broker(*id)?;
-            let is_eligible = known.state != BrokerState::Fenced;
+            let is_eligible = known.state != BrokerState::Fenced && !partition.awaits_witness(*id);
             Some((*id, Replica { broker_epoch: known.epoch, is_eligible }))
         };
         let replicas: BTreeMap<_, _> = partition.replicas.iter().filter_map(replica).collect();
         let own = replicas.get(&broker).map(|replica| replica.broker_epoch);
         let is_current = own.is_some() && own == registration;
+        let is_stuck =
+            partition.awaits_witness(broker) && !partition.witnesses.iter().any(|id| image.is_active(*id));
         Assignment {
             leader: partition.leader.filter(|_| is_current),
             leader_epoch: partition.leader_epoch,
@@ -66,8 +71,9 @@ impl Assignment {
                 replicas,
                 in_sync: partition.in_sync.iter().copied().collect::<BTreeSet<_>>(),
             },
-            is_counted: partition.in_sync.contains(&broker) || partition.eligible.contains(&broker),
+            is_counted: partition.counts_on(broker),
             unclean_epoch: partition.unclean_epoch,
+            absent_witnesses: if is_stuck { partition.witnesses.clone() } else { Vec::new() },
         }
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Following {
     restarts_at: Option<Offset>,
     /// It was said that the leader lacks what was committed.
     has_told_lack: bool,
+    /// It was logged that the replica waits for witnesses that are down.
+    has_logged_wait: bool,
 }
 
 impl Following {
@@ -90,7 +92,9 @@ impl Following {
             report: None,
             restarts_at: None,
             has_told_lack: false,
+            has_logged_wait: false,
         };
+        following.log_wait(core, assignment);
         following.act(core);
         following
     }
@@ -123,6 +127,7 @@ impl Following {
     pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
+        self.log_wait(core, assignment);
         if is_counted && core.is_lacking() {
             // Taken on the word of a leader that did not know yet.
             core.wanted.push(Wanted::Distrust);
@@ -452,6 +457,19 @@ impl Following {
                 self.leave(core);
             }
         }
+    }
+
+    fn log_wait(&mut self, core: &Core, assignment: &Assignment) {
+        if assignment.absent_witnesses.is_empty() || std::mem::replace(&mut self.has_logged_wait, true) {
+            return;
+        }
+        let (topic, partition) = (core.shared.topic_name(), core.shared.id.partition);
+        let brokers = Vec::from_iter(assignment.absent_witnesses.iter().map(|id| id.0));
+        tracing::error!(
+            topic, %partition, leader = %self.leader, ?brokers,
+            "this replica cannot be in sync until one of these brokers confirms that the leader has all committed records. \
+             Start one of them, or accept the leader's log: quire topic elect {topic} --unclean {partition}"
+        );
     }
 
     fn leader_lacks(&mut self, core: &mut Core, from: Offset) {

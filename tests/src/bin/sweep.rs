@@ -2,7 +2,7 @@
 //!
 //! `sweep FROM COUNT` runs seeds in order, prints a line for each that fails, and what all covered; `sweep SEED` runs one and prints
 //! how its trace ends; `sweep mutants [RULE]...` leaves out each rule of the machines in turn, or those that are named, and prints
-//! how many seeds it takes to notice.
+//! how many seeds it takes to notice. `sweep copies FROM COUNT` runs only seeds that may put a disk back unnoticed.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -23,11 +23,14 @@ fn main() -> ExitCode {
     }
     let numbers: Vec<u64> = std::env::args().skip(1).filter_map(|word| parse(&word)).collect();
     match numbers[..] {
-        [from, count] => sweep(from, count),
+        [from, count] if std::env::args().nth(1).as_deref() == Some("copies") => {
+            sweep(from, count, |seed| Options::of(*seed).may_hide_a_copy())
+        }
+        [from, count] => sweep(from, count, |_| true),
         [seed] => one(seed),
         _ => {
             eprintln!(
-                "usage: sweep FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep mutants [RULE]..."
+                "usage: sweep [copies] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep mutants [RULE]..."
             );
             ExitCode::from(2)
         }
@@ -77,11 +80,11 @@ fn mutants(names: &[String]) -> ExitCode {
     code
 }
 
-/// Runs every seed, and prints a line for each that fails.
-fn sweep(from: u64, count: u64) -> ExitCode {
+/// Runs so many of the wanted seeds, and prints a line for each that fails.
+fn sweep(from: u64, count: u64, is_wanted: fn(&u64) -> bool) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let (mut sum, mut failed) = (Coverage::default(), 0);
-    for seed in from..from.saturating_add(count) {
+    for (done, seed) in (1..=count).zip((from..=u64::MAX).filter(is_wanted)) {
         match outcome(seed) {
             Ok(coverage) => sum.add(&coverage),
             Err(what) => {
@@ -89,8 +92,8 @@ fn sweep(from: u64, count: u64) -> ExitCode {
                 failed += 1;
             }
         }
-        if (seed - from + 1).is_multiple_of(100) {
-            println!("{} seeds, {failed} failed", seed - from + 1);
+        if done.is_multiple_of(100) {
+            println!("{done} seeds, {failed} failed");
         }
     }
     println!("{count} seeds from {from:#x}: {failed} failed\n{sum:?}");

@@ -148,7 +148,16 @@ pub struct Broker {
     /// The last registration that its disk keeps.
     pub remembered: u64,
     /// Partitions whose log lacks committed records since its disk was put back, which only their other replicas can notice.
-    pub unnoticed: BTreeSet<TopicPartition>,
+    pub unnoticed: BTreeMap<TopicPartition, Evidence>,
+}
+
+/// What shows that a log was put back.
+#[derive(Debug)]
+pub struct Evidence {
+    /// The other replicas, as long as their logs are intact.
+    pub replicas: Vec<BrokerId>,
+    /// Each of their disks says that the partition is committed this far.
+    pub committed: Offset,
 }
 
 /// A broker's disk as it was at some time.
@@ -157,7 +166,7 @@ pub struct Copy {
     disk: SimDisk,
     stored: Index,
     /// Where the logs ended; `None` if the broker did not run.
-    pub ends: Option<BTreeMap<TopicPartition, Offset>>,
+    pub ends: Option<BTreeMap<TopicPartition, Progress>>,
     /// The last registration that it keeps.
     pub remembered: u64,
 }
@@ -285,7 +294,7 @@ impl Broker {
             left: BTreeMap::new(),
             stored: 0,
             remembered: 0,
-            unnoticed: BTreeSet::new(),
+            unnoticed: BTreeMap::new(),
         }
     }
 
@@ -301,7 +310,7 @@ impl Broker {
             Some(running) => (running.applied, running.remembered),
             None => (self.stored, self.remembered),
         };
-        let end = |held: &TopicPartition, running: &Running| Some((*held, running.ends(*held)?.log_end));
+        let end = |held: &TopicPartition, running: &Running| Some((*held, running.ends(*held)?));
         let ends = |running: &Running| running.held.keys().filter_map(|held| end(held, running)).collect();
         Copy { disk: self.disk.fork(seed), stored, ends: self.running.as_ref().map(ends), remembered }
     }
@@ -622,9 +631,7 @@ impl Running {
         }
         let image = Arc::clone(self.image());
         for partition in std::mem::take(&mut self.distrusted) {
-            let is_counted = image
-                .partition(partition)
-                .is_some_and(|known| known.in_sync.contains(&self.id) || known.eligible.contains(&self.id));
+            let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(self.id));
             let Some(epoch) = image.broker(self.id).map(|known| known.epoch).filter(|_| is_counted) else {
                 continue;
             };

@@ -71,6 +71,8 @@ pub enum Violation {
     Metadata { what: String },
     /// A second process took the place of one that was alive.
     Ousted { broker: BrokerId },
+    /// No defect, but the end of the run: a log was put back, and further faults destroyed all evidence of that.
+    BeyondPromise,
     /// The faults are over, and it does not work.
     NotHealed { what: String },
 }
@@ -184,10 +186,16 @@ impl Invariants {
         self.partitions.get(&partition).map_or(0, |truth| truth.exposed)
     }
 
-    /// Up to where the last frame of a broker's log says that the log is committed: this much the broker knows after a crash.
-    pub fn knows_committed(&self, partition: TopicPartition, broker: BrokerId) -> Offset {
+    /// Up to where the last synced frame of a broker's log says that the log is committed: this much survives a power loss.
+    pub fn knows_committed(
+        &self,
+        partition: TopicPartition,
+        broker: BrokerId,
+        durable_end: Offset,
+    ) -> Offset {
         let log = self.partitions.get(&partition).and_then(|truth| truth.logs.get(&broker));
-        log.and_then(|log| log.frames.last()).map_or(Offset::ZERO, |frame| frame.committed)
+        let last = log.and_then(|log| log.frames.iter().rfind(|frame| frame.end <= durable_end));
+        last.map_or(Offset::ZERO, |frame| frame.committed)
     }
 
     /// Whether nothing of it is acknowledged that is not synced.

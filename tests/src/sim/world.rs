@@ -96,6 +96,16 @@ impl Options {
         let troubles = troubles::draw(seed, brokers, damaged);
         Options { seed, brokers, clients, topics, fault_every, damaged, groups, troubles }
     }
+
+    /// Whether a disk may be put back so that only other replicas can notice.
+    pub fn may_hide_a_copy(&self) -> bool {
+        let is_safe = |topic: &BTreeMap<String, String>| {
+            topic["min.insync.replicas"] != "1" && !topic.contains_key("sync")
+        };
+        self.troubles.iter().any(|trouble| matches!(trouble, Trouble::PutBack(_)))
+            && self.damaged.is_none()
+            && self.topics.iter().all(is_safe)
+    }
 }
 
 /// Settings that a topic may have here: small segments, so that they are rolled and deleted.
@@ -144,6 +154,8 @@ pub struct Coverage {
     pub put_back: u64,
     /// Those of them that only other replicas could notice.
     pub put_back_unnoticed: u64,
+    /// Runs that ended early, because further faults left no replica that could notice.
+    pub beyond_promise: u64,
     /// Starts with a copy of a broker's disk.
     pub second_processes: u64,
     /// Brokers that stopped in order.
@@ -208,7 +220,7 @@ impl Coverage {
     /// Adds another run's.
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
-            power_losses, wipes, put_back, put_back_unnoticed, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, cuts, in_sync_changes, controller_elections, snapshots,
+            power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
             clock_jumps, truncations, ended_offline);
@@ -523,6 +535,10 @@ impl World {
     /// A failed assertion of the product is a failure like a violated invariant.
     fn run_catching(&mut self) -> Result<(), String> {
         match panic::catch_unwind(AssertUnwindSafe(|| self.run_through())) {
+            Ok(Err(Violation::BeyondPromise)) => {
+                self.coverage.beyond_promise = 1;
+                Ok(())
+            }
             Ok(ran) => ran.map_err(|violation| violation.to_string()),
             Err(panic) => {
                 let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
@@ -705,26 +721,8 @@ impl World {
 
     /// Whoever may be elected has everything that was ever committed, on its disk.
     fn check_members(&mut self) -> Result<(), Violation> {
+        self.follow_unnoticed()?;
         let image = self.metadata.0.image();
-        for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
-            let ends = |partition| broker.running.as_ref().and_then(|running| running.ends(partition));
-            let lacks = |partition| {
-                let exposed = self.invariants.exposed(partition);
-                ends(partition).is_none_or(|ends| ends.durable_end.0 < exposed)
-            };
-            // Once it is committed that the broker is suspect, it still leads until it hears that.
-            let leads = |partition| {
-                let handle = broker.running.as_ref().and_then(|running| running.partition(partition));
-                handle.is_some_and(|handle| handle.standing().is_leading)
-            };
-            broker.unnoticed.retain(|partition| {
-                let may_lead = image.partition(*partition).is_some_and(|known| {
-                    let may_lead = known.in_sync.contains(id) || known.eligible.contains(id);
-                    may_lead && (known.leader == Some(*id) || lacks(*partition))
-                });
-                may_lead || leads(*partition)
-            });
-        }
         for topic in image.topics() {
             for known in &topic.partitions {
                 let partition = TopicPartition { topic: topic.id, partition: known.index };
@@ -745,7 +743,7 @@ impl World {
                     };
                     if end.0 < exposed
                         && broker.running.as_ref().is_none_or(is_trusted)
-                        && !broker.unnoticed.contains(&partition)
+                        && !broker.unnoticed.contains_key(&partition)
                     {
                         return Err(Violation::Lacks { broker: *id, partition, end, exposed });
                     }

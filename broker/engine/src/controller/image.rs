@@ -160,6 +160,10 @@ pub struct Partition {
     /// The last leadership that began without a replica that held everything committed: what was committed before it is void
     /// where that leader does not have it.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The replicas that can confirm a leader that was elected while none was in sync. That leader may run on an older copy of its
+    /// data directory, which only a replica with an intact log of its own can notice. No other replica joins the in-sync replicas
+    /// before one of these has; then the list is empty.
+    pub witnesses: Vec<BrokerId>,
 }
 
 /// A topic that was deleted and that some broker may still hold.
@@ -298,6 +302,16 @@ impl Partition {
     /// The replicas it has once a reassignment under way is done.
     pub fn target(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.replicas.iter().copied().filter(|id| !self.removing.contains(id))
+    }
+
+    /// Whether the metadata relies on this replica's log: it is in sync, eligible to lead, or a witness.
+    pub fn counts_on(&self, broker: BrokerId) -> bool {
+        self.in_sync.contains(&broker) || self.eligible.contains(&broker) || self.witnesses.contains(&broker)
+    }
+
+    /// Whether this replica cannot be in sync before a witness is.
+    pub fn awaits_witness(&self, broker: BrokerId) -> bool {
+        !self.witnesses.is_empty() && !self.counts_on(broker)
     }
 
     /// Whether a reassignment is under way.

@@ -53,12 +53,16 @@ fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> R
     if !request.in_sync.iter().any(|(id, _)| *id == request.leader) {
         return refuse(request.leader, "it leads, and so has to be among them");
     }
+    let has_witness = request.in_sync.iter().any(|(id, _)| before.witnesses.contains(id));
     for (at, (id, epoch)) in request.in_sync.iter().enumerate() {
         if request.in_sync[..at].iter().any(|(earlier, _)| earlier == id) {
             return refuse(*id, "it is named twice");
         }
         if !before.replicas.contains(id) {
             return refuse(*id, "it holds no replica");
+        }
+        if before.awaits_witness(*id) && !has_witness {
+            return refuse(*id, "a replica with a log of its own must confirm the leader first");
         }
         if mutant::is_on(Mutant::BrokerEpochInProposal) {
             continue;

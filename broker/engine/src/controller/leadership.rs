@@ -60,6 +60,7 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
     let Partition { replicas, eligible, suspects, in_sync, .. } = &mut draft;
     eligible.retain(|id| !is_enough && replicas.contains(id));
     suspects.retain(|id| replicas.contains(id) && !in_sync.contains(id));
+    dismiss_witnesses(rules, &mut draft);
     if draft == *before {
         return None;
     }
@@ -99,10 +100,28 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
+        let others = partition.replicas.iter().copied().filter(|id| *id != leader);
+        partition.witnesses = others.filter(|id| !is_new(partition, *id)).collect();
     } else if rules.topic.config.is_unclean_election_enabled {
         return lead_uncleanly(rules.image, partition);
     }
     false
+}
+
+/// Whether a reassignment adds this replica, which may have no record yet.
+fn is_new(partition: &Partition, broker: BrokerId) -> bool {
+    partition.adding.contains(&broker) && !partition.eligible.contains(&broker)
+}
+
+/// Keeps the witnesses that are still needed, and whose logs are intact. None is needed where the leader commits alone, or where
+/// a loss is accepted.
+fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
+    let is_needed = partition.in_sync.len() == 1
+        && rules.min_in_sync() > 1
+        && !rules.topic.config.is_unclean_election_enabled
+        && !mutant::is_on(Mutant::WitnessFirst);
+    let Partition { witnesses, replicas, suspects, .. } = partition;
+    witnesses.retain(|id| is_needed && replicas.contains(id) && !suspects.contains(id));
 }
 
 /// Whoever is there leads, whatever it lacks; what others hold beyond that is void. A suspect only if nobody else is there, who
@@ -110,15 +129,23 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
 /// lead, and so the next one leads then. Whether anybody is.
 fn lead_uncleanly(image: &Image, partition: &mut Partition) -> bool {
     let suspects = &partition.suspects;
-    let trusted: Vec<_> = partition.replicas.iter().copied().filter(|id| !suspects.contains(id)).collect();
+    let mut trusted: Vec<_> =
+        partition.replicas.iter().copied().filter(|id| !suspects.contains(id)).collect();
+    trusted.sort_by_key(|id| is_new(partition, *id));
     let Some(leader) = first_of(image, &trusted).or_else(|| first_of(image, suspects)) else {
         return false;
     };
+    accept_loss(partition, leader);
+    true
+}
+
+/// The log of this replica is the partition from now on.
+fn accept_loss(partition: &mut Partition, leader: BrokerId) {
     partition.leader = Some(leader);
     partition.in_sync = vec![leader];
     partition.eligible.clear();
+    partition.witnesses.clear();
     partition.is_recovering = true;
-    true
 }
 
 /// In the order of the replicas; one that drains only if nobody else is left.
@@ -168,17 +195,20 @@ pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<B
     (is_able && partition.leader != Some(preferred)).then_some(preferred)
 }
 
-/// Decides that a partition without a leader gets one, whatever it lacks.
+/// Decides that a partition without a leader gets one, whatever it lacks; or that a leader whose witnesses are all down goes on
+/// without them.
 ///
 /// # Errors
-/// If it has a leader, or nobody is there.
+/// If it has any other leader, or no replica is alive.
 pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
-    if let Some(leader) = before.leader {
-        return Err(Refusal::HasLeader { partition: id, leader });
-    }
+    let is_stuck = !before.witnesses.is_empty() && first_of(image, &before.witnesses).is_none();
     let mut draft = Partition::clone(before);
-    lead_uncleanly(image, &mut draft);
+    match before.leader {
+        Some(leader) if is_stuck => accept_loss(&mut draft, leader),
+        Some(leader) => return Err(Refusal::HasLeader { partition: id, leader }),
+        None => _ = lead_uncleanly(image, &mut draft),
+    }
     let changed = settle(Rules::new(image, topic), before, draft);
     let changed = changed.ok_or(Refusal::NobodyToLead { partition: id })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };

@@ -98,6 +98,7 @@ impl<'a> Placement<'a> {
             is_recovering: false,
             suspects: Vec::new(),
             unclean_epoch: None,
+            witnesses: Vec::new(),
         })
     }
 

@@ -45,7 +45,11 @@ pub(super) fn complete(partition: &mut Partition) {
 fn grown(before: &Partition, target: &[BrokerId]) -> Partition {
     let has = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let removing: Vec<_> = before.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
+    // Once a replica is no longer listed as added, only this shows that it has not caught up.
+    let is_partial = |id: &&BrokerId| !before.counts_on(**id) && !before.suspects.contains(id);
+    let abandoned = before.adding.iter().filter(|id| !target.contains(id)).filter(is_partial);
     Partition {
+        suspects: before.suspects.iter().chain(abandoned).copied().collect(),
         adding: target.iter().copied().filter(|id| !has(id)).collect(),
         replicas: target.iter().chain(&removing).copied().collect(),
         removing,

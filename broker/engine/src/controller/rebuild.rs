@@ -61,7 +61,9 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut takers = takers(image, usage);
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
     let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
-    let copying = rebuilding.filter(|(_, it)| copying_to(image, it).next().is_some()).count();
+    // Nor do copies that wait for a witness, which may never return.
+    let is_copying = |it: &Partition| copying_to(image, it).any(|id| !it.awaits_witness(id));
+    let copying = rebuilding.filter(|(_, it)| is_copying(it)).count();
     let mut affected: Vec<_> =
         partitions(image).filter(|(_, it)| it.target().any(|id| lost.contains(&id))).collect();
     affected.sort_by_key(|(_, partition)| partition.in_sync.len());

@@ -513,6 +513,7 @@ impl Partition {
             removing_replicas: ids(&self.removing),
             is_recovering: self.is_recovering,
             suspect_replicas: ids(&self.suspects),
+            witness_replicas: ids(&self.witnesses),
             unclean_leader_epoch: self.unclean_epoch.map(|epoch| epoch.0),
         }
     }
@@ -534,6 +535,7 @@ impl Partition {
             is_recovering: stored.is_recovering,
             suspects: ids(stored.suspect_replicas),
             unclean_epoch: unclean.map(LeaderEpoch),
+            witnesses: ids(stored.witness_replicas),
         }
     }
 }

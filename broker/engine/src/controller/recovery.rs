@@ -134,6 +134,7 @@ fn lead(before: &Partition, survivor: BrokerId, is_complete: bool) -> Partition 
         is_recovering: !is_complete || before.is_recovering,
         suspects: Vec::new(),
         unclean_epoch: before.unclean_epoch,
+        witnesses: Vec::new(),
     };
     after.leader_epoch.0 = before.leader_epoch.0.saturating_add(SKIPPED);
     if !is_complete {

@@ -37,7 +37,7 @@ pub struct FollowerStart {
     pub high_watermark: Offset,
     /// How far the log is.
     pub ends: Progress,
-    /// Whether the metadata counts on this replica: it is in sync, or eligible to lead.
+    /// Whether the metadata counts on this replica: it is in sync, eligible to lead, or a witness.
     pub is_counted: bool,
     /// Whether what is in the log can not be trusted: it begins anew, once nobody counts on it.
     pub is_damaged: bool,

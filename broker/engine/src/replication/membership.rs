@@ -20,7 +20,7 @@ pub struct Membership {
 pub struct Replica {
     /// Counts the broker's registrations.
     pub broker_epoch: u64,
-    /// Whether it may be counted among the in-sync replicas: it is neither fenced nor about to leave.
+    /// Whether it may be counted among the in-sync replicas: it is not fenced, and does not wait for a witness.
     pub is_eligible: bool,
 }
 

@@ -145,7 +145,7 @@ pub enum FollowerInput {
     Reconfigured {
         /// When a batch counts as safe.
         sync: Sync,
-        /// Whether the metadata counts on this replica: it is in sync, or eligible to lead.
+        /// Whether the metadata counts on this replica: it is in sync, eligible to lead, or a witness.
         is_counted: bool,
         /// See [`super::FollowerStart::void_before`].
         void_before: LeaderEpoch,

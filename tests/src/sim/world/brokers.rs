@@ -156,7 +156,7 @@ impl World {
             }
             let standing = handle.standing();
             // One whose disk was put back unnoticed leads until a follower reports it.
-            let is_unnoticed = self.brokers[&id].unnoticed.contains(&partition);
+            let is_unnoticed = self.brokers[&id].unnoticed.contains_key(&partition);
             if standing.is_leading && standing.is_settled && !is_unnoticed {
                 let knows = handle.reader().high_watermark();
                 self.invariants.settled(id, partition, standing.leader_epoch, knows)?;
@@ -368,8 +368,6 @@ impl World {
         if let Request::ChangeInSync(change) = &request
             && !self.is_healing
             && self.dice.happens(80)
-            // Like every other fault: see `World::fault`.
-            && !self.is_copy_unnoticed()
         {
             let known = self.metadata.0.image().partition(change.partition).cloned();
             let is_new =

@@ -110,11 +110,6 @@ impl World {
         from: Attempted,
         request: Request,
     ) -> Result<(), Violation> {
-        // Asked before a broker was put back, and late: see `World::operate`.
-        let is_late_move = matches!((&from, &request), (Attempted::Operator(_), Request::Reassign(_)));
-        if is_late_move && self.is_copy_unnoticed() {
-            return Ok(());
-        }
         self.say(format_args!("controller {}: is asked {request:?} by {from:?}", at.0));
         let controller = self.controllers.get_mut(&at).expect("it exists");
         if let Request::RegisterBroker(starting) = &request

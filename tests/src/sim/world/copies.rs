@@ -1,17 +1,17 @@
 //! Copies of a broker's disk: it is put back to one, or one is tried out within reach of the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::{RegisterBroker, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::super::broker::Copy;
+use super::super::broker::{Copy, Evidence};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Attempted;
 use super::faults::Crash;
-use super::{Happening, World};
+use super::{Happening, World, node};
 
 impl World {
     /// A machine is copied while it runs, or not.
@@ -29,7 +29,7 @@ impl World {
             return;
         }
         let served = self.metadata.0.image().broker(id).map_or(0, |known| known.served_epoch);
-        let mut unnoticed = BTreeSet::new();
+        let mut unnoticed = BTreeMap::new();
         if copy.remembered >= served {
             let Some(lacks) = self.lacks_known_to_others(id, &copy).filter(|lacks| !lacks.is_empty()) else {
                 let delay = self.dice_of_copies.wait(Duration::from_millis(50), Duration::from_millis(500));
@@ -38,9 +38,15 @@ impl World {
             };
             unnoticed = lacks;
             let others: Vec<_> = self.brokers.keys().copied().filter(|other| *other != id).collect();
-            others.into_iter().for_each(|other| self.crash(other, Crash::Kill));
-            // The followers have to reach it before others that lack the records too.
-            self.heal_network();
+            // Often the only broker that reaches it has an empty disk.
+            let wiped =
+                self.dice_of_copies.pick(&others).copied().filter(|_| self.dice_of_copies.happens(500));
+            for other in others {
+                self.crash(other, if wiped == Some(other) { Crash::Wipe } else { Crash::Kill });
+                if wiped.is_some_and(|wiped| wiped != other) {
+                    self.network.cut(node(other), node(id));
+                }
+            }
             self.schedule.after(Duration::from_millis(1), Happening::Start(id));
             self.coverage.put_back_unnoticed += 1;
         }
@@ -52,32 +58,65 @@ impl World {
         self.coverage.put_back += 1;
     }
 
-    /// Whether a broker lacks committed records since its disk was put back, and no other replica has noticed that yet.
-    pub(super) fn is_copy_unnoticed(&self) -> bool {
-        self.brokers.values().any(|broker| !broker.unnoticed.is_empty())
+    /// Forgets the logs that were put back and can do no harm any more.
+    ///
+    /// # Errors
+    /// [`Violation::BeyondPromise`] if one of them leads, and the other replicas can no longer notice what it lacks.
+    pub(super) fn follow_unnoticed(&mut self) -> Result<(), Violation> {
+        let image = self.metadata.0.image();
+        let mut is_untraceable = false;
+        for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
+            let running = broker.running.as_ref();
+            broker.unnoticed.retain(|partition, evidence| {
+                // Once it is committed that the broker is suspect, it still leads until that reaches it.
+                let handle = running.and_then(|running| running.partition(*partition));
+                let leads = handle.is_some_and(|handle| handle.standing().is_leading);
+                let Some(known) = image.partition(*partition) else { return leads };
+                evidence.replicas.retain(|other| !known.suspects.contains(other));
+                let ends = running.and_then(|running| running.ends(*partition));
+                let lacks = ends.is_none_or(|ends| ends.durable_end.0 < self.invariants.exposed(*partition));
+                let is_leader = known.leader == Some(*id);
+                // With another replica in sync it has been confirmed, and is checked like every leader.
+                if leads && is_leader && known.in_sync.len() > 1 {
+                    return false;
+                }
+                let is_evident = !evidence.replicas.is_empty()
+                    && ends.is_none_or(|ends| ends.log_end < evidence.committed);
+                is_untraceable |= leads && is_leader && lacks && !is_evident;
+                leads || is_leader || lacks && (known.in_sync.contains(id) || known.eligible.contains(id))
+            });
+        }
+        if is_untraceable { Err(Violation::BeyondPromise) } else { Ok(()) }
     }
 
-    /// The partitions of which a copy of a broker's disk lacks committed records, if every other replica knows that they are
+    /// The partitions of which a copy of a broker's disk lacks committed records, if every other intact replica knows that they are
     /// committed. Otherwise two replicas can lose them without a trace.
-    fn lacks_known_to_others(&self, id: BrokerId, copy: &Copy) -> Option<BTreeSet<TopicPartition>> {
+    fn lacks_known_to_others(&self, id: BrokerId, copy: &Copy) -> Option<BTreeMap<TopicPartition, Evidence>> {
         // A broker with a damaged log is not killed, and so would not come back after this one.
         let ends = copy.ends.as_ref().filter(|_| self.options.damaged.is_none())?;
-        let mut lacks = BTreeSet::new();
+        let mut lacks = BTreeMap::new();
         for topic in self.metadata.0.image().topics() {
             for known in topic.partitions.iter().filter(|known| known.replicas.contains(&id)) {
                 let partition = TopicPartition { topic: topic.id, partition: known.index };
-                let end = ends.get(&partition).copied().unwrap_or_default();
-                if self.invariants.exposed(partition) <= end.0 {
+                let copied = ends.get(&partition).copied().unwrap_or_default();
+                if self.invariants.exposed(partition) <= copied.durable_end.0 {
                     continue;
                 }
-                let others: Vec<_> = known.replicas.iter().filter(|other| **other != id).collect();
-                let is_known = |other: &&BrokerId| self.invariants.knows_committed(partition, **other) > end;
+                let is_intact =
+                    |other: &BrokerId| !known.adding.contains(other) && !known.suspects.contains(other);
+                let replicas: Vec<_> =
+                    known.replicas.iter().copied().filter(|other| *other != id).filter(is_intact).collect();
+                let knows = |other: &BrokerId| {
+                    let ends = self.brokers[other].running.as_ref()?.ends(partition)?;
+                    Some(self.invariants.knows_committed(partition, *other, ends.durable_end))
+                };
+                let committed = replicas.iter().map(knows).min()??;
                 // With one replica in sync it acknowledges alone.
                 let is_safe = self.invariants.is_synced(partition) && topic.config.min_insync_replicas > 1;
-                if !is_safe || others.is_empty() || !others.iter().all(is_known) {
+                if !is_safe || committed <= copied.log_end {
                     return None;
                 }
-                lacks.insert(partition);
+                lacks.insert(partition, Evidence { replicas, committed });
             }
         }
         Some(lacks)

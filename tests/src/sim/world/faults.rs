@@ -28,11 +28,6 @@ impl World {
         if self.is_healing {
             return Ok(());
         }
-        if self.is_copy_unnoticed() {
-            // The other replicas are all that is left of some records until the broker that was put back is noticed.
-            self.schedule.after(self.options.fault_every, Happening::Fault);
-            return Ok(());
-        }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         let id = *self.dice.pick(&ids).expect("there are brokers");
         match self.dice.below(22) {

@@ -65,8 +65,7 @@ impl World {
                 self.create(topic, config);
             }
             Some(_) => {}
-            // A new replica would have of those records what a leader that lacks them has.
-            None if !self.is_healing && !self.is_copy_unnoticed() => self.change_something(),
+            None if !self.is_healing => self.change_something(),
             None => {}
         }
         let longest = if self.is_healing { 300 } else { 700 };

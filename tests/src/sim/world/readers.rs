@@ -145,7 +145,7 @@ impl World {
         let mut piece = Piece::Unavailable;
         self.tell(leader, |running, effects| piece = running.piece(ask, effects))?;
         if let Piece::Ends(..) = piece
-            && self.brokers[&leader].unnoticed.contains(&ask.partition)
+            && self.brokers[&leader].unnoticed.contains_key(&ask.partition)
         {
             // It was put back, and lacks what the consumer has read: that is noticed by another replica, or never.
             piece = Piece::Unavailable;

@@ -136,3 +136,56 @@ fn a_late_heartbeat_does_not_give_its_place_to_a_copy_with_the_same_address() {
     assert!(presence.refuse(at(2100), cluster.image(), &copy).is_some());
     assert!(presence.refuse(at(2300), cluster.image(), &copy).is_none());
 }
+
+/// All brokers stopped. Broker 2 is back and leads, perhaps from an older copy; broker 0 is back with an empty disk.
+fn with_unconfirmed_leader() -> (Cluster, TopicPartition) {
+    let (mut cluster, id) = Cluster::of_three("2");
+    (0..3).for_each(|broker| cluster.fence(broker));
+    cluster.start(2);
+    assert_eq!(cluster.partition(id).witnesses, ids(&[0, 1]));
+    let wiped = RegisterBroker { directory: [9; 16], ..cluster.registration(0) };
+    cluster.ask(Request::RegisterBroker(wiped));
+    cluster.unfence(0);
+    (cluster, id)
+}
+
+fn is_refused(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> bool {
+    let proposal = cluster.proposal(id, in_sync);
+    matches!(cluster.try_ask(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
+}
+
+/// An empty replica copied a leader that was put back. Together they committed other records at acknowledged offsets.
+#[test]
+fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
+    let (mut cluster, id) = with_unconfirmed_leader();
+    assert!(is_refused(&mut cluster, id, &[2, 0]));
+    cluster.start(3);
+    for replicas in [[2, 3, 0], [2, 1, 0]] {
+        cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&replicas)) }));
+        cluster.start(2);
+        assert!(is_refused(&mut cluster, id, &[2, 3]), "broker 3 is new in {}", cluster.show(id));
+    }
+    cluster.start(1);
+    let needless = cluster.try_ask(Request::ElectUnclean { partition: id });
+    assert!(matches!(needless, Err(Refusal::HasLeader { .. })), "{needless:?}");
+    cluster.change_in_sync(id, &[2, 1]);
+    cluster.fence(1);
+    cluster.change_in_sync(id, &[2, 0]);
+}
+
+#[test]
+fn an_unclean_election_ends_the_wait_for_witnesses_that_are_down() {
+    let (mut cluster, id) = with_unconfirmed_leader();
+    cluster.ask(Request::ElectUnclean { partition: id });
+    let after = cluster.partition(id);
+    assert_eq!((after.leader, after.unclean_epoch), (Some(BrokerId(2)), Some(after.leader_epoch)));
+    cluster.change_in_sync(id, &[2, 0]);
+}
+
+#[test]
+fn the_last_intact_replica_needs_no_witness() {
+    let (mut cluster, id) = with_unconfirmed_leader();
+    let damaged = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
+    cluster.ask(Request::RegisterBroker(damaged));
+    cluster.change_in_sync(id, &[2, 0]);
+}
