@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
     PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, Shared, SlowDisk,
-    Store, Task, Uplink, is_over,
+    Standing, Store, Task, Uplink, is_over,
 };
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
@@ -178,6 +178,20 @@ struct Held {
     handle: PartitionHandle,
     told: Assignment,
     config: Arc<TopicConfig>,
+    /// The replica when it was last checked.
+    seen: Option<Seen>,
+}
+
+/// Everything about a replica that the checks after a round depend on.
+#[derive(Debug, PartialEq)]
+struct Seen {
+    ends: Option<Progress>,
+    /// Log start, high watermark and end, as readers see them.
+    offsets: [Offset; 3],
+    standing: Standing,
+    is_suspect: bool,
+    registration: Option<u64>,
+    retention: Option<Duration>,
 }
 
 /// The follower's end of a replicate stream.
@@ -388,6 +402,7 @@ impl Broker {
 }
 
 fn prepare(disk: &SimDisk) {
+    disk.stop_tracing();
     disk.create_dir_all(Path::new(TOPICS)).expect("an empty disk has room");
     disk.sync_dir(Path::new("/data")).expect("it syncs");
     disk.sync_dir(Path::new("/")).expect("it syncs");
@@ -413,6 +428,33 @@ impl Running {
     /// The partitions whose logs are open, with their settings.
     pub fn partitions(&self) -> impl Iterator<Item = (&PartitionHandle, &TopicConfig)> {
         self.held.values().filter(|held| held.shared.is_open()).map(|held| (&held.handle, &*held.config))
+    }
+
+    /// Those of them that changed since the last call, with their retention.
+    pub fn take_changed(&mut self) -> Vec<(PartitionHandle, Option<Duration>)> {
+        let mut changed = Vec::new();
+        for (id, held) in self.held.iter_mut().filter(|(_, held)| held.shared.is_open()) {
+            let reader = held.handle.reader();
+            let seen = Some(Seen {
+                ends: self.shard.ends(*id),
+                offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
+                standing: held.handle.standing(),
+                is_suspect: held.shared.is_suspect(),
+                registration: self.registration,
+                retention: held.config.retention,
+            });
+            if held.seen != seen {
+                held.seen = seen;
+                changed.push((held.handle.clone(), held.config.retention));
+            }
+        }
+        changed
+    }
+
+    /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.
+    pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
+        let Seen { standing, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
+        (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
     }
 
     /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
@@ -506,7 +548,13 @@ impl Running {
                         let handle = PartitionHandle::of(Arc::clone(&shared));
                         self.held.insert(
                             id,
-                            Held { shared: Arc::clone(&shared), handle, told: assignment, config },
+                            Held {
+                                shared: Arc::clone(&shared),
+                                handle,
+                                told: assignment,
+                                config,
+                                seen: None,
+                            },
                         );
                         self.events.push(Event::Open(shared));
                     }

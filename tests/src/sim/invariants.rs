@@ -162,6 +162,10 @@ struct Truth {
 pub struct Invariants {
     partitions: BTreeMap<TopicPartition, Truth>,
     writes: BTreeMap<Value, Write>,
+    /// The writes without an answer, and since when they wait.
+    open: BTreeMap<Value, Time>,
+    /// The longest wait for an answer.
+    pub longest_wait: Duration,
     /// How often a log was cut at its end.
     truncations: u64,
     /// Blocks of producer ids that brokers were given, by where they begin: where they end.
@@ -209,7 +213,8 @@ impl Invariants {
     }
 
     /// A client took a value to be sent.
-    pub fn taken(&mut self, value: Value) {
+    pub fn taken(&mut self, now: Time, value: Value) {
+        self.open.insert(value, now);
         self.writes.insert(value, Write::Held);
     }
 
@@ -231,10 +236,15 @@ impl Invariants {
         }
     }
 
+    /// A write is acknowledged or given up.
+    pub fn answered(&mut self, now: Time, value: Value) {
+        let waited = self.open.remove(&value).map_or(Duration::ZERO, |since| now.since(since));
+        self.longest_wait = self.longest_wait.max(waited);
+    }
+
     /// Whether a write waits for its answer.
     pub fn has_open_writes(&self) -> bool {
-        let is_open = |write: &Write| matches!(write, Write::Held | Write::Sent);
-        self.writes.values().rev().any(is_open)
+        !self.open.is_empty()
     }
 
     /// A write was acknowledged to a producer whose sends to the partition are numbered by their values.
@@ -331,8 +341,15 @@ impl Invariants {
             let last = frames.last().expect("not empty");
             last.end <= end && (last.end <= start || agrees(handle, frames))
         };
+        // Most often the log has only grown, which the chain of the first new frame proves.
+        let last = log.frames.last().filter(|last| start <= last.end && last.end < end);
+        let grown = last.and_then(|last| {
+            let read = frames(broker, handle, last.end, end).ok()?;
+            let (header, batch) = read.first()?;
+            (header.chain_after(&last.chain, batch) == header.chain).then_some(read)
+        });
         let mut kept = log.frames.len();
-        while kept > 0 && !is_kept(&log.frames[..kept]) {
+        while grown.is_none() && kept > 0 && !is_kept(&log.frames[..kept]) {
             kept -= 1;
         }
         let cut_at = log.frames[..kept].last().map_or(log.start, |frame| frame.end);
@@ -346,9 +363,10 @@ impl Invariants {
         log.frames.drain(..log.frames.partition_point(|frame| frame.end <= start));
         log.start = start;
         let from = log.frames.last().map_or(start, |frame| frame.end);
-        let read = frames(broker, handle, from, end)?;
-        truth.is_damaged |= read.last().map_or(from, |(frame, _)| frame.end) < end;
-        for (frame, batch) in read {
+        let read = grown.map_or_else(|| frames(broker, handle, from, end), Ok)?;
+        truth.is_damaged |= read.last().map_or(from, |(header, _)| header.next_offset()) < end;
+        for (header, batch) in read {
+            let frame = Frame::of(&header);
             let key = (frame.leader_epoch, frame.base.0);
             let known = truth.written.insert(key, frame.chain);
             if known.is_some_and(|chain| chain != frame.chain) {
@@ -444,8 +462,8 @@ impl Invariants {
             let reader = handle.reader();
             let is_internal = self.partitions.get(&handle.id()).is_some_and(|truth| truth.is_internal);
             let read = frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
-            if read.last().is_some_and(|(frame, _)| frame.end < reader.end_offset()) {
-                let what = format!("after {:?}", read.last().map(|(frame, _)| frame.end));
+            if read.last().is_some_and(|(frame, _)| frame.next_offset() < reader.end_offset()) {
+                let what = format!("after {:?}", read.last().map(|(frame, _)| frame.next_offset()));
                 return Err(Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what });
             }
             for (frame, batch) in read.into_iter().filter(|_| !is_internal) {
@@ -453,7 +471,7 @@ impl Invariants {
                     |what| Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what };
                 let found = values(&batch).map_err(unreadable)?;
                 for (at, value) in found.into_iter().enumerate() {
-                    let again = Offset(frame.base.0 + at as u64);
+                    let again = Offset(frame.base_offset.0 + at as u64);
                     if let Some(offset) = seen.insert(value, again) {
                         let partition = handle.id();
                         return Err(Violation::Duplicated { value, partition, offset, again });
@@ -461,7 +479,7 @@ impl Invariants {
                     if matches!(self.writes.get(&value), None | Some(Write::Failed | Write::Held)) {
                         return Err(Violation::Phantom { value });
                     }
-                    there.insert((handle.id(), Offset(frame.base.0 + at as u64)), value);
+                    there.insert((handle.id(), again), value);
                 }
             }
         }
@@ -550,7 +568,7 @@ fn frames(
     handle: &PartitionHandle,
     from: Offset,
     end: Offset,
-) -> Result<Vec<(Frame, bytes::Bytes)>, Violation> {
+) -> Result<Vec<(FrameHeader, bytes::Bytes)>, Violation> {
     let partition = handle.id();
     let mut found = Vec::new();
     let mut next = from;
@@ -571,7 +589,7 @@ fn frames(
             let header = FrameHeader::parse(&bytes).expect("a reader serves frames that it has checked");
             let frame = bytes.split_to(header.frame_len());
             if header.next_offset() > next {
-                found.push((Frame::of(&header), frame.slice(HEADER_LEN..)));
+                found.push((header, frame.slice(HEADER_LEN..)));
             }
         }
         next = slice.next_offset;

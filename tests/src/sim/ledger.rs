@@ -1,6 +1,6 @@
 //! What the internal topic's log says of groups, as it is committed: what members were told is held against it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -63,6 +63,7 @@ impl Ledger {
 
     /// Adds a batch, and says what is wrong with what follows from it.
     fn add(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
+        let mut changed = BTreeSet::new();
         for (key, value) in batch.iter().filter(|(key, _)| key != MARK_KEY) {
             let record = Record::decode(key, value.as_deref()).map_err(|error| error.to_string())?;
             let book = self.groups.entry(record.group().clone()).or_default();
@@ -70,7 +71,8 @@ impl Ledger {
                 return Err(format!("{} is kept in {id} too", record.group()));
             }
             match record {
-                Record::Current { member, value: Some(current), .. } => {
+                Record::Current { group, member, value: Some(current) } => {
+                    changed.insert(group);
                     book.members.insert(member, current);
                 }
                 Record::Current { member, value: None, .. } => drop(book.members.remove(&member)),
@@ -97,7 +99,8 @@ impl Ledger {
                 _ => {}
             }
         }
-        for (group, book) in &self.groups {
+        for group in changed {
+            let book = &self.groups[&group];
             let mut held = Partitions::new();
             let mut owned = book.members.values().flat_map(|has| has.assigned.iter().chain(&has.revoking));
             if let Some(twice) = owned.find(|partition| !held.insert(**partition)) {

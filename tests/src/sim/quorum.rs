@@ -119,10 +119,15 @@ impl<T: Clone> Quorum<T> {
         Proposed::At(self.entries.len() - 1)
     }
 
+    /// Whether entries wait, and a leader is there to commit them.
+    pub fn can_commit(&self) -> bool {
+        self.committed < self.entries.len() && self.leader.is_some()
+    }
+
     /// Commits some of what waits: at least one entry, if there is one and a leader to commit it. Whether it did.
     pub fn commit(&mut self) -> bool {
         let waiting = self.entries.len() - self.committed;
-        if waiting == 0 || self.leader.is_none() {
+        if !self.can_commit() {
             return false;
         }
         self.committed += self.dice.between(1, waiting as u64) as usize;

@@ -318,7 +318,7 @@ enum Happening {
     TellChains(Process),
     Commit,
     /// The controllers look at what is committed, and at who was not heard of.
-    Control,
+    Control(Time),
     ElectController,
     Disabuse(Node),
     /// A client has something to send.
@@ -456,6 +456,9 @@ pub struct World {
     blind: BTreeMap<BrokerId, Time>,
     /// Until then nothing is committed: the controllers' disks or links are slow.
     commits_from: Time,
+    is_commit_due: bool,
+    /// When the controllers look next.
+    controls_at: Option<Time>,
     disks: Disks,
     /// Clients go on until then.
     sends_until: Time,
@@ -512,6 +515,8 @@ impl World {
             next_attempt: 0,
             blind: BTreeMap::new(),
             commits_from: Time::ZERO,
+            is_commit_due: false,
+            controls_at: None,
             sends_until: Time::ZERO + FAULTS_LAST + SENDS_ON,
             is_healing: false,
             coverage: Coverage::default(),
@@ -575,8 +580,6 @@ impl World {
             self.schedule.after(Duration::from_millis(1500), Happening::DisturbConsumer);
         }
         self.schedule.after(Duration::from_millis(150), Happening::Operate);
-        self.schedule.after(Duration::from_millis(2), Happening::Control);
-        self.schedule.after(Duration::from_millis(1), Happening::Commit);
         self.schedule.after(Duration::from_millis(700), Happening::Fault);
         for trouble in self.options.troubles.clone() {
             self.begin_trouble(trouble);
@@ -683,7 +686,7 @@ impl World {
             Happening::CatchUp(process) => return self.catch_up(process.0),
             Happening::TellChains(process) => return self.tell_chains(process.0),
             Happening::Commit => self.commit()?,
-            Happening::Control => self.control()?,
+            Happening::Control(at) => self.control(at)?,
             Happening::ElectController => self.elect_controller()?,
             Happening::Disabuse(controller) => self.disabuse(controller)?,
             Happening::Produce { client } => self.produce(client)?,
@@ -722,32 +725,35 @@ impl World {
     /// Whoever may be elected has everything that was ever committed, on its disk.
     fn check_members(&mut self) -> Result<(), Violation> {
         self.follow_unnoticed()?;
+        for partition in self.partitions() {
+            self.check_replicas(partition)?;
+        }
+        Ok(())
+    }
+
+    /// The same for one partition.
+    fn check_replicas(&self, partition: TopicPartition) -> Result<(), Violation> {
         let image = self.metadata.0.image();
-        for topic in image.topics() {
-            for known in &topic.partitions {
-                let partition = TopicPartition { topic: topic.id, partition: known.index };
-                let is_synced = self.invariants.is_synced(partition);
-                let exposed = self.invariants.exposed(partition);
-                for id in known.in_sync.iter().chain(&known.eligible) {
-                    let broker = &self.brokers[id];
-                    let ends = match &broker.running {
-                        Some(running) => running.ends(partition),
-                        None => broker.left.get(&partition).copied().filter(|_| is_synced),
-                    };
-                    let Some(ends) = ends else { continue };
-                    let end = if is_synced { ends.durable_end } else { ends.log_end };
-                    // A process reports its suspect logs when it registers.
-                    let is_trusted = |running: &Running| {
-                        image.broker(*id).is_some_and(|known| running.registration == Some(known.epoch))
-                            && !running.is_suspect(partition)
-                    };
-                    if end.0 < exposed
-                        && broker.running.as_ref().is_none_or(is_trusted)
-                        && !broker.unnoticed.contains_key(&partition)
-                    {
-                        return Err(Violation::Lacks { broker: *id, partition, end, exposed });
-                    }
-                }
+        let Some(known) = image.partition(partition) else { return Ok(()) };
+        let (is_synced, exposed) = (self.invariants.is_synced(partition), self.invariants.exposed(partition));
+        for id in known.in_sync.iter().chain(&known.eligible) {
+            let Some(broker) = self.brokers.get(id) else { continue };
+            let ends = match &broker.running {
+                Some(running) => running.ends(partition),
+                None => broker.left.get(&partition).copied().filter(|_| is_synced),
+            };
+            let Some(ends) = ends else { continue };
+            let end = if is_synced { ends.durable_end } else { ends.log_end };
+            // A process reports its suspect logs when it registers.
+            let is_trusted = |running: &Running| {
+                image.broker(*id).is_some_and(|known| running.registration == Some(known.epoch))
+                    && !running.is_suspect(partition)
+            };
+            if end.0 < exposed
+                && broker.running.as_ref().is_none_or(is_trusted)
+                && !broker.unnoticed.contains_key(&partition)
+            {
+                return Err(Violation::Lacks { broker: *id, partition, end, exposed });
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use quire_broker::simulation::{Event, ScrubStep, Task};
+use quire_broker::simulation::{Event, PartitionHandle, ScrubStep, Task};
 use quire_engine::Time;
 use quire_engine::controller::proposals::Input;
 use quire_engine::controller::{ChangeInSync, Request, Response};
@@ -133,20 +133,29 @@ impl World {
             running.is_round_due = false;
             running.round(now, effects);
         })?;
-        self.look(id)?;
+        let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
+        let changed = running.map(Running::take_changed).unwrap_or_default();
         self.schedule_tick(id);
-        self.check_members()
+        if changed.is_empty() {
+            return Ok(());
+        }
+        self.look(id, &changed)?;
+        self.follow_unnoticed()?;
+        changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
     }
 
     /// Holds what a broker has against everything that was seen before.
-    fn look(&mut self, id: BrokerId) -> Result<(), Violation> {
+    fn look(
+        &mut self,
+        id: BrokerId,
+        changed: &[(PartitionHandle, Option<Duration>)],
+    ) -> Result<(), Violation> {
         let now = self.schedule.now();
-        let Some(running) = &self.brokers[&id].running else { return Ok(()) };
         let internal = self.metadata.0.image().topic_named(OFFSETS_TOPIC).map(|topic| topic.id);
         let mut say = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.say(now, what));
-        for (handle, config) in running.partitions() {
+        for (handle, retention) in changed {
             let partition = handle.id();
-            if self.invariants.look(now, id, handle, config.retention)? {
+            if self.invariants.look(now, id, handle, *retention)? {
                 if Some(partition.topic) == internal {
                     self.ledger.look(handle)?;
                 }
@@ -155,11 +164,11 @@ impl World {
                 say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
             }
             let standing = handle.standing();
-            // One whose disk was put back unnoticed leads until a follower reports it.
-            let is_unnoticed = self.brokers[&id].unnoticed.contains_key(&partition);
-            if standing.is_leading && standing.is_settled && !is_unnoticed {
-                let knows = handle.reader().high_watermark();
-                self.invariants.settled(id, partition, standing.leader_epoch, knows)?;
+            // A deposed leader may have shown more just now. One that was put back leads until a follower reports it.
+            for broker in self.brokers.values().filter(|broker| !broker.unnoticed.contains_key(&partition)) {
+                if let Some((epoch, knows)) = broker.running.as_ref().and_then(|it| it.settled(partition)) {
+                    self.invariants.settled(broker.id, partition, epoch, knows)?;
+                }
             }
             if standing.is_leading && self.operator.leads(partition, id, standing.leader_epoch) {
                 self.coverage.elections += 1;

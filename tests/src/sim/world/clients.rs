@@ -93,7 +93,7 @@ impl World {
             let target = (topic, self.dice.below(partitions.into()) as u32);
             let value = Value(self.next_value);
             self.next_value += 1;
-            self.invariants.taken(value);
+            self.invariants.taken(now, value);
             // Some are large, so that segments fill.
             let padding = if self.dice.happens(60) { self.dice.below(20_000) } else { self.dice.below(60) };
             let padding = padding + self.extra_padding();
@@ -164,6 +164,7 @@ impl World {
             }
             Action::Ended { tag, acked } => {
                 let value = Value(tag);
+                self.invariants.answered(self.schedule.now(), value);
                 match acked {
                     Ok(ack) => {
                         let partition = pipe.partition.expect("it was opened");

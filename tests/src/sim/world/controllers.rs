@@ -157,6 +157,7 @@ impl World {
                             true => self.quorum.propose(at, entry),
                             false => Proposed::Nowhere,
                         };
+                        self.commit_soon();
                         // Who leads no more may be told so, or that nobody knows, or nothing.
                         if proposed == Proposed::Nowhere {
                             match self.dice.below(3) {
@@ -357,6 +358,7 @@ impl World {
 
     /// Some of what waits is committed.
     pub(super) fn commit(&mut self) -> Result<(), Violation> {
+        self.is_commit_due = false;
         if self.schedule.now() >= self.commits_from && self.quorum.commit() {
             let (metadata, applied) = &mut self.metadata;
             let entries = self.quorum.committed_from(*applied).to_vec();
@@ -381,25 +383,45 @@ impl World {
                 }
             }
             self.check_members()?;
+            self.control_within(Duration::ZERO, Duration::from_millis(8));
         }
-        let delay = self.dice.wait(Duration::from_micros(200), Duration::from_millis(6));
-        self.schedule.after(delay, Happening::Commit);
+        self.commit_soon();
         Ok(())
     }
 
+    fn commit_soon(&mut self) {
+        if self.quorum.can_commit() && !std::mem::replace(&mut self.is_commit_due, true) {
+            let delay = self.dice.wait(Duration::from_micros(200), Duration::from_millis(6));
+            self.schedule.at(self.commits_from.max(self.schedule.now() + delay), Happening::Commit);
+        }
+    }
+
+    fn control_within(&mut self, shortest: Duration, longest: Duration) {
+        let at = self.schedule.now() + self.dice.wait(shortest, longest);
+        if self.controls_at.is_none_or(|known| at < known) {
+            self.controls_at = Some(at);
+            self.schedule.at(at, Happening::Control(at));
+        }
+    }
+
     /// Everybody looks at the log; the active controller fences whom it has not heard of.
-    pub(super) fn control(&mut self) -> Result<(), Violation> {
+    pub(super) fn control(&mut self, due: Time) -> Result<(), Violation> {
+        if self.controls_at.take_if(|known| *known == due).is_none() {
+            return Ok(());
+        }
         let now = self.schedule.now();
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         for at in nodes {
             self.follow_log(at)?;
             self.stir(at, now, None, None)?;
         }
+        let mut is_busy = self.controllers.values().any(|it| it.applied < self.quorum.committed());
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
             let Some(running) = &self.brokers[&id].running else { continue };
             let is_blind = !self.is_healing && self.blind.get(&id).is_some_and(|until| now < *until);
             if running.applied < self.quorum.committed() && !is_blind {
+                is_busy = true;
                 // Entries come from one of the controllers, sooner or later.
                 let from = Node(101 + self.dice.below(CONTROLLERS.into()) as u32);
                 let is_late = !self.is_healing && self.dice.happens(20);
@@ -411,8 +433,8 @@ impl World {
                 }
             }
         }
-        let delay = self.dice.wait(Duration::from_millis(1), Duration::from_millis(8));
-        self.schedule.after(delay, Happening::Control);
+        let (shortest, longest) = if is_busy { (1, 8) } else { (20, 40) };
+        self.control_within(Duration::from_millis(shortest), Duration::from_millis(longest));
         Ok(())
     }
 
@@ -459,6 +481,7 @@ impl World {
         let node = *self.dice.pick(&nodes).expect("there are controllers");
         let before = self.quorum.leader();
         let term: Term = self.quorum.elect(node);
+        self.commit_soon();
         self.coverage.controller_elections += 1;
         self.say(format_args!("controller {}: leads in term {term}", node.0));
         self.feed(node, Input::Leads(Leadership(term)))?;

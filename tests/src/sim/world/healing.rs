@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quire_broker::simulation::PartitionHandle;
-use quire_protocol::{BrokerId, TopicPartition};
-use quire_storage::{ReadError, Residency};
+use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_storage::{LogReader, ReadError, Residency};
 
 use super::super::invariants::Violation;
 use super::super::ledger::records;
@@ -24,7 +24,7 @@ impl World {
         })
     }
 
-    fn partitions(&self) -> Vec<TopicPartition> {
+    pub(super) fn partitions(&self) -> Vec<TopicPartition> {
         let topics = self.metadata.0.image().topics();
         topics
             .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
@@ -161,27 +161,16 @@ impl World {
             return self.compare_keys(partition, (one, left), (other, right));
         }
         let (left, right) = (left.reader(), right.reader());
-        let end = left.end_offset();
-        let mut next = left.log_start().max(right.log_start());
-        let differ = |what: String| Err(Violation::Diverged { partition, one, other, what });
-        while next < end {
-            let read = |reader: &quire_storage::LogReader| reader.read(next, 1, end, Residency::Any);
-            let (ours, theirs) = match (read(left), read(right)) {
-                (Ok(ours), Ok(theirs)) => (ours, theirs),
-                (ours, theirs) => {
-                    let is_damaged = self.options.damaged.is_some_and(|id| id == one || id == other);
-                    if is_damaged {
-                        return Ok(());
-                    }
-                    return differ(format!("at {next}: {ours:?}, {theirs:?}"));
-                }
-            };
-            if ours.frames != theirs.frames || ours.next_offset <= next {
-                return differ(format!("at {next}"));
-            }
-            next = ours.next_offset;
-        }
-        Ok(())
+        let (from, end) = (left.log_start().max(right.log_start()), left.end_offset());
+        let ((ours, our_error), (theirs, their_error)) = (intact(left, from, end), intact(right, from, end));
+        let shared = ours.len().min(theirs.len());
+        let is_damaged = self.options.damaged.is_some_and(|id| id == one || id == other);
+        let what = match our_error.or(their_error) {
+            None if ours == theirs => return Ok(()),
+            Some(_) if is_damaged && ours[..shared] == theirs[..shared] => return Ok(()),
+            error => format!("in the {} and {} bytes from {from} on; {error:?}", ours.len(), theirs.len()),
+        };
+        Err(Violation::Diverged { partition, one, other, what })
     }
 
     /// Two logs that are compacted, each by itself, say the same of every key.
@@ -218,4 +207,19 @@ fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadE
         }
     }
     Ok(values)
+}
+
+/// The frames between two offsets, up to the first that cannot be read.
+fn intact(reader: &LogReader, mut from: Offset, end: Offset) -> (Vec<u8>, Option<ReadError>) {
+    let mut bytes = Vec::new();
+    while from < end {
+        let slice = match reader.read(from, 1 << 20, end, Residency::Any) {
+            Ok(slice) => slice,
+            Err(error) => return (bytes, Some(error)),
+        };
+        assert!(slice.next_offset > from, "a log has frames up to its end");
+        slice.frames.iter().for_each(|frames| bytes.extend_from_slice(frames));
+        from = slice.next_offset;
+    }
+    (bytes, None)
 }
