@@ -79,6 +79,7 @@ pub mod simulation {
         Assignment, Closed, Downlink, Event, Fetched, ForFollower, Limits, Outcome, Outgoing,
         PartitionHandle, PartitionState, ProduceReply, ProduceRequest, ScrubDone, ScrubOptions, ScrubStep,
         Shard, Shared, SlotProgress, SlowDisk, Standing, Store, Task, TaskDone, Uplink, Watermarks, is_over,
+        remove_topic,
     };
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quire_engine::mutant::Mutant;
-use quire_tests::chaos::is_left_out;
+use quire_tests::chaos::{is_left_out, rounds};
 use quire_tests::sim::mutants;
-use quire_tests::sim::world::{Coverage, Options, World, outcome};
+use quire_tests::sim::world::membership::{self, Change};
+use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -131,4 +132,51 @@ fn a_rule_left_out_is_noticed() {
     for mutant in rules {
         assert!(mutants::kill(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
     }
+}
+
+#[test]
+fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
+    let seeds = if is_left_out("membership changes with more than one seed") { 1 } else { rounds(10, 200) };
+    for change in [Change::ControllerIsReplaced, Change::ShrinksToOne, Change::VotersDieInTurn] {
+        let mut longest = Duration::ZERO;
+        for seed in 0..seeds.into() {
+            let (coverage, pause) =
+                membership::run(change, seed).unwrap_or_else(|what| panic!("{change:?}, {what}"));
+            let Coverage {
+                acknowledged, unknown, reassignments, controller_elections, ended_offline, ..
+            } = coverage;
+            assert!(unknown == 0 && ended_offline == 0, "{change:?}, seed {seed}: {coverage:?}");
+            assert!(
+                acknowledged > 50 && reassignments > 0 && controller_elections > 1,
+                "{change:?}: {coverage:?}"
+            );
+            assert!(pause < Duration::from_secs(2), "{change:?}, seed {seed}: a record waited for {pause:?}");
+            longest = longest.max(pause);
+        }
+        println!("{change:?}: the longest pause in {seeds} runs was {longest:?}");
+    }
+}
+
+/// The model of the quorum is not kinder than Raft.
+#[test]
+fn voters_are_not_replaced_without_a_majority() {
+    let what = membership::run(Change::VotersDieTogether, 0).expect_err("one voter of three is left");
+    assert!(what.contains("too few run"), "{what}");
+}
+
+#[test]
+fn ten_years_pass() {
+    let days = std::env::var("DAYS").map_or(60, |d| d.parse().unwrap());
+    let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
+    for what in chronicle.kept[0].1.keys() {
+        println!(
+            "{what}: {:?}",
+            chronicle
+                .kept
+                .chunks(days / 70 + 1)
+                .map(|c| c.iter().map(|k| k.1[what]).max().unwrap())
+                .collect::<Vec<_>>()
+        );
+    }
+    println!("{:?}\n{:?}", chronicle.failovers, chronicle.coverage);
 }

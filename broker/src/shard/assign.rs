@@ -433,7 +433,10 @@ pub fn is_over(broker: BrokerId, image: &Image, registration: Option<u64>, id: T
 }
 
 /// Removes every partition's log and then the topic's directory. Can be cut short anywhere and run again.
-fn remove_topic(store: &Store, id: TopicId) -> io::Result<()> {
+///
+/// # Errors
+/// If the disk fails, or a log holds something that is not a file.
+pub fn remove_topic(store: &Store, id: TopicId) -> io::Result<()> {
     let dir = store.topic_dir(id);
     let partitions = match store.disk.list(&dir) {
         Ok(partitions) => partitions,

@@ -59,7 +59,7 @@ use replication::Replication;
 use scrubbing::Scrubbing;
 
 use crate::clock::Now;
-pub use assign::is_over;
+pub use assign::{is_over, remove_topic};
 pub use assignment::Assignment;
 pub use core::Limits;
 pub use event::{Closed, Event, Fetched, Outcome, Outgoing, SlotProgress};

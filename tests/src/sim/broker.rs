@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
     PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, Shared, SlowDisk,
-    Standing, Store, Task, Uplink, is_over,
+    Standing, Store, Task, Uplink, is_over, remove_topic,
 };
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
@@ -33,7 +33,7 @@ use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
 };
 use quire_storage::disk::{Disk, SimDisk};
-use quire_storage::remove_log;
+use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::desk::{Desk, GroupAnswer};
@@ -149,6 +149,8 @@ pub struct Broker {
     pub remembered: u64,
     /// Partitions whose log lacks committed records since its disk was put back, which only their other replicas can notice.
     pub unnoticed: BTreeMap<TopicPartition, Evidence>,
+    /// See [`quire_engine::group::GroupSettings`].
+    pub offsets_retention: Option<Duration>,
 }
 
 /// What shows that a log was put back.
@@ -229,7 +231,7 @@ struct Removal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Removed {
-    Topic(TopicId, u32),
+    Topic(TopicId),
     Replica(TopicPartition),
 }
 
@@ -280,6 +282,7 @@ pub struct Running {
     /// The coordinators beside the replicas of the internal topic.
     desks: BTreeMap<TopicPartition, Desk>,
     topics: Arc<Topics>,
+    offsets_retention: Option<Duration>,
     /// When they take in what happened.
     pub coordinates_at: Option<Time>,
     pub is_round_due: bool,
@@ -309,6 +312,7 @@ impl Broker {
             stored: 0,
             remembered: 0,
             unnoticed: BTreeMap::new(),
+            offsets_retention: None,
         }
     }
 
@@ -337,12 +341,21 @@ impl Broker {
     }
 
     /// Starts, with the metadata that its disk has.
-    pub fn start(&mut self, now: Now, entries: &[quorum::Entry<Entry>], effects: &mut Vec<Effect>) {
+    pub fn start(&mut self, now: Now, restore: impl FnOnce(&mut Running), effects: &mut Vec<Effect>) {
         let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS) };
         let limits = Limits {
             replica_lag: REPLICA_LAG,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
-            ..Limits::default()
+            // Two of three brokers merge even the smallest segments.
+            merging: match self.directory % 3 {
+                0 => MergeSettings::default(),
+                growth => MergeSettings {
+                    segments_min: 0,
+                    segment_bytes_max: 1 << 20,
+                    growth,
+                    precision: 2,
+                },
+            },
         };
         let metrics = ShardMetrics::none();
         let mut shard = Shard::new(now, self.id, store, RETENTION_INTERVAL, limits, metrics);
@@ -378,12 +391,13 @@ impl Broker {
             tick_at: None,
             desks: BTreeMap::new(),
             topics: Arc::default(),
+            offsets_retention: self.offsets_retention,
             coordinates_at: None,
             is_round_due: false,
             waits: Vec::new(),
             slow_disk: SlowDisk::default(),
         };
-        running.learn(entries);
+        restore(&mut running);
         running.follow_metadata(effects);
         self.running = Some(running);
     }
@@ -455,6 +469,16 @@ impl Running {
     pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
         let Seen { standing, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
         (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
+    }
+
+    /// The `Debug` output of its shard, and of its coordinators.
+    pub fn memory(&self) -> (String, String) {
+        (format!("{:?}", self.shard), format!("{:?}", self.desks))
+    }
+
+    /// Whether files are left that it has tried to remove.
+    pub fn has_failed_removal(&self) -> bool {
+        self.removals.iter().any(|removal| removal.done.is_empty())
     }
 
     /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
@@ -571,7 +595,7 @@ impl Running {
     fn let_go(&mut self, image: &Image, is_replicated: &BTreeSet<TopicPartition>) {
         let broker = self.id;
         for topic in image.deleted_topics().filter(|topic| topic.unconfirmed.contains(&broker)) {
-            let what = Removed::Topic(topic.id, topic.partitions);
+            let what = Removed::Topic(topic.id);
             let is_known = self.removed.contains(&topic.id) || self.removals.iter().any(|r| r.what == what);
             if !is_known {
                 let ids = (0..topic.partitions)
@@ -616,12 +640,12 @@ impl Running {
             };
             let removed = match removal.what {
                 Removed::Replica(id) => remove_log(&self.disk, &dir(id)),
-                Removed::Topic(topic, partitions) => (0..partitions)
-                    .map(|index| TopicPartition { topic, partition: PartitionIndex(index) })
-                    .try_for_each(|id| remove_log(&self.disk, &dir(id))),
+                Removed::Topic(topic) => {
+                    remove_topic(&Store { disk: Arc::new(self.disk.clone()), dir: TOPICS.into() }, topic)
+                }
             };
             match (removed, removal.what) {
-                (Ok(()), Removed::Topic(topic, _)) => drop(self.removed.insert(topic)),
+                (Ok(()), Removed::Topic(topic)) => drop(self.removed.insert(topic)),
                 (Ok(()), Removed::Replica(_)) => {}
                 // It is tried again.
                 (Err(_), _) => return true,

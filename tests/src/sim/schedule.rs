@@ -51,6 +51,11 @@ impl<T> Schedule<T> {
         self.scheduled += 1;
     }
 
+    /// Moves the time forward. Everything that was due meanwhile happens next, in its order.
+    pub fn skip(&mut self, time: Duration) {
+        self.now = self.now + time;
+    }
+
     /// What happens next, if that is not after `until`; time has passed then.
     pub fn next(&mut self, until: Time) -> Option<T> {
         let Reverse((moment, _, place)) = *self.coming.peek()?;
@@ -58,7 +63,7 @@ impl<T> Schedule<T> {
             self.now = self.now.max(until);
             return None;
         }
-        self.now = moment;
+        self.now = self.now.max(moment);
         self.coming.pop();
         self.free.push(place);
         self.places[place].take()

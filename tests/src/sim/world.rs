@@ -13,10 +13,15 @@ mod copies;
 mod disks;
 mod faults;
 mod healing;
+mod hosting;
+pub mod kept;
 mod members;
+pub mod membership;
 mod operators;
 mod readers;
+mod script;
 mod troubles;
+pub mod years;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,6 +66,7 @@ const IDLE_TIME: Duration = Duration::from_millis(400);
 /// More happenings than any run has: somebody asks for the same in a loop.
 const STEPS_MAX: u64 = 2_000_000;
 const CONTROLLERS: u32 = 3;
+const SESSION: Duration = Duration::from_millis(500);
 
 /// What a run is made of, drawn from its seed.
 #[derive(Debug, Clone)]
@@ -78,6 +84,10 @@ pub struct Options {
     groups: Vec<u32>,
     /// What goes wrong beside the faults that every run has.
     troubles: Vec<Trouble>,
+    /// A broker is fenced after so long without a heartbeat.
+    session: Duration,
+    /// Whether wall clocks drift.
+    drifts: bool,
 }
 
 impl Options {
@@ -94,7 +104,18 @@ impl Options {
         let clients = dice.between(1, 3) as u32;
         let groups = members::draw_groups(&mut Dice::new(seed ^ 0x9709_b5a3));
         let troubles = troubles::draw(seed, brokers, damaged);
-        Options { seed, brokers, clients, topics, fault_every, damaged, groups, troubles }
+        Options {
+            seed,
+            brokers,
+            clients,
+            topics,
+            fault_every,
+            damaged,
+            groups,
+            troubles,
+            session: SESSION,
+            drifts: true,
+        }
     }
 
     /// Whether a disk may be put back so that only other replicas can notice.
@@ -206,6 +227,8 @@ pub struct Coverage {
     pub classic_assignments: u64,
     /// Times that a broker's wall clock was set wrong, or right again.
     pub clock_jumps: u64,
+    /// Times that a leader allowed a follower to drop tombstones.
+    pub tombstone_releases: u64,
     /// Logs cut at their end.
     pub truncations: u64,
     /// Runs with a partition that ended without anybody who could be trusted to lead: offline rather than lossy.
@@ -223,7 +246,7 @@ impl Coverage {
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            clock_jumps, truncations, ended_offline);
+            clock_jumps, tombstone_releases, truncations, ended_offline);
     }
 }
 
@@ -320,6 +343,8 @@ enum Happening {
     /// The controllers look at what is committed, and at who was not heard of.
     Control(Time),
     ElectController,
+    /// The active controller looks after voters and lost brokers.
+    Maintain,
     Disabuse(Node),
     /// A client has something to send.
     Produce {
@@ -465,6 +490,11 @@ pub struct World {
     is_healing: bool,
     clocks: WallClocks,
     coverage: Coverage,
+    steps_max: u64,
+    /// Only in scripted runs. In the others, controllers fail independently of brokers.
+    hosting: Option<hosting::Hosting>,
+    /// The setting of brokers that are added.
+    offsets_retention: Option<Duration>,
 }
 
 fn node(broker: BrokerId) -> Node {
@@ -520,6 +550,9 @@ impl World {
             sends_until: Time::ZERO + FAULTS_LAST + SENDS_ON,
             is_healing: false,
             coverage: Coverage::default(),
+            steps_max: STEPS_MAX,
+            hosting: None,
+            offsets_retention: None,
         }
     }
 
@@ -615,7 +648,7 @@ impl World {
 
     fn step(&mut self, happening: Happening) -> Result<(), Violation> {
         self.coverage.steps += 1;
-        if self.coverage.steps > STEPS_MAX {
+        if self.coverage.steps > self.steps_max {
             return Err(Violation::NotHealed { what: format!("it goes round: {happening:?}") });
         }
         self.happen(happening)
@@ -630,13 +663,17 @@ impl World {
     /// Something that concerns a process; `None` if that is gone, or paused and will take it later.
     fn heard(&mut self, process: Process, happening: Happening) -> Option<Happening> {
         let (id, incarnation) = process;
-        let broker = &self.brokers[&id];
+        let broker = self.brokers.get(&id)?;
         let running = broker.running.as_ref().filter(|_| broker.incarnation == incarnation)?;
         if running.is_paused {
             self.missed.entry(id).or_default().push(happening);
             return None;
         }
         Some(happening)
+    }
+
+    fn running(&self, id: BrokerId) -> Option<&Running> {
+        self.brokers.get(&id)?.running.as_ref()
     }
 
     fn process(&self, id: BrokerId) -> Process {
@@ -688,6 +725,7 @@ impl World {
             Happening::Commit => self.commit()?,
             Happening::Control(at) => self.control(at)?,
             Happening::ElectController => self.elect_controller()?,
+            Happening::Maintain => self.maintain(),
             Happening::Disabuse(controller) => self.disabuse(controller)?,
             Happening::Produce { client } => self.produce(client)?,
             Happening::OpenStream { client, topic, partition, attempt } => {

@@ -62,8 +62,11 @@ impl Running {
         for id in own {
             let Some(handle) = self.partition(id) else { continue };
             let seed = self.directory ^ self.incarnation ^ u64::from(id.partition.0);
-            let settings =
-                || GroupSettings { heartbeat_interval: HEARTBEAT_INTERVAL, ..GroupSettings::default() };
+            let settings = || GroupSettings {
+                heartbeat_interval: HEARTBEAT_INTERVAL,
+                offsets_retention: self.offsets_retention,
+                ..GroupSettings::default()
+            };
             let desk = self.desks.entry(id).or_insert_with(|| Desk::new(settings(), seed));
             let wants = desk.run(now, &handle, &self.topics);
             deadline = deadline.into_iter().chain(desk.deadline(now.time)).min();

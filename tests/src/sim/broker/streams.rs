@@ -108,6 +108,7 @@ impl Running {
         up.is_dialing = false;
         up.stream = Some(stream);
         up.asked.clear();
+        effects.push(Effect::Send(stream, End::Accepter, Wire::ToLeader(FollowerMessage::READS_TOMBSTONES)));
         self.events.push(Event::LinkUp { leader });
         effects.push(Effect::Round);
     }

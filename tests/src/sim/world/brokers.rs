@@ -13,6 +13,7 @@ use quire_protocol::{BrokerId, OFFSETS_TOPIC, TopicPartition};
 use super::super::broker::{Answer, Effect, Purpose, Running, Wire};
 use super::super::invariants::Violation;
 use super::super::network::{End, StreamId};
+use super::clients::is_client;
 use super::controllers::Attempted;
 use super::{Call, Happening, Heartbeat, IDLE_TIME, World, node};
 
@@ -32,8 +33,9 @@ impl World {
         id: BrokerId,
         what: impl FnOnce(&mut Running, &mut Vec<Effect>),
     ) -> Result<(), Violation> {
-        let broker = self.brokers.get_mut(&id).expect("it exists");
-        let Some(running) = &mut broker.running else { return Ok(()) };
+        let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) else {
+            return Ok(());
+        };
         let mut effects = Vec::new();
         what(running, &mut effects);
         self.carry_out_all(id, effects)
@@ -255,13 +257,13 @@ impl World {
         let at = if end == End::Opener { opener } else { accepter };
         let now = self.schedule.now();
         let id = BrokerId(at.0);
-        if !self.brokers.contains_key(&id) {
+        if is_client(at) {
             for wire in self.network.arrived(now, stream, end) {
                 self.client_takes(at, stream, wire)?;
             }
             return Ok(());
         }
-        match &self.brokers[&id].running {
+        match self.running(id) {
             None => {
                 self.schedule.after(RECONNECT, Happening::Loss(stream, end.other()));
                 return Ok(());
@@ -300,6 +302,9 @@ impl World {
                 | LeaderMessage::Refused { .. }),
                 _,
             ) => self.say(format_args!("broker {id}: hears {message:?}")),
+            Wire::ToFollower(LeaderMessage::Tombstones { end, .. }, _) => {
+                self.coverage.tombstone_releases += u64::from(end.0 > 0)
+            }
             _ => {}
         }
     }
@@ -308,11 +313,11 @@ impl World {
         let Some((opener, accepter)) = self.network.nodes(stream) else { return Ok(()) };
         let at = if end == End::Opener { opener } else { accepter };
         let id = BrokerId(at.0);
-        if !self.brokers.contains_key(&id) {
+        if is_client(at) {
             self.network.end(stream, end);
             return self.client_loses(at, stream);
         }
-        if self.brokers[&id].running.as_ref().is_some_and(|running| running.is_paused) {
+        if self.running(id).is_some_and(|running| running.is_paused) {
             self.missed.entry(id).or_default().push(Happening::Loss(stream, end));
             return Ok(());
         }
@@ -493,11 +498,19 @@ impl World {
         // The last entries that it had applied may have to be told again.
         let stored = broker.stored;
         let known = stored - self.dice.below(stored.min(5) as u64 + 1) as usize;
-        let entries = self.quorum.committed_from(0)[..known].to_vec();
         let now = self.present(id);
         let mut effects = Vec::new();
         let broker = self.brokers.get_mut(&id).expect("it exists");
-        broker.start(now, &entries, &mut effects);
+        let (metadata, index) = &self.metadata;
+        let restore = |running: &mut Running| match self.hosting {
+            // The log of a long run has been replaced by snapshots.
+            Some(_) => running.install(
+                Input::Installed { position: metadata.applied(), image: metadata.image().clone() },
+                *index,
+            ),
+            None => running.learn(&self.quorum.committed_from(0)[..known]),
+        };
+        broker.start(now, restore, &mut effects);
         let process = self.process(id);
         self.say(format_args!("broker {id}: starts"));
         self.carry_out_all(id, effects)?;

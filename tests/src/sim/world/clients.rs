@@ -78,6 +78,10 @@ impl Client {
     }
 }
 
+pub(super) fn is_client(node: Node) -> bool {
+    node.0 >= CLIENTS
+}
+
 fn client_node(client: u32) -> Node {
     Node(CLIENTS + client)
 }
@@ -91,19 +95,31 @@ impl World {
         let topic = self.dice.below(self.operator.topics_max() as u64) as usize;
         if let Some((_, partitions)) = World::partitions_of(self.metadata.0.image(), topic) {
             let target = (topic, self.dice.below(partitions.into()) as u32);
-            let value = Value(self.next_value);
-            self.next_value += 1;
-            self.invariants.taken(now, value);
             // Some are large, so that segments fill.
             let padding = if self.dice.happens(60) { self.dice.below(20_000) } else { self.dice.below(60) };
-            let padding = padding + self.extra_padding();
-            let mut bytes = value.0.to_le_bytes().to_vec();
-            bytes.resize(8 + padding as usize, value.0 as u8);
-            self.input(client, target, Input::Record { tag: value.0, value: bytes.into() })?;
+            self.write(client, target, padding + self.extra_padding())?;
         }
         let delay = self.dice.wait(Duration::from_millis(1), Duration::from_millis(40));
         self.schedule.after(delay, Happening::Produce { client });
         Ok(())
+    }
+
+    /// Sends the next value, with so many bytes behind it.
+    pub(super) fn write(&mut self, client: u32, target: Target, padding: u64) -> Result<(), Violation> {
+        let value = Value(self.next_value);
+        self.next_value += 1;
+        self.invariants.taken(self.schedule.now(), value);
+        let mut bytes = value.0.to_le_bytes().to_vec();
+        bytes.resize(8 + padding as usize, value.0 as u8);
+        self.input(client, target, Input::Record { tag: value.0, value: bytes.into() })
+    }
+
+    /// A producer whose writes are all answered ends, and a new one starts.
+    pub(super) fn replace_client(&mut self, client: u32) {
+        let ended = std::mem::replace(&mut self.clients[client as usize], Client::new(client));
+        for stream in ended.pipes.values().filter_map(|pipe| pipe.link.stream()) {
+            self.disconnect(stream, End::Opener);
+        }
     }
 
     /// Tells a pipeline, and carries out what it wants.

@@ -25,6 +25,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 #[derive(Debug)]
 pub(super) struct WallClocks {
     dice: Dice,
+    drifts: bool,
     /// The broker whose clock is wrong, and how far it is ahead (ms).
     wrong: Option<(BrokerId, i64)>,
     /// The broker whose clock jumps once more when the cluster is whole: only then it is certain that others can lead.
@@ -43,6 +44,7 @@ impl WallClocks {
         let jumps_in_the_end = options.troubles.iter().find_map(jumping).filter(|_| options.brokers > 2);
         WallClocks {
             dice: Dice::new(options.seed ^ 0xc10c_c10d),
+            drifts: options.drifts,
             wrong: None,
             jumps_in_the_end,
             were_right: BTreeSet::new(),
@@ -52,9 +54,9 @@ impl WallClocks {
     fn shows(&self, id: BrokerId, time: Time) -> Timestamp {
         let elapsed_ms = time.since(Time::ZERO).as_millis() as i64;
         // Up to 10 ms in a second, to either side.
-        let drift_ms = elapsed_ms * (i64::from(id.0 % 3) - 1) / 100;
+        let drift_ms = if self.drifts { elapsed_ms * (i64::from(id.0 % 3) - 1) / 100 } else { 0 };
         let ahead_ms = self.wrong.filter(|(wrong, _)| *wrong == id).map_or(0, |(_, ahead_ms)| ahead_ms);
-        Timestamp(BEGINNING + elapsed_ms + i64::from(id.0) * 40 + drift_ms + ahead_ms)
+        Timestamp(BEGINNING + elapsed_ms + i64::from(id.0 % 8) * 40 + drift_ms + ahead_ms)
     }
 }
 

@@ -80,6 +80,10 @@ impl Consumers {
     pub(super) fn new(seed: u64) -> Consumers {
         let mut dice = Dice::new(seed ^ 0x6b61_666b);
         let count = if dice.happens(300) { dice.between(2, 3) as usize } else { 0 };
+        Consumers::of(count, dice)
+    }
+
+    pub(super) fn of(count: usize, dice: Dice) -> Consumers {
         let consumer = |number| Consumer {
             number,
             life: 0,

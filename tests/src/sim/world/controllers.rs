@@ -12,7 +12,7 @@ use quire_engine::controller::presence::Presence;
 use quire_engine::controller::proposals::{Action, Input, Leadership, NotDone, ProposalId, Proposals};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::Reactive;
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition, limits};
 
 use super::super::broker::Answer;
 use super::super::dice::Dice;
@@ -23,7 +23,6 @@ use super::clocks::CLOCK_OFFSET_MAX;
 use super::operators::OPERATOR;
 use super::{CONTROLLERS, Happening, Process, World, node};
 
-const SESSION: Duration = Duration::from_millis(500);
 /// Preferred leaders come back after resting so long.
 const LEADER_RETURN: Duration = Duration::from_millis(700);
 /// Entries that a controller lacks from which on it may be sent a snapshot in their place.
@@ -100,7 +99,7 @@ impl World {
             nodes.iter().copied().filter(|at| self.quorum.belief(*at).is_some()).collect();
         match self.dice.pick(&believers).copied().filter(|_| self.dice.happens(900)) {
             Some(believer) => believer,
-            None => nodes[self.dice.below(CONTROLLERS.into()) as usize],
+            None => *self.dice.pick(&nodes).expect("there are controllers"),
         }
     }
 
@@ -110,6 +109,9 @@ impl World {
         from: Attempted,
         request: Request,
     ) -> Result<(), Violation> {
+        if !self.controllers.contains_key(&at) || !self.make_way(at, &request)? {
+            return Ok(());
+        }
         self.say(format_args!("controller {}: is asked {request:?} by {from:?}", at.0));
         let controller = self.controllers.get_mut(&at).expect("it exists");
         if let Request::RegisterBroker(starting) = &request
@@ -128,7 +130,7 @@ impl World {
         let (active, now) = (controller.active.as_ref()?, self.schedule.now());
         let epoch = controller.image().broker(broker).map(|known| known.epoch);
         let heard = active.heard.get(&broker);
-        Some(heard.is_some_and(|(heard, last)| Some(*heard) == epoch && now < *last + SESSION))
+        Some(heard.is_some_and(|(heard, last)| Some(*heard) == epoch && now < *last + self.options.session))
     }
 
     fn ask_controller(&mut self, at: Node, from: Attempted, request: Request) -> Result<(), Violation> {
@@ -194,10 +196,15 @@ impl World {
         let pace = Pace { rest: LEADER_RETURN, interval: LEADER_RETURN / 2, partitions_max: 10 };
         controller.active = deciding.map(|leadership| Active {
             leadership,
-            liveness: Liveness::new(now, SESSION, Arc::clone(image), None),
-            clocks: Clocks::new(now, SESSION, CLOCK_OFFSET_MAX),
+            liveness: Liveness::new(
+                now,
+                self.options.session,
+                Arc::clone(image),
+                self.hosting.as_mut().and_then(|it| it.predecessor.take()),
+            ),
+            clocks: Clocks::new(now, self.options.session, CLOCK_OFFSET_MAX),
             preferred: PreferredLeaders::new(now, pace, Arc::clone(image)),
-            presence: Presence::new(SESSION),
+            presence: Presence::new(self.options.session),
             heard: BTreeMap::new(),
         });
         if let Some(leadership) = deciding {
@@ -317,7 +324,7 @@ impl World {
         let super::Heartbeat { process, epoch, applied, wants_drain, cannot_write, wall, .. } = sent;
         let now = self.schedule.now();
         let broker = process.0;
-        let controller = self.controllers.get_mut(&at).expect("it exists");
+        let Some(controller) = self.controllers.get_mut(&at) else { return Ok(()) };
         // One that is cut off from the others hears nobody.
         let Some(active) = controller.active.as_mut().filter(|_| self.quorum.leader() == Some(at)) else {
             return Ok(());
@@ -359,6 +366,10 @@ impl World {
     /// Some of what waits is committed.
     pub(super) fn commit(&mut self) -> Result<(), Violation> {
         self.is_commit_due = false;
+        if self.quorum.leader().is_some_and(|leader| !self.candidates().contains(&leader)) {
+            // It has no majority.
+            self.commits_from = self.schedule.now() + limits::RAFT_HEARTBEAT_INTERVAL;
+        }
         if self.schedule.now() >= self.commits_from && self.quorum.commit() {
             let (metadata, applied) = &mut self.metadata;
             let entries = self.quorum.committed_from(*applied).to_vec();
@@ -448,15 +459,7 @@ impl World {
         // Who believes to lead has every entry.
         let is_follower = self.quorum.belief(at).is_none();
         if is_follower && entries.len() > SNAPSHOT_LAG && self.dice.happens(200) {
-            let (metadata, index) = &self.metadata;
-            let (position, image, index) = (metadata.applied(), Arc::clone(metadata.image()), *index);
-            let controller = self.controllers.get_mut(&at).expect("it exists");
-            controller.applied = index;
-            let registered = image.brokers().map(|broker| (broker.id, (broker.epoch, index)));
-            controller.registered = registered.collect();
-            self.coverage.snapshots += 1;
-            self.say(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
-            return self.feed(at, Input::Installed { position, image });
+            return self.install_snapshot(at);
         }
         let is_slow = !self.is_healing && self.dice.happens(150);
         let count = if is_slow { self.dice.below(entries.len() as u64 + 1) as usize } else { entries.len() };
@@ -476,9 +479,39 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn install_snapshot(&mut self, at: Node) -> Result<(), Violation> {
+        let (metadata, index) = &self.metadata;
+        let (position, image, index) = (metadata.applied(), Arc::clone(metadata.image()), *index);
+        let controller = self.controllers.get_mut(&at).expect("it exists");
+        controller.applied = index;
+        let registered = image.brokers().map(|broker| (broker.id, (broker.epoch, index)));
+        controller.registered = registered.collect();
+        self.coverage.snapshots += 1;
+        self.say(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
+        self.feed(at, Input::Installed { position, image })
+    }
+
+    /// The active controller has had every heartbeat of a time that was skipped.
+    pub(super) fn renew_sessions(&mut self) {
+        for controller in self.controllers.values_mut() {
+            let image = Arc::clone(controller.image());
+            if let Some(active) = &mut controller.active {
+                active.liveness = Liveness::new(self.schedule.now(), self.options.session, image, None);
+            }
+        }
+    }
+
     pub(super) fn elect_controller(&mut self) -> Result<(), Violation> {
+        let candidates = self.candidates();
+        let Some(node) = self.dice.pick(&candidates) else {
+            self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, Happening::ElectController);
+            return Ok(());
+        };
+        self.make_leader(*node)
+    }
+
+    pub(super) fn make_leader(&mut self, node: Node) -> Result<(), Violation> {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
-        let node = *self.dice.pick(&nodes).expect("there are controllers");
         let before = self.quorum.leader();
         let term: Term = self.quorum.elect(node);
         self.commit_soon();
@@ -494,7 +527,7 @@ impl World {
     }
 
     pub(super) fn disabuse(&mut self, at: Node) -> Result<(), Violation> {
-        if self.quorum.leader() == Some(at) {
+        if self.quorum.leader() == Some(at) || !self.controllers.contains_key(&at) {
             return Ok(());
         }
         self.quorum.disabuse(at);

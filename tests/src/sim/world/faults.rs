@@ -152,7 +152,8 @@ impl World {
     }
 
     /// A process is gone, and with it what it had on its way and was asked.
-    fn ended(&mut self, id: BrokerId) {
+    pub(super) fn ended(&mut self, id: BrokerId) {
+        self.host_ended(id);
         let process = self.process(id);
         self.brokers.get_mut(&id).expect("it exists").stopped();
         self.missed.remove(&id);
@@ -165,7 +166,7 @@ impl World {
     }
 
     /// An operator stops a broker in order, and starts it again.
-    fn roll(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn roll(&mut self, id: BrokerId) -> Result<(), Violation> {
         if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut())
             && !running.is_paused
         {

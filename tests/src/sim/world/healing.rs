@@ -33,7 +33,7 @@ impl World {
     }
 
     pub(super) fn handle(&self, broker: BrokerId, id: TopicPartition) -> Option<PartitionHandle> {
-        self.brokers[&broker].running.as_ref()?.partition(id)
+        self.running(broker)?.partition(id)
     }
 
     /// How many records there are on all replicas of topics that are copied at a pace.
@@ -54,9 +54,15 @@ impl World {
     /// What is still missing after the faults: brokers that are registered and unfenced, one leader of each partition,
     /// everybody in sync, everything committed, reassignments done, deleted topics gone, every write answered.
     pub(super) fn why_not_healed(&self) -> Option<String> {
-        if self.schedule.now() < Time::ZERO + FAULTS_LAST + Duration::from_secs(4) {
+        if self.hosting.is_none() && self.schedule.now() < Time::ZERO + FAULTS_LAST + Duration::from_secs(4) {
             return Some("clients go on".to_owned());
         }
+        self.why_logs_are_not_healed()
+            .or_else(|| self.why_groups_are_not_healed())
+            .or_else(|| self.why_consumers_are_not_healed())
+    }
+
+    pub(super) fn why_brokers_are_not_healed(&self) -> Option<String> {
         let image = self.metadata.0.image();
         for (id, broker) in &self.brokers {
             let epoch = image.broker(*id).filter(|known| known.is_active()).map(|known| known.epoch);
@@ -68,6 +74,14 @@ impl World {
                 return Some(format!("broker {id} has {} of {} entries", running.applied, self.metadata.1));
             }
         }
+        None
+    }
+
+    pub(super) fn why_logs_are_not_healed(&self) -> Option<String> {
+        if let Some(what) = self.why_brokers_are_not_healed() {
+            return Some(what);
+        }
+        let image = self.metadata.0.image();
         if let Some(topic) = image.deleted_topics().next() {
             return Some(format!("{} is not removed by {:?}", topic.name, topic.unconfirmed));
         }
@@ -106,13 +120,12 @@ impl World {
         if self.invariants.has_open_writes() {
             return Some("writes are unanswered".to_owned());
         }
-        let unread = self.consumable().into_iter().filter(|id| !self.is_lost(*id)).find_map(|id| {
+        self.consumable().into_iter().filter(|id| !self.is_lost(*id)).find_map(|id| {
             let leader = image.partition(id)?.leader?;
             let high = self.handle(leader, id)?.reader().high_watermark();
             let read_to = self.readings.get(&(LONE_READER, id)).map(|reading| reading.next);
             (read_to != Some(high)).then(|| format!("of {high} in {id}, {read_to:?} are read"))
-        });
-        unread.or_else(|| self.why_groups_are_not_healed()).or_else(|| self.why_consumers_are_not_healed())
+        })
     }
 
     /// After the faults: every log the same, and everything acknowledged there, once.

@@ -197,7 +197,7 @@ impl World {
 
     /// A member's request arrives at a broker.
     pub(super) fn group_asked(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
-        match &self.brokers[&broker].running {
+        match self.running(broker) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
                 self.missed.entry(broker).or_default().push(Happening::GroupAsked { broker, id });
@@ -208,7 +208,7 @@ impl World {
         if self.is_of_consumer(id) {
             return self.consumer_asked(broker, id);
         }
-        let asked = self.asks.get_mut(&id).expect("it was sent");
+        let Some(asked) = self.asks.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
         if let Request::Commit(Commit { asker: Some(asker), .. }) = &asked.request {
             asked.was_stale = self.ledger.epoch(&group, &asker.member) != Some(asker.epoch);
@@ -402,6 +402,22 @@ impl World {
         self.give_up(number, &lost);
     }
 
+    /// A process ends, and none starts in its place.
+    pub(super) fn end_member(&mut self, number: usize, leaves: bool) {
+        if leaves {
+            let heartbeat = Heartbeat { epoch: Generation::LEAVES, ..self.members[number].heartbeat() };
+            self.ask_coordinator(number, Request::Heartbeat(heartbeat));
+        }
+        let lost = self.members[number].begin_life(Time::ZERO + Duration::MAX);
+        self.give_up(number, &lost);
+    }
+
+    /// A process starts in the place of one that ended long ago, perhaps in another group.
+    pub(super) fn deploy_member(&mut self, number: usize) {
+        self.asks.retain(|_, asked| asked.member != number);
+        self.members[number].begin_life(self.schedule.now());
+    }
+
     /// No more faults of members.
     pub(super) fn heal_members(&mut self) {
         let now = self.schedule.now();
@@ -522,7 +538,7 @@ impl World {
     }
 
     /// Whether a member has read a partition to its end, and knows that this is committed.
-    fn is_through(&self, member: &Member, partition: TopicPartition) -> bool {
+    pub(super) fn is_through(&self, member: &Member, partition: TopicPartition) -> bool {
         let image = self.metadata.0.image();
         let leader = image.partition(partition).and_then(|known| known.leader);
         let handle = leader.and_then(|leader| self.handle(leader, partition));

@@ -87,7 +87,7 @@ impl World {
     }
 
     /// The internal topic, as brokers make it for the first group that is looked for.
-    fn create_offsets_topic(&mut self) {
+    pub(super) fn create_offsets_topic(&mut self) {
         let config = [
             ("cleanup.policy", "compact".to_owned()),
             ("segment.bytes", limits::OFFSETS_SEGMENT_BYTES.to_string()),
@@ -220,7 +220,7 @@ impl World {
     }
 
     /// Asks whoever is the controller. What is lost on the way is lost: operators look, and ask again.
-    fn ask(&mut self, request: Request) {
+    pub(super) fn ask(&mut self, request: Request) {
         let number = self.operator.next;
         self.operator.next += 1;
         let now = self.schedule.now();

@@ -133,7 +133,7 @@ impl World {
 
     /// A broker is asked for records.
     pub(super) fn asked_to_read(&mut self, leader: BrokerId, ask: Ask) -> Result<(), Violation> {
-        match &self.brokers[&leader].running {
+        match self.running(leader) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
                 let again = Happening::AskedToRead { leader, ask };

@@ -1,0 +1,156 @@
+//! Controllers that run inside the brokers, as in the product: a broker that dies takes its vote with it.
+//!
+//! The engine decides who votes, who may be removed, and where replicas are rebuilt. The tasks around these decisions
+//! (`controller/raft/{members,leaving}.rs` and `cluster/rebuilding.rs` of the broker) are modelled, with the product's times.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quire_engine::Time;
+use quire_engine::controller::rebuild::{self, Absences};
+use quire_engine::controller::usage::{DiskSpace, Usage};
+use quire_engine::controller::voters::{self, Role, Voters};
+use quire_engine::controller::{Request, removal};
+use quire_protocol::{BrokerId, limits};
+
+use super::super::invariants::Violation;
+use super::super::network::Node;
+use super::{Happening, World};
+
+/// The controller of broker n is the node of this number plus n.
+const NODES: u32 = 100;
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A change of voters is two entries in the log. Nothing else is committed meanwhile, which is worse than Raft.
+const CHANGE_TIME: Duration = Duration::from_millis(30);
+const DISK: DiskSpace = DiskSpace { size_bytes: 1 << 40, free_bytes: 1 << 39 };
+
+/// The quorum of a cluster whose brokers host the controllers.
+#[derive(Debug)]
+pub(super) struct Hosting {
+    pub(super) voters: BTreeSet<BrokerId>,
+    /// The active controller that died last, and when.
+    pub(super) predecessor: Option<(BrokerId, Time)>,
+    watch: Voters,
+    absences: Absences,
+}
+
+impl Hosting {
+    /// The founder is the only voter.
+    pub(super) fn new(founder: BrokerId) -> Hosting {
+        Hosting { voters: [founder].into(), predecessor: None, watch: watch(), absences: Absences::default() }
+    }
+}
+
+fn watch() -> Voters {
+    Voters::new(limits::BROKER_SESSION_DEFAULT * limits::VOTER_ABSENCE_SESSIONS)
+}
+
+pub(super) fn controller_of(broker: BrokerId) -> Node {
+    assert!(broker.0 < NODES, "higher numbers are those of other nodes");
+    Node(NODES + broker.0)
+}
+
+impl World {
+    /// The broker whose controller leads the log.
+    pub(super) fn active_host(&self) -> Option<BrokerId> {
+        self.quorum.leader().map(|node| BrokerId(node.0 - NODES))
+    }
+
+    /// Brokers close their connections to a removed one.
+    fn is_reachable(&self, id: BrokerId) -> bool {
+        self.running(id).is_some() && !self.metadata.0.image().is_removed(id)
+    }
+
+    /// The controllers that can win an election: none without a majority.
+    pub(super) fn candidates(&self) -> Vec<Node> {
+        let Some(hosting) = &self.hosting else { return self.controllers.keys().copied().collect() };
+        let alive = hosting.voters.iter().copied().filter(|id| self.is_reachable(*id));
+        let alive: Vec<_> = alive.map(controller_of).collect();
+        if 2 * alive.len() > hosting.voters.len() { alive } else { Vec::new() }
+    }
+
+    /// A process has ended, and its controller with it.
+    pub(super) fn host_ended(&mut self, id: BrokerId) {
+        let is_active = self.active_host() == Some(id);
+        let Some(hosting) = self.hosting.as_mut().filter(|_| is_active) else { return };
+        (hosting.predecessor, hosting.watch) = (Some((id, self.schedule.now())), watch());
+        self.quorum.orphan();
+        self.schedule.after(Duration::ZERO, Happening::Disabuse(controller_of(id)));
+        self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, Happening::ElectController);
+    }
+
+    /// The active controller replaces voters, and rebuilds the replicas of lost brokers.
+    pub(super) fn maintain(&mut self) {
+        self.schedule.after(CHECK_INTERVAL, Happening::Maintain);
+        let (now, image, nodes) = (self.schedule.now(), self.metadata.0.image().clone(), self.nodes());
+        let Some(hosting) = &mut self.hosting else { return };
+        let mut absent = hosting.absences.observe(now, &image);
+        if !nodes.iter().any(|node| node.role == Role::Leader) {
+            return;
+        }
+        if let Some(voters) = hosting.watch.next(now, &image, &nodes) {
+            self.change_voters(&voters);
+        }
+        absent.retain(|_, time| *time >= limits::REBUILD_AFTER_DEFAULT);
+        for reassign in rebuild::plan(&image, &absent.into_keys().collect(), &self.usage()).start {
+            self.coverage.reassignments += 1;
+            self.ask(Request::Reassign(reassign));
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage { disks: self.brokers.keys().map(|id| (*id, DISK)).collect(), ..Usage::default() }
+    }
+
+    /// Takes a leaving broker's part in the quorum away. Returns whether the request can be decided now; if not, it is repeated.
+    pub(super) fn make_way(&mut self, at: Node, request: &Request) -> Result<bool, Violation> {
+        let Some(hosting) = self.hosting.as_ref().filter(|_| self.quorum.leader() == Some(at)) else {
+            return Ok(true);
+        };
+        let image = self.metadata.0.image();
+        match *request {
+            Request::DrainBroker { broker, .. } if controller_of(broker) == at => Ok(!self.hand_over()?),
+            Request::RemoveBroker { broker }
+                if hosting.voters.contains(&broker) && removal::check(image, broker).is_ok() =>
+            {
+                match voters::without(image, &self.nodes(), broker) {
+                    Some(_) if controller_of(broker) == at => self.hand_over().map(|_| false),
+                    Some(voters) => Ok(self.change_voters(&voters)),
+                    None => Ok(false),
+                }
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Another live voter leads the log. Returns whether there is one.
+    pub(super) fn hand_over(&mut self) -> Result<bool, Violation> {
+        let others = self.nodes().into_iter().filter(|node| node.role == Role::Voter && node.is_alive);
+        let heir = others.max_by_key(|node| voters::is_available(self.metadata.0.image(), node));
+        let (Some(heir), Some(hosting)) = (heir, &mut self.hosting) else { return Ok(false) };
+        (hosting.predecessor, hosting.watch) = (None, watch());
+        self.make_leader(controller_of(heir.broker)).map(|()| true)
+    }
+
+    /// Returns whether the present voters can commit the change.
+    fn change_voters(&mut self, voters: &BTreeSet<u64>) -> bool {
+        let has_majority = !self.candidates().is_empty();
+        let Some(hosting) = self.hosting.as_mut().filter(|_| has_majority) else { return false };
+        hosting.voters = voters.iter().map(|id| BrokerId(*id as u32)).collect();
+        self.commits_from = self.schedule.now() + CHANGE_TIME;
+        self.say(format_args!("the voters are {voters:?}"));
+        true
+    }
+
+    fn nodes(&self) -> Vec<voters::Node> {
+        let node = |broker: BrokerId| {
+            let role = match self.hosting.as_ref().is_some_and(|hosting| hosting.voters.contains(&broker)) {
+                true if self.active_host() == Some(broker) => Role::Leader,
+                true => Role::Voter,
+                false => Role::Learner,
+            };
+            voters::Node { id: broker.0.into(), broker, role, is_alive: self.is_reachable(broker) }
+        };
+        self.metadata.0.image().brokers().map(|broker| node(broker.id)).collect()
+    }
+}

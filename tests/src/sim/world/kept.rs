@@ -1,0 +1,68 @@
+//! Measures everything that brokers keep, on disk and in memory.
+//!
+//! Memory is counted in the `Debug` output of the product's types, so that a collection that is added to them is counted too.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quire_storage::disk::{Disk, OpenMode, SimDisk};
+
+use super::super::broker::TOPICS;
+use super::super::ledger::records;
+use super::World;
+
+/// The most that any broker keeps of each kind.
+pub type Kept = BTreeMap<&'static str, u64>;
+
+impl World {
+    pub(super) fn kept(&self) -> Kept {
+        let mut kept = Kept::new();
+        let mut note = |what, count: u64| {
+            let most = kept.entry(what).or_default();
+            *most = count.max(*most);
+        };
+        let removed = u64::from(self.options.brokers) - self.image().brokers().len() as u64;
+        note("ids of removed brokers", removed);
+        note("other values in the metadata", values(&format!("{:?}", self.image())) - removed);
+        for broker in self.brokers.values() {
+            let running = broker.running.as_ref().expect("the cluster is whole");
+            let (names, bytes) = walk(&broker.disk, Path::new(TOPICS));
+            note("files and directories", names);
+            note("bytes in files", bytes);
+            let (shard, coordinators) = running.memory();
+            // Each has two fields.
+            let epochs = 2 * shard.matches("EpochStart {").count() as u64;
+            note("other values in a shard", values(&shard) - epochs);
+            note("values in coordinators", values(&coordinators));
+            note("links to leaders", shard.matches("Uplink").count() as u64);
+            for (handle, _) in running.partitions() {
+                let reader = handle.reader();
+                let epochs = reader.epochs().entries().len() as u64;
+                note("segments of a log", reader.segment_count() as u64);
+                note("bytes of records in a log", reader.size_bytes());
+                if !self.is_internal(handle.id()) {
+                    note("leader epochs of a log with retention", epochs);
+                    continue;
+                }
+                note("leader epochs of a compacted log", epochs);
+                let batches = records(handle, reader.log_start(), reader.end_offset()).expect("it is intact");
+                let tombstones = batches.iter().flatten().filter(|(_, value)| value.is_none());
+                note("tombstones in a log", tombstones.count() as u64);
+            }
+        }
+        kept
+    }
+}
+
+/// How many fields and elements a `Debug` output has.
+fn values(shown: &str) -> u64 {
+    shown.matches(',').count() as u64
+}
+
+/// How many names there are from this one down, and the length of the files among them.
+fn walk(disk: &SimDisk, path: &Path) -> (u64, u64) {
+    let Ok(names) = disk.list(path) else {
+        return (1, disk.open(path, OpenMode::Read).and_then(|file| file.len()).expect("it is a file"));
+    };
+    names.iter().map(|name| walk(disk, &path.join(name))).fold((1, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+}

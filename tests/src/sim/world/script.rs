@@ -1,0 +1,171 @@
+//! Steps of scripted runs. No fault happens by chance in them; the seed only draws delays. The invariants are those of every run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_engine::controller::{CreateTopic, Image, Request};
+use quire_protocol::{BrokerId, limits};
+
+use super::super::broker::Broker;
+use super::super::invariants::Violation;
+use super::consumers::Consumers;
+use super::controllers::Controller;
+use super::hosting::{Hosting, controller_of};
+use super::operators::topic_name;
+use super::{Happening, Options, World};
+
+/// The longest wait for one step.
+const PATIENCE: Duration = Duration::from_secs(30);
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
+
+impl World {
+    /// Runs a script on a cluster that has no broker yet.
+    pub(super) fn play<T>(
+        seed: u64,
+        script: impl FnOnce(&mut World) -> Result<T, Violation>,
+    ) -> Result<T, String> {
+        let mut world = World::new(Options {
+            seed,
+            brokers: 0,
+            clients: 1,
+            topics: Vec::new(),
+            fault_every: Duration::MAX,
+            damaged: None,
+            groups: Vec::new(),
+            troubles: Vec::new(),
+            session: limits::BROKER_SESSION_DEFAULT,
+            drifts: false,
+        });
+        world.is_healing = true;
+        world.hosting = Some(Hosting::new(BrokerId(1)));
+        world.consumers = Consumers::of(0, world.dice.split());
+        world.controllers.clear();
+        world.schedule.after(Duration::ZERO, Happening::ElectController);
+        world.schedule.after(Duration::ZERO, Happening::Maintain);
+        world.schedule.after(Duration::ZERO, Happening::ReadOn);
+        script(&mut world).map_err(|violation| format!("seed {seed}, after {:?}: {violation}", world.age()))
+    }
+
+    fn age(&self) -> Duration {
+        self.schedule.now().since(quire_engine::Time::ZERO)
+    }
+
+    pub(super) fn image(&self) -> &Image {
+        self.metadata.0.image()
+    }
+
+    pub(super) fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
+        self.run_until(self.schedule.now() + time)
+    }
+
+    /// Runs until `missing` names nothing.
+    pub(super) fn settle(
+        &mut self,
+        mut missing: impl FnMut(&mut World) -> Option<String>,
+    ) -> Result<(), Violation> {
+        let end = self.schedule.now() + PATIENCE;
+        while let Some(what) = missing(self) {
+            if self.schedule.now() >= end {
+                return Err(Violation::NotHealed { what });
+            }
+            self.run_for(LOOK_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn wait(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Violation> {
+        self.settle(|world| (!holds(world)).then(|| format!("waited in vain until {what}")))
+    }
+
+    /// Repeats a request until the metadata show its effect.
+    pub(super) fn insist(
+        &mut self,
+        request: &Request,
+        is_done: impl Fn(&Image) -> bool,
+    ) -> Result<(), Violation> {
+        let mut due = self.schedule.now();
+        self.settle(|world| {
+            if is_done(world.image()) {
+                return None;
+            }
+            if world.schedule.now() >= due {
+                due = world.schedule.now() + REPEAT_INTERVAL;
+                world.ask(request.clone());
+            }
+            Some(format!("no effect of {request:?}"))
+        })
+    }
+
+    /// Skips a time in which nothing happens but heartbeats.
+    pub(super) fn skip(&mut self, time: Duration) {
+        self.schedule.skip(time);
+        self.renew_sessions();
+        self.steps_max = self.coverage.steps + super::STEPS_MAX;
+    }
+
+    /// Waits until every broker serves, and every replica is in sync.
+    pub(super) fn wait_in_sync(&mut self) -> Result<(), Violation> {
+        self.settle(|world| {
+            let mut partitions = world.image().topics().flat_map(|topic| &topic.partitions);
+            let behind = partitions.find(|it| it.is_under_replicated() || it.is_reassigning());
+            world.why_brokers_are_not_healed().or_else(|| behind.map(|it| format!("not in sync: {it:?}")))
+        })
+    }
+
+    pub(super) fn create_topic(
+        &mut self,
+        topic: usize,
+        partitions: u32,
+        replicas: u32,
+    ) -> Result<(), Violation> {
+        let (name, replicas, config) = (topic_name(topic), Some(replicas), BTreeMap::new());
+        let create = CreateTopic { name: name.clone(), partitions, replicas, config, validate_only: false };
+        self.insist(&Request::CreateTopic(create), |image| image.topic_named(&name).is_some())
+    }
+
+    pub(super) fn add_broker(&mut self) -> Result<BrokerId, Violation> {
+        self.options.brokers += 1;
+        let id = BrokerId(self.options.brokers);
+        let mut broker = Broker::new(id, self.dice.below(u64::MAX));
+        broker.offsets_retention = self.offsets_retention;
+        self.brokers.insert(id, broker);
+        self.controllers.insert(controller_of(id), Controller::new(self.dice.split()));
+        self.install_snapshot(controller_of(id))?;
+        self.start(id)?;
+        self.wait("the new broker serves", |world| world.image().is_unfenced(id))?;
+        Ok(id)
+    }
+
+    /// The machine is gone for good.
+    pub(super) fn lose_broker(&mut self, id: BrokerId) {
+        self.ended(id);
+        self.brokers.remove(&id);
+        self.controllers.remove(&controller_of(id));
+    }
+
+    /// `quire cluster remove`.
+    pub(super) fn remove_broker(&mut self, broker: BrokerId) -> Result<(), Violation> {
+        self.insist(&Request::RemoveBroker { broker }, |image| image.is_removed(broker))?;
+        if self.brokers.contains_key(&broker) {
+            self.lose_broker(broker);
+        }
+        Ok(())
+    }
+
+    /// Waits until so many brokers vote, and all of them run.
+    pub(super) fn wait_for_voters(&mut self, count: usize) -> Result<(), Violation> {
+        self.settle(|world| {
+            let voters = &world.hosting.as_ref()?.voters;
+            let is_whole = voters.len() == count && world.candidates().len() == count;
+            (!is_whole).then(|| format!("the voters are {voters:?}, of which too few run"))
+        })
+    }
+
+    /// The checks at the end of every run.
+    pub(super) fn finish(&mut self) -> Result<(), Violation> {
+        self.sends_until = self.schedule.now();
+        self.settle(|world| world.why_not_healed())?;
+        self.check_healed()
+    }
+}

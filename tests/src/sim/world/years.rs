@@ -1,0 +1,235 @@
+//! Years pass in a cluster of three. The nights are skipped: only heartbeats would happen in them.
+//!
+//! | how often | what happens |
+//! |---|---|
+//! | daily | a service is deployed: a new producer, and a new member of its group; a job brings a topic and a group of its own, and yesterday's topic is deleted |
+//! | weekly | a broker is restarted in order; the files of a deleted topic cannot be removed at first |
+//! | every four weeks | the controller, which leads nearly everything, is killed |
+//! | every eight weeks | a broker is lost; another joins, and its replicas are rebuilt there |
+//!
+//! The first broker is never restarted, so that its memory shows every leak. It only follows the groups' log.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::{Reassign, Request};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, limits};
+use quire_storage::disk::Disk;
+
+use super::super::broker::TOPICS;
+use super::super::invariants::Violation;
+use super::super::member::Member;
+use super::hosting::controller_of;
+use super::kept::Kept;
+use super::operators::topic_name;
+use super::{Coverage, Happening, World};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Without this setting a job's offsets in a lasting topic stay, up to [`limits::GROUPS_MAX`] groups.
+const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const VETERAN: BrokerId = BrokerId(1);
+/// The number of the topic that lasts. Each day's topic has the number of the day.
+const LASTING: usize = 0;
+/// The members of the service's group and of the job's.
+const SERVICE: usize = 0;
+const JOB: usize = 1;
+
+/// The measurements of a run, each with its day.
+#[derive(Debug, Default)]
+pub struct Chronicle {
+    /// One a week.
+    pub kept: Vec<(usize, Kept)>,
+    /// One in four weeks.
+    pub failovers: Vec<(usize, Failover)>,
+    /// Brokers that were lost and replaced.
+    pub replaced: u64,
+    /// Deleted topics whose files went only at a later attempt.
+    pub removals_retried: u64,
+    /// Everything else that happened.
+    pub coverage: Coverage,
+}
+
+/// The cost of a killed leader, until records are acknowledged, read and committed by a group again.
+#[derive(Debug, Clone, Copy)]
+pub struct Failover {
+    /// Virtual time.
+    pub time: Duration,
+    /// Messages, disk jobs and timers.
+    pub steps: u64,
+    /// What the other brokers wrote.
+    pub bytes_written: u64,
+    /// The size of the logs that the new coordinators read.
+    pub bytes_loaded: u64,
+}
+
+/// Lets so many days pass.
+///
+/// # Errors
+/// The invariant that did not hold, or the step that did not end.
+pub fn run(days: usize, seed: u64) -> Result<Chronicle, String> {
+    World::play(seed, |world| {
+        let mut chronicle = Chronicle::default();
+        world.found_cluster()?;
+        for day in 1..=days {
+            world.skip(DAY);
+            world.live_day(day, &mut chronicle)?;
+        }
+        world.deploy_member(SERVICE);
+        world.deploy_member(JOB);
+        world.members[SERVICE].topics = world.members[JOB].topics.clone();
+        world.finish()?;
+        Ok(Chronicle { coverage: world.coverage.clone(), ..chronicle })
+    })
+}
+
+impl World {
+    fn found_cluster(&mut self) -> Result<(), Violation> {
+        self.offsets_retention = Some(OFFSETS_RETENTION);
+        (0..3).try_for_each(|_| self.add_broker().map(drop))?;
+        self.wait_for_voters(3)?;
+        self.create_offsets_topic();
+        self.create_topic(LASTING, 2, 3)?;
+        for number in [SERVICE, JOB] {
+            self.members.push(Member::new(number as u32, "billing".into(), vec![topic_name(LASTING).into()]));
+            self.end_member(number, false);
+            self.schedule.after(Duration::ZERO, Happening::MemberWakes(number));
+        }
+        self.wait("the groups have a log", |world| world.image().topic_named(OFFSETS_TOPIC).is_some())?;
+        self.arrange_leaders().map(drop)
+    }
+
+    fn live_day(&mut self, day: usize, chronicle: &mut Chronicle) -> Result<(), Violation> {
+        if day.is_multiple_of(7) {
+            self.delete_obstructed(day - 1)?;
+            chronicle.removals_retried += 1;
+        } else if day > 1 {
+            self.ask(Request::DeleteTopic { name: topic_name(day - 1) });
+        }
+        self.create_topic(day, 1, 3)?;
+        self.replace_client(0);
+        self.members[JOB].group = format!("job-{day:04}").into();
+        self.members[JOB].topics = [LASTING, day].map(|topic| Arc::from(topic_name(topic))).into();
+        self.deploy_member(SERVICE);
+        self.deploy_member(JOB);
+        self.work(day)?;
+        if day.is_multiple_of(28) {
+            chronicle.failovers.push((day, self.fail_over(day)?));
+        }
+        self.end_member(SERVICE, true);
+        // Every other job dies without leaving its group.
+        self.end_member(JOB, day.is_multiple_of(2));
+        if day % 7 == 3 {
+            self.restart_in_order(self.others()[day % 2])?;
+        }
+        if day % 56 == 32 {
+            self.replace_broker(self.others()[0])?;
+            chronicle.replaced += 1;
+        }
+        self.settle(|world| world.why_logs_are_not_healed())?;
+        if day % 7 == 2 {
+            chronicle.kept.push((day, self.kept()));
+        }
+        Ok(())
+    }
+
+    /// Writes to every partition, and waits until both groups have committed all of it.
+    fn work(&mut self, day: usize) -> Result<(), Violation> {
+        for target in [(LASTING, 0), (LASTING, 1), (day, 0)] {
+            self.write(0, target, 100)?;
+        }
+        self.wait("all writes are answered", |world| !world.invariants.has_open_writes())?;
+        self.wait("the groups have committed everything", |world| {
+            world.members.iter().all(|member| {
+                // The lasting topic has two partitions.
+                let owned =
+                    member.owned(world.schedule.now()).filter(|it| it.len() == member.topics.len() + 1);
+                owned.is_some_and(|owned| owned.iter().all(|id| world.is_through(member, *id)))
+            })
+        })
+    }
+
+    /// A directory inside a log cannot be removed as a file, until a person removes it.
+    fn delete_obstructed(&mut self, topic: usize) -> Result<(), Violation> {
+        let (id, _) = World::partitions_of(self.image(), topic).expect("it was created yesterday");
+        let (disk, obstacle) =
+            (self.brokers[&VETERAN].disk.clone(), Path::new(TOPICS).join(format!("{id}/0/in-the-way")));
+        disk.create_dir_all(&obstacle).expect("the disk has room");
+        self.ask(Request::DeleteTopic { name: topic_name(topic) });
+        self.wait("the removal fails", |world| {
+            world.running(VETERAN).is_some_and(|it| it.has_failed_removal())
+        })?;
+        disk.remove_dir(&obstacle).expect("it is empty");
+        self.wait("the removal is confirmed", |world| world.image().deleted_topic(id).is_none())
+    }
+
+    /// The brokers beside the first, oldest first.
+    fn others(&self) -> Vec<BrokerId> {
+        self.brokers.keys().copied().filter(|id| *id != VETERAN).collect()
+    }
+
+    /// The first broker leads one lasting partition. The broker that is returned leads all others.
+    fn arrange_leaders(&mut self) -> Result<BrokerId, Violation> {
+        let others = self.others();
+        let (lasting, _) = World::partitions_of(self.image(), LASTING).expect("it lasts");
+        for partition in self.partitions() {
+            let mut order = vec![others[0], others[1], VETERAN];
+            order.rotate_right(usize::from(partition == World::partition_id(lasting, 0)));
+            let reassign = Request::Reassign(Reassign { partition, replicas: Some(order.clone()) });
+            self.insist(&reassign, |image| {
+                image.partition(partition).is_some_and(|it| it.replicas == order)
+            })?;
+        }
+        self.insist(&Request::ElectPreferred { partitions: Vec::new() }, |image| {
+            image.topics().flat_map(|topic| &topic.partitions).all(|it| it.leader == Some(it.replicas[0]))
+        })?;
+        Ok(others[0])
+    }
+
+    fn fail_over(&mut self, day: usize) -> Result<Failover, Violation> {
+        let victim = self.arrange_leaders()?;
+        if self.active_host() != Some(victim) {
+            self.make_leader(controller_of(victim))?;
+        }
+        self.work(day)?;
+        let written =
+            |world: &World| world.brokers.values().map(|it| it.disk.counters().bytes_written).sum::<u64>();
+        let before = (self.schedule.now(), self.coverage.steps, written(self));
+        self.ended(victim);
+        self.brokers[&victim].disk.kill();
+        self.work(day)?;
+        let logs = self.partitions().into_iter().filter(|id| self.is_internal(*id));
+        let loaded = logs.filter_map(|id| self.handle(self.image().partition(id)?.leader?, id));
+        let failover = Failover {
+            time: self.schedule.now().since(before.0),
+            steps: self.coverage.steps - before.1,
+            bytes_written: written(self) - before.2,
+            bytes_loaded: loaded.map(|handle| handle.reader().size_bytes()).sum(),
+        };
+        self.start(victim)?;
+        self.wait_in_sync()?;
+        Ok(failover)
+    }
+
+    fn restart_in_order(&mut self, id: BrokerId) -> Result<(), Violation> {
+        let process = self.process(id);
+        if self.active_host() == Some(id) {
+            self.hand_over()?;
+        }
+        self.roll(id)?;
+        self.wait("the broker has stopped", |world| world.process(id) != process)?;
+        self.wait_in_sync()
+    }
+
+    fn replace_broker(&mut self, lost: BrokerId) -> Result<(), Violation> {
+        self.lose_broker(lost);
+        self.wait("the lost broker is fenced", |world| !world.image().is_active(lost))?;
+        self.add_broker()?;
+        self.run_for(Duration::from_millis(300))?;
+        self.skip(limits::REBUILD_AFTER_DEFAULT);
+        self.wait_for_voters(3)?;
+        self.wait_in_sync()?;
+        self.remove_broker(lost)?;
+        self.arrange_leaders().map(drop)
+    }
+}
