@@ -62,6 +62,7 @@ impl Replicas {
     /// Runs until every shard has ended. Dropped, it ends all streams.
     pub(crate) async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
         let mut under_way = JoinSet::new();
+        let mut streams = HashMap::new();
         let mut distrusted = Distrusted::default();
         loop {
             let (shard, wanted) = tokio::select! {
@@ -82,7 +83,14 @@ impl Replicas {
             let (router, metadata) = (self.router.clone(), Arc::clone(&self.metadata));
             match wanted {
                 Outgoing::Connect(uplink) => {
-                    under_way.spawn(follower::keep(uplink, shard, router, Arc::clone(&self.dial)));
+                    let key = (shard, uplink.leader());
+                    let stream = follower::keep(uplink, shard, router, Arc::clone(&self.dial));
+                    streams.insert(key, under_way.spawn(stream));
+                }
+                Outgoing::Disconnect(leader) => {
+                    if let Some(stream) = streams.remove(&(shard, leader)) {
+                        stream.abort();
+                    }
                 }
                 Outgoing::Propose { partition, proposal } => {
                     under_way.spawn(proposals::propose(metadata, router, self.broker, partition, proposal));

@@ -109,6 +109,12 @@ impl Assigner {
                 under_way.spawn(assigner.clone().report_missing(opened));
             }
             let image = now.image.clone();
+            if let Some(before) = &assigned {
+                assigner.forget_removed(&before.image, &image);
+            }
+            removals.retain(|id| image.deleted_topic(*id).is_some());
+            holdings.retain(|(id, _)| image.topic(*id).is_some());
+            leaving.found.retain(|id| image.topic(id.topic).is_some());
             for topic in image.deleted_topics() {
                 if topic.unconfirmed.contains(&assigner.broker) && removals.insert(topic.id) {
                     under_way.spawn(assigner.clone().remove(topic.clone()));
@@ -201,6 +207,12 @@ impl Assigner {
             self.way_in(shared.id).direct.send(Event::Open(shared.clone()));
         }
         opened
+    }
+
+    fn forget_removed(&self, before: &Image, image: &Image) {
+        for broker in before.brokers().filter(|broker| image.is_removed(broker.id)) {
+            self.ways_in.iter().for_each(|way_in| way_in.direct.send(Event::BrokerRemoved(broker.id)));
+        }
     }
 
     async fn report_missing(self: Arc<Self>, opened: Vec<Arc<Shared>>) -> Done {

@@ -80,6 +80,8 @@ pub enum Event {
         /// The leader.
         leader: BrokerId,
     },
+    /// A broker has left the cluster for good.
+    BrokerRemoved(BrokerId),
     /// A leader that is followed says something.
     Told {
         /// The leader.
@@ -157,6 +159,8 @@ pub enum Outcome {
 pub enum Outgoing {
     /// A leader is followed from here on: a stream to it is to be kept while that is wanted.
     Connect(Arc<Uplink>),
+    /// End the stream to this leader for good.
+    Disconnect(BrokerId),
     /// The controller is to be asked for other in-sync replicas; [`Event::ProposalAnswered`] brings the outcome.
     Propose {
         /// The partition.

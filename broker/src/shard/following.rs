@@ -110,10 +110,6 @@ impl Following {
         self.leader
     }
 
-    pub(super) fn slot(&self) -> Option<u32> {
-        self.slot
-    }
-
     pub(super) fn tombstones_to(&self) -> Offset {
         self.tombstones_to
     }

@@ -233,6 +233,7 @@ impl Shard {
             | Event::LinkDown { .. }
             | Event::Told { .. }
             | Event::ProposalAnswered { .. } => self.replicate(now, event),
+            Event::BrokerRemoved(broker) => self.replication.forget(broker),
             Event::Remove { partition, done } => self.end(partition, End::Remove(vec![done])),
             Event::Close { done } => self.close(done),
         }

@@ -175,14 +175,6 @@ impl Partition {
         std::mem::take(&mut self.has_new_role)
     }
 
-    /// The slot under which it asked to follow last.
-    pub(super) fn slot(&self) -> Option<u32> {
-        match &self.role {
-            Role::Following(following) => following.slot(),
-            Role::Leading(_) | Role::Idle => None,
-        }
-    }
-
     /// Takes a batch; it is appended at the end of the round.
     pub(super) fn produce(&mut self, request: ProduceRequest) {
         match &mut self.role {
@@ -422,6 +414,9 @@ impl Partition {
     /// Deletes what the topic's settings do not keep, and lets go of files that nobody uses. A follower keeps what its
     /// leader does.
     pub(super) fn retain(&mut self, now: Now) {
+        if now.is_trusted {
+            self.core.producers.expire(now.timestamp);
+        }
         match self.role {
             Role::Leading(_) => self.core.retain(now),
             Role::Following(_) | Role::Idle => self.core.seal_old(now),

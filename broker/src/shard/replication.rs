@@ -20,6 +20,8 @@ pub(super) struct Replication {
     leaders: BTreeMap<BrokerId, Followed>,
     /// The partitions that asked to follow, by the slot they were given last.
     slots: BTreeMap<u32, TopicPartition>,
+    /// The same by partition: a partition forgets its slot when it is refused, or its stream is lost.
+    last_slots: BTreeMap<TopicPartition, u32>,
     next_slot: u32,
     /// What leaders may have sent that is not appended yet (bytes).
     fetch_bytes: usize,
@@ -39,6 +41,7 @@ impl Replication {
         Replication {
             leaders: BTreeMap::new(),
             slots: BTreeMap::new(),
+            last_slots: BTreeMap::new(),
             next_slot: 0,
             fetch_bytes,
             outgoing: Vec::new(),
@@ -77,14 +80,26 @@ impl Replication {
     }
 
     /// Draws the slot of a request to follow, which takes the place of the partition's earlier one.
-    fn draw_slot(&mut self, id: TopicPartition, earlier: Option<u32>) -> u32 {
-        if let Some(earlier) = earlier {
-            self.slots.remove(&earlier);
-        }
+    fn draw_slot(&mut self, id: TopicPartition) -> u32 {
+        self.release_slot(id);
         let slot = self.next_slot;
         self.next_slot = self.next_slot.wrapping_add(1);
         self.slots.insert(slot, id);
+        self.last_slots.insert(id, slot);
         slot
+    }
+
+    fn release_slot(&mut self, id: TopicPartition) {
+        if let Some(slot) = self.last_slots.remove(&id) {
+            self.slots.remove(&slot);
+        }
+    }
+
+    /// A removed broker never leads again.
+    pub(super) fn forget(&mut self, leader: BrokerId) {
+        if self.leaders.remove(&leader).is_some() {
+            self.outgoing.push(Outgoing::Disconnect(leader));
+        }
     }
 
     fn send(&self, leader: BrokerId, message: FollowerMessage) {
@@ -189,6 +204,7 @@ impl Shard {
     /// A partition is let go of.
     pub(super) fn unlink(&mut self, id: TopicPartition) {
         self.send_wanted(id);
+        self.replication.release_slot(id);
         if let Some(leader) = self.replication.leader_of(id) {
             self.replication.leave(leader, id);
         }
@@ -201,7 +217,7 @@ impl Shard {
         for wanted in partition.take_wanted() {
             match wanted {
                 Wanted::Follow { leader, leader_epoch, broker_epoch, last_epoch, end } => {
-                    let slot = replication.draw_slot(id, partition.slot());
+                    let slot = replication.draw_slot(id);
                     let credit = partition.asked(slot, replication.credit());
                     let follow =
                         Follow { slot, partition: id, leader_epoch, broker_epoch, last_epoch, end, credit };

@@ -349,12 +349,7 @@ impl Broker {
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),
-                growth => MergeSettings {
-                    segments_min: 0,
-                    segment_bytes_max: 1 << 20,
-                    growth,
-                    precision: 2,
-                },
+                growth => MergeSettings { segments_min: 0, segment_bytes_max: 1 << 20, growth, precision: 2 },
             },
         };
         let metrics = ShardMetrics::none();
@@ -416,7 +411,6 @@ impl Broker {
 }
 
 fn prepare(disk: &SimDisk) {
-    disk.stop_tracing();
     disk.create_dir_all(Path::new(TOPICS)).expect("an empty disk has room");
     disk.sync_dir(Path::new("/data")).expect("it syncs");
     disk.sync_dir(Path::new("/")).expect("it syncs");
@@ -471,9 +465,9 @@ impl Running {
         (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
     }
 
-    /// The `Debug` output of its shard, and of its coordinators.
+    /// The `Debug` output of its shard with the streams to followers, and of its coordinators.
     pub fn memory(&self) -> (String, String) {
-        (format!("{:?}", self.shard), format!("{:?}", self.desks))
+        (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.desks))
     }
 
     /// Whether files are left that it has tried to remove.
@@ -585,6 +579,8 @@ impl Running {
                 }
             }
         }
+        self.events
+            .extend(self.ups.keys().copied().filter(|id| image.is_removed(*id)).map(Event::BrokerRemoved));
         self.let_go(&image, &is_replicated);
         self.keep_held(&image, effects);
         self.confirm_taken(&image);
@@ -687,6 +683,8 @@ impl Running {
 
     /// Registers once every log was opened, or could not be; tells again what is not known yet.
     pub fn beat(&mut self, effects: &mut Vec<Effect>) {
+        // Nothing reads it.
+        drop(self.disk.take_trace());
         let is_opening = |held: &Held| *held.shared.state() == PartitionState::Opening;
         if self.registration.is_none() && !self.held.values().any(is_opening) {
             let suspects = self.held.iter().filter(|(_, held)| held.shared.is_suspect());
@@ -825,6 +823,10 @@ impl Running {
                 let leader = uplink.leader();
                 let up = Upstream { uplink, stream: None, is_dialing: false, asked: BTreeMap::new() };
                 self.ups.insert(leader, up);
+            }
+            Outgoing::Disconnect(leader) => {
+                let stream = self.ups.remove(&leader).and_then(|up| up.stream);
+                effects.extend(stream.map(|stream| Effect::Disconnect(stream, End::Opener)));
             }
             Outgoing::Propose { partition, proposal } => {
                 let purpose = Purpose::Propose(partition, proposal.leader_epoch, proposal.number);

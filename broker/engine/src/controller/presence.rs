@@ -61,6 +61,7 @@ impl Presence {
         broker: BrokerId,
         at: (&str, u16),
     ) -> Option<String> {
+        self.alive.retain(|id, _| image.broker(*id).is_some());
         let known = image.broker(broker)?;
         let alive = self.alive.get_mut(&broker).filter(|alive| alive.epoch == known.epoch)?;
         let since =

@@ -227,6 +227,9 @@ impl World {
     // Streams.
 
     pub(super) fn dial(&mut self, id: BrokerId, leader: BrokerId) -> Result<(), Violation> {
+        if self.metadata.0.image().is_removed(leader) {
+            return Ok(());
+        }
         let (here, there) = (node(id), node(leader));
         let is_cut = self.network.is_cut(here, there) || self.network.is_cut(there, here);
         if is_cut || self.brokers.get(&leader).is_none_or(|broker| broker.running.is_none()) {
