@@ -383,8 +383,16 @@ impl ProducerStates {
     /// Forgets what is too old at this time, which has to be right: a producer whose last append time is later than now wrote by a
     /// wrong clock, and ages from now on.
     pub fn expire(&mut self, now: Timestamp) {
+        self.expire_before(now, Offset(u64::MAX));
+    }
+
+    /// The same for only those producers whose batches all lie before `end`.
+    pub fn expire_before(&mut self, now: Timestamp, end: Offset) {
         let ProducerLimits { idle_ms, expiry_ms, .. } = self.limits;
         self.producers.retain(|_, producer| {
+            if producer.batches.back().is_some_and(|last| last.end() > end) {
+                return true;
+            }
             producer.appended_at = producer.appended_at.min(now);
             let age = now.0.saturating_sub(producer.appended_at.0);
             if age >= idle_ms {

@@ -70,6 +70,8 @@ pub(super) struct Core {
     pub(super) has_moved: bool,
     /// It was in sync at the last look at how old records are, or had none.
     was_in_sync: bool,
+    /// An earlier moment, and the high watermark then.
+    earlier_end: Option<(Time, Offset)>,
     /// What the log lacks that began anew, or that may lack what was acknowledged; until it has it, it is not to lead.
     lack: Option<Lack>,
     /// The metadata do not show yet that the log may lack something.
@@ -160,6 +162,7 @@ impl Core {
             limits,
             shared,
             config,
+            earlier_end: None,
             was_in_sync: log.end_offset() == Offset::ZERO,
             log,
             producers: ProducerStates::default(),
@@ -407,15 +410,23 @@ impl Core {
         }
     }
 
-    /// Seals the active segment of a log that is compacted once it is old, so that compaction reaches it.
+    /// Forgets idle producers on a replica that does not lead. Their batches must have been here for a while too: a leader with a
+    /// wrong clock stamps new ones as old, and those are sent again after it is replaced.
+    pub(super) fn expire_copied_producers(&mut self, now: Now) {
+        let (then, end) = *self.earlier_end.get_or_insert((now.time, self.log.high_watermark()));
+        if now.is_trusted && now.time.since(then) >= limits::PRODUCER_IDLE_TIME {
+            self.producers.expire_before(now.timestamp, end);
+            self.earlier_end = None;
+        }
+    }
+
+    /// Seals the active segment once it is old: only sealed ones are compacted, or deleted behind the leader's log start.
     pub(super) fn seal_old(&mut self, now: Now) {
         // What an in-sync replica gets was appended just now; before that it may be given old records.
         let is_in_sync = self.shared.is_in_sync(self.broker);
         let is_new = std::mem::replace(&mut self.was_in_sync, is_in_sync) && is_in_sync;
         self.log.note_growth(ages(now), is_new);
-        if self.config.cleanup.compacts() {
-            self.log.retain(now.timestamp, None, None);
-        }
+        self.log.retain(now.timestamp, None, None);
     }
 
     /// Has the log compacted or merged if it is due; whether it is. Tombstones, and what they deleted, stay for a time: it is not due while

@@ -414,12 +414,12 @@ impl Partition {
     /// Deletes what the topic's settings do not keep, and lets go of files that nobody uses. A follower keeps what its
     /// leader does.
     pub(super) fn retain(&mut self, now: Now) {
-        if now.is_trusted {
-            self.core.producers.expire(now.timestamp);
-        }
         match self.role {
             Role::Leading(_) => self.core.retain(now),
-            Role::Following(_) | Role::Idle => self.core.seal_old(now),
+            Role::Following(_) | Role::Idle => {
+                self.core.expire_copied_producers(now);
+                self.core.seal_old(now);
+            }
         }
         self.core.rest();
         self.core.look_for_room();

@@ -3,13 +3,14 @@
 //! `sweep FROM COUNT` runs seeds in order, prints a line for each that fails, and what all covered; `sweep SEED` runs one and prints
 //! how its trace ends; `sweep mutants [RULE]...` leaves out each rule of the machines in turn, or those that are named, and prints
 //! how many seeds it takes to notice. `sweep copies FROM COUNT` runs only seeds that may put a disk back unnoticed.
+//! `sweep days COUNT` lets so many days pass, and prints what brokers keep and what failovers cost.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
 
 use quire_engine::mutant::Mutant;
 use quire_tests::sim::mutants;
-use quire_tests::sim::world::{Coverage, Options, World, outcome};
+use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -27,10 +28,11 @@ fn main() -> ExitCode {
             sweep(from, count, |seed| Options::of(*seed).may_hide_a_copy())
         }
         [from, count] => sweep(from, count, |_| true),
+        [days] if std::env::args().nth(1).as_deref() == Some("days") => chronicle(days as usize),
         [seed] => one(seed),
         _ => {
             eprintln!(
-                "usage: sweep [copies] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep mutants [RULE]..."
+                "usage: sweep [copies] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
             );
             ExitCode::from(2)
         }
@@ -53,6 +55,21 @@ fn one(seed: u64) -> ExitCode {
         }
         Err(failure) => {
             println!("{failure}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn chronicle(days: usize) -> ExitCode {
+    match years::run(days, 0) {
+        Ok(chronicle) => {
+            chronicle.kept.iter().for_each(|(day, kept)| println!("day {day}: {kept:?}"));
+            chronicle.failovers.iter().for_each(|(day, cost)| println!("day {day}: {cost:?}"));
+            println!("{:?}", chronicle.coverage);
+            ExitCode::SUCCESS
+        }
+        Err(what) => {
+            println!("{what}");
             ExitCode::FAILURE
         }
     }

@@ -256,6 +256,15 @@ fn producers_age_by_time_and_not_by_retention() {
     assert!(matches!(partition.produce(batch(1, 0, 3, 1)), Err(Refusal::UnknownProducer { .. })));
 }
 
+#[test]
+fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_seem() {
+    let mut partition = Partition::new();
+    (1..=2).for_each(|id| drop(partition.produce(batch(id, 0, 0, 1))));
+    partition.states.expire_before(Timestamp(1000), Offset(1));
+    assert_eq!(partition.states.len(), 1);
+    assert_eq!(partition.produce(batch(2, 0, 0, 1)), partition.duplicate_of(1));
+}
+
 /// An idle producer of Kafka's clients was refused after ten minutes, and most of them end for good then.
 #[test]
 fn a_producer_of_kafkas_clients_goes_on_where_nothing_is_known_of_it() {

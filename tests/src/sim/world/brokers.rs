@@ -428,7 +428,8 @@ impl World {
         let cannot_write = running.cannot_write(now);
         if let Some((epoch, applied, wants_drain)) = running.heartbeat() {
             let wall = self.present(id).wall;
-            let controllers: Vec<_> = self.controllers.keys().copied().collect();
+            let is_sent = |at: &_| self.hosting.is_none() || self.quorum.leader() == Some(*at);
+            let controllers: Vec<_> = self.controllers.keys().copied().filter(is_sent).collect();
             for controller in controllers {
                 if let Some(due) = self.network.call(now, node(id), controller) {
                     let sent =

@@ -207,7 +207,9 @@ impl World {
             return Ok(());
         }
         let here = client_node(client);
-        let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
+        // Where pauses are measured it asks a broker that runs: the client tries several side by side.
+        let is_asked = |id: &BrokerId| self.hosting.is_none() || self.running(*id).is_some();
+        let ids: Vec<BrokerId> = self.brokers.keys().copied().filter(is_asked).collect();
         let asked = *self.dice.pick(&ids).expect("there are brokers");
         let is_cut = self.network.is_cut(here, node(asked)) || self.network.is_cut(node(asked), here);
         let running = self.brokers[&asked].running.as_ref().filter(|running| !running.is_paused && !is_cut);

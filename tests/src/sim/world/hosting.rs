@@ -30,6 +30,8 @@ pub(super) struct Hosting {
     pub(super) voters: BTreeSet<BrokerId>,
     /// The active controller that died last, and when.
     pub(super) predecessor: Option<(BrokerId, Time)>,
+    /// The broker that gave up its vote to be removed. The voters stay as they are until it is.
+    leaving: Option<BrokerId>,
     watch: Voters,
     absences: Absences,
 }
@@ -37,7 +39,13 @@ pub(super) struct Hosting {
 impl Hosting {
     /// The founder is the only voter.
     pub(super) fn new(founder: BrokerId) -> Hosting {
-        Hosting { voters: [founder].into(), predecessor: None, watch: watch(), absences: Absences::default() }
+        Hosting {
+            voters: [founder].into(),
+            predecessor: None,
+            leaving: None,
+            watch: watch(),
+            absences: Absences::default(),
+        }
     }
 }
 
@@ -88,7 +96,10 @@ impl World {
         if !nodes.iter().any(|node| node.role == Role::Leader) {
             return;
         }
-        if let Some(voters) = hosting.watch.next(now, &image, &nodes) {
+        hosting.leaving.take_if(|broker| image.is_removed(*broker));
+        if hosting.leaving.is_none()
+            && let Some(voters) = hosting.watch.next(now, &image, &nodes)
+        {
             self.change_voters(&voters);
         }
         absent.retain(|_, time| *time >= limits::REBUILD_AFTER_DEFAULT);
@@ -115,7 +126,10 @@ impl World {
             {
                 match voters::without(image, &self.nodes(), broker) {
                     Some(_) if controller_of(broker) == at => self.hand_over().map(|_| false),
-                    Some(voters) => Ok(self.change_voters(&voters)),
+                    Some(voters) => {
+                        self.hosting.iter_mut().for_each(|hosting| hosting.leaving = Some(broker));
+                        Ok(self.change_voters(&voters))
+                    }
                     None => Ok(false),
                 }
             }

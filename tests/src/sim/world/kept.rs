@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quire_broker::simulation::PartitionHandle;
+use quire_engine::coordination::KeyValue;
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 
 use super::super::broker::TOPICS;
@@ -39,19 +41,29 @@ impl World {
                 let reader = handle.reader();
                 let epochs = reader.epochs().entries().len() as u64;
                 note("segments of a log", reader.segment_count() as u64);
-                note("bytes of records in a log", reader.size_bytes());
                 if !self.is_internal(handle.id()) {
                     note("leader epochs of a log with retention", epochs);
+                    note("bytes of a log with retention", reader.size_bytes());
                     continue;
                 }
                 note("leader epochs of a compacted log", epochs);
-                let batches = records(handle, reader.log_start(), reader.end_offset()).expect("it is intact");
+                let batches = batches(handle);
+                note(
+                    "empty frames of a compacted log",
+                    batches.iter().filter(|it| it.is_empty()).count() as u64,
+                );
+                note("records of a compacted log", batches.iter().flatten().count() as u64);
                 let tombstones = batches.iter().flatten().filter(|(_, value)| value.is_none());
-                note("tombstones in a log", tombstones.count() as u64);
+                note("tombstones of a compacted log", tombstones.count() as u64);
             }
         }
         kept
     }
+}
+
+/// All batches of a log of groups.
+pub(super) fn batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
+    records(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
 }
 
 /// How many fields and elements a `Debug` output has.

@@ -98,6 +98,10 @@ impl World {
         let now = self.schedule.now();
         let Some(reading) = self.readings.get(&(reader, partition)) else { return };
         let from = reading.next;
+        // Scripted runs are long, and their consumers wait for records without polling.
+        if self.hosting.is_some() && from.0 == self.invariants.exposed(partition) {
+            return;
+        }
         if reading.asked.is_some_and(|(_, since)| now < since + PATIENCE) {
             return;
         }

@@ -21,7 +21,7 @@ use super::super::broker::TOPICS;
 use super::super::invariants::Violation;
 use super::super::member::Member;
 use super::hosting::controller_of;
-use super::kept::Kept;
+use super::kept::{Kept, batches};
 use super::operators::topic_name;
 use super::{Coverage, Happening, World};
 
@@ -59,7 +59,9 @@ pub struct Failover {
     pub steps: u64,
     /// What the other brokers wrote.
     pub bytes_written: u64,
-    /// The size of the logs that the new coordinators read.
+    /// The records that the new coordinators read.
+    pub records_loaded: u64,
+    /// The size of their logs.
     pub bytes_loaded: u64,
 }
 
@@ -119,6 +121,7 @@ impl World {
         self.end_member(SERVICE, true);
         // Every other job dies without leaving its group.
         self.end_member(JOB, day.is_multiple_of(2));
+        self.wait("the service has left its group", |world| world.ledger.members("billing").is_empty())?;
         if day % 7 == 3 {
             self.restart_in_order(self.others()[day % 2])?;
         }
@@ -199,12 +202,14 @@ impl World {
         self.brokers[&victim].disk.kill();
         self.work(day)?;
         let logs = self.partitions().into_iter().filter(|id| self.is_internal(*id));
-        let loaded = logs.filter_map(|id| self.handle(self.image().partition(id)?.leader?, id));
+        let loaded: Vec<_> =
+            logs.filter_map(|id| self.handle(self.image().partition(id)?.leader?, id)).collect();
         let failover = Failover {
             time: self.schedule.now().since(before.0),
             steps: self.coverage.steps - before.1,
             bytes_written: written(self) - before.2,
-            bytes_loaded: loaded.map(|handle| handle.reader().size_bytes()).sum(),
+            records_loaded: loaded.iter().flat_map(batches).flatten().count() as u64,
+            bytes_loaded: loaded.iter().map(|handle| handle.reader().size_bytes()).sum(),
         };
         self.start(victim)?;
         self.wait_in_sync()?;
