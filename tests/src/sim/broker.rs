@@ -467,9 +467,6 @@ impl Running {
 
     /// The `Debug` output of its shard with the streams to followers, and of its coordinators.
     pub fn memory(&self) -> (String, String) {
-        if std::env::var("NOMEM").is_ok() {
-            return Default::default();
-        }
         (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.desks))
     }
 

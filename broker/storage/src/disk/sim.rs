@@ -37,9 +37,15 @@ pub use self::fault::{CrashOptions, Fault, Stopped, Survival};
 pub use self::trace::{Counters, Event, Operation};
 
 /// The simulated disk. Clones are handles of the same disk.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
+}
+
+impl std::fmt::Debug for SimDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SimDisk").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -106,15 +106,25 @@ impl Names {
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
         self.check_dir(dir)?;
+        self.store(dir);
+        Ok(())
+    }
+
+    /// Stores the changes that wait for this directory alone.
+    fn store(&mut self, dir: &Path) {
         for pending in std::mem::take(&mut self.pending) {
             let Pending { change, mut dirs } = pending;
             dirs.retain(|waited_for| waited_for != dir);
-            match dirs.is_empty() {
-                true => apply(&mut self.stored, &change),
-                false => self.pending.push(Pending { change, dirs }),
+            if !dirs.is_empty() {
+                self.pending.push(Pending { change, dirs });
+                continue;
             }
+            // A directory that is gone for good is never synced again, and was empty.
+            if let Change::Remove { path, entry: Entry::Dir } = &change {
+                self.store(path);
+            }
+            apply(&mut self.stored, &change);
         }
-        Ok(())
     }
 
     /// Power is lost: changes that were not synced survive up to some point, or any of them that still make sense.
