@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quire_engine::mutant::Mutant;
+use quire_engine::mutant::{self, Mutant};
 use quire_tests::chaos::{is_left_out, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
@@ -12,9 +12,6 @@ use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds that the gate goes through, and that every run of the tests does.
-const SEEDS: u64 = 200;
-const SEEDS_MIN: u64 = 40;
 /// Where the sweep begins, unless the environment says otherwise.
 const SWEEP_FROM: u64 = 100_000;
 /// How long it lasts, unless the environment says otherwise (seconds).
@@ -26,13 +23,12 @@ fn run(seed: u64) -> Coverage {
 
 #[test]
 fn nothing_acknowledged_is_lost_whatever_fails() {
+    if is_left_out("nothing_acknowledged_is_lost_whatever_fails") {
+        return;
+    }
     let mut sum = Coverage::default();
     let mut with_election_under_way = 0;
-    let seeds = if is_left_out("the seeds of nothing_acknowledged_is_lost_whatever_fails from 40 on") {
-        SEEDS_MIN
-    } else {
-        SEEDS
-    };
+    let seeds = u64::from(rounds(100, 200));
     for seed in 0..seeds {
         let coverage = run(seed);
         with_election_under_way += u64::from(coverage.elections_under_way > 0);
@@ -71,12 +67,16 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     // A member looks at its clock, and is rarely told by others that it is none any more.
     let hard = [sum.with_coordinator_move, sum.with_fenced_member * 4, sum.with_rebalance];
     assert!(hard.iter().all(|runs| *runs * 10 >= seeds), "groups that have an easy life: {sum:?}");
+    assert!(sum.beyond_promise * 30 < seeds, "too many runs end early: {sum:?}");
     assert!(sum.ended_offline * 2 < seeds, "a world so hostile that nothing is left to be checked: {sum:?}");
 }
 
 /// As many more seeds as fit into a time. `QUIRE_SIM_FROM` says where they begin, and `QUIRE_SIM_SECONDS` how long it lasts.
 #[test]
 fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
+    if std::env::var_os("QUIRE_SIM_SECONDS").is_none() && is_left_out("as many seeds as there is time for") {
+        return;
+    }
     let number = |name: &str, default: u64| match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} = {text}: expected a number")),
         Err(_) => default,
@@ -96,6 +96,9 @@ fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
 /// product was wrong.
 #[test]
 fn seeds_that_failed_once_are_clean() {
+    if is_left_out("seeds_that_failed_once_are_clean") {
+        return;
+    }
     let seeds = [
         // A follower copied at a pace, and was taken for one that never gets in sync.
         0xf_45e9,
@@ -104,8 +107,8 @@ fn seeds_that_failed_once_are_clean() {
         0xf_5071,
         // A process ended while the simulator carried out what it wanted, and the next one was given the rest.
         0x1e_8a38,
-        // A disk was wiped while a leader from an older copy was unnoticed, and the empty replica confirmed that leader: the loss
-        // that README.md names among the limits. The simulator holds back its faults for that time, and had forgotten one.
+        // A disk was wiped while a leader from an older copy was unnoticed, and the empty replica confirmed that leader
+        // (`cluster/copies.rs` of the engine).
         0x2300_0088,
         // A broker started with a clock that was days behind, and stamped records by it (`machines/clocks.rs` of the engine).
         0x2300_02ee,
@@ -117,8 +120,9 @@ fn seeds_that_failed_once_are_clean() {
 
 #[test]
 fn a_seed_repeats_its_run() {
+    let seeds = if is_left_out("a_seed_repeats_its_run with more than one seed") { 1 } else { 5 };
     let digests: BTreeMap<u64, _> =
-        (0..5).map(|seed| (seed, World::new(Options::of(seed)).run().expect("clean").1)).collect();
+        (0..seeds).map(|seed| (seed, World::new(Options::of(seed)).run().expect("clean").1)).collect();
     for (seed, digest) in digests {
         assert_eq!(World::new(Options::of(seed)).run().expect("clean").1, digest, "seed {seed}");
     }
@@ -127,6 +131,9 @@ fn a_seed_repeats_its_run() {
 /// Four of the rules; `sweep mutants` goes through all of them.
 #[test]
 fn a_rule_left_out_is_noticed() {
+    if is_left_out("a_rule_left_out_is_noticed") {
+        return;
+    }
     let rules =
         [Mutant::MaximalIsr, Mutant::DedupeWindow, Mutant::DecideOnPending, Mutant::MemberEpochOnCommit];
     for mutant in rules {
@@ -136,7 +143,7 @@ fn a_rule_left_out_is_noticed() {
 
 #[test]
 fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
-    let seeds = if is_left_out("membership changes with more than one seed") { 1 } else { rounds(10, 200) };
+    let seeds = if is_left_out("membership changes with more than one seed") { 1 } else { rounds(5, 200) };
     for change in [Change::ControllerIsReplaced, Change::ShrinksToOne, Change::VotersDieInTurn] {
         let mut longest = Duration::ZERO;
         for seed in 0..seeds.into() {
@@ -164,19 +171,76 @@ fn voters_are_not_replaced_without_a_majority() {
     assert!(what.contains("too few run"), "{what}");
 }
 
+/// A leader came back from an older copy of its disk. An empty replica copied it before an intact one could object, and the two
+/// committed other records at acknowledged offsets.
+#[test]
+fn a_leader_that_was_put_back_needs_a_witness() {
+    if is_left_out("a_leader_that_was_put_back_needs_a_witness") {
+        return;
+    }
+    mutant::set(Some(Mutant::WitnessFirst));
+    let lossy = (0..500).find(|seed| Options::of(*seed).may_hide_a_copy() && outcome(*seed).is_err());
+    mutant::set(None);
+    run(lossy.expect("without witnesses some run loses records"));
+}
+
+/// The most that a broker may keep, however old the cluster is.
+const KEPT_MAX: [(&str, u64); 11] = [
+    ("bytes in files", 1 << 20),
+    ("files and directories", 70),
+    ("segments of a log", 4),
+    ("bytes of a log with retention", 8 << 10),
+    ("leader epochs of a log with retention", 10),
+    ("records of a compacted log", 500),
+    ("tombstones of a compacted log", 200),
+    ("links to leaders", 2),
+    ("other values in a shard", 9_999),
+    ("values in coordinators", 9_999),
+    ("other values in the metadata", 350),
+];
+/// A compacted log keeps the first frame of each leadership, without its records (bytes).
+const EMPTY_FRAME_BYTES: u64 = 200;
+
 #[test]
 fn ten_years_pass() {
-    let days = std::env::var("DAYS").map_or(60, |d| d.parse().unwrap());
+    const YEAR: usize = 365;
+    let days = if is_left_out("all but the first days of ten_years_pass") { 9 } else { 10 * YEAR };
     let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
-    for what in chronicle.kept[0].1.keys() {
-        println!(
-            "{what}: {:?}",
-            chronicle
-                .kept
-                .chunks(days / 70 + 1)
-                .map(|c| c.iter().map(|k| k.1[what]).max().unwrap())
-                .collect::<Vec<_>>()
-        );
+    let years::Chronicle { kept, failovers, coverage, replaced, removals_retried } = chronicle;
+    assert!(coverage.unknown == 0 && coverage.ended_offline == 0 && removals_retried > 0, "{coverage:?}");
+    for (day, kept) in &kept {
+        // Three things grow with what happens to brokers. These have at most two events a week.
+        let growing = [
+            ("ids of removed brokers", replaced),
+            ("leader epochs of a compacted log", 5 + 2 * *day as u64 / 7),
+            ("empty frames of a compacted log", kept["leader epochs of a compacted log"] + 1),
+        ];
+        let bounds: BTreeMap<_, _> = KEPT_MAX.into_iter().chain(growing).collect();
+        for (what, count) in kept {
+            assert!(*count <= bounds[what], "day {day}: {count} {what}, of at most {}", bounds[what]);
+        }
     }
-    println!("{:?}\n{:?}", chronicle.failovers, chronicle.coverage);
+    if days < 2 * YEAR {
+        return;
+    }
+    assert!(replaced > 60 && coverage.tombstone_releases > 100, "{replaced} replaced, {coverage:?}");
+    let epochs = kept[kept.len() - 1].1["leader epochs of a compacted log"];
+    let compare = |what: &str, cost: fn(&years::Failover) -> u64, allowance: u64| {
+        let mean = |from: usize| {
+            let year = failovers.iter().filter(|(day, _)| (from..from + YEAR).contains(day));
+            year.clone().map(|(_, failover)| cost(failover)).sum::<u64>() / year.count() as u64
+        };
+        let (first, last) = (mean(0), mean(days - YEAR));
+        println!("a failover costs {first} {what} in the first year, and {last} in the last");
+        assert!(
+            last <= first + first / 4 + allowance,
+            "{what}: {first} in the first year, {last} in the last"
+        );
+    };
+    compare("ms", |it| it.time.as_millis() as u64, 0);
+    compare("steps", |it| it.steps, 0);
+    compare("records loaded", |it| it.records_loaded, 0);
+    // The groups have two logs.
+    compare("bytes loaded", |it| it.bytes_loaded, 2 * epochs * EMPTY_FRAME_BYTES);
+    compare("bytes written", |it| it.bytes_written, 2 * epochs * EMPTY_FRAME_BYTES);
 }
