@@ -70,6 +70,7 @@ static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::Syste
 #[doc(hidden)]
 pub mod simulation {
     pub use crate::clock::Now;
+    pub use crate::coordinator::topic::offsets_topic_config;
     pub use crate::error::RequestError;
     pub use crate::handlers::produce::admit;
     pub use crate::metrics::ShardMetrics;

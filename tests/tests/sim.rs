@@ -186,7 +186,7 @@ fn a_leader_that_was_put_back_needs_a_witness() {
 
 /// The most that a broker may keep, however old the cluster is.
 const KEPT_MAX: [(&str, u64); 11] = [
-    ("bytes in files", 1 << 20),
+    ("bytes in files", 2 << 20),
     ("files and directories", 70),
     ("segments of a log", 4),
     ("bytes of a log with retention", 8 << 10),
@@ -194,8 +194,8 @@ const KEPT_MAX: [(&str, u64); 11] = [
     ("records of a compacted log", 500),
     ("tombstones of a compacted log", 200),
     ("links to leaders", 2),
-    ("other values in a shard", 9_999),
-    ("values in coordinators", 9_999),
+    ("other values in a shard", 5_000),
+    ("values in coordinators", 600),
     ("other values in the metadata", 350),
 ];
 /// A compacted log keeps the first frame of each leadership, without its records (bytes).

@@ -10,9 +10,23 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, limits};
 use crate::error::RequestError;
 use crate::metadata_log::{Metadata, ProposeError};
 
+/// Each failover reads the whole log. By the dirty ratio alone, an old log would keep more and more outdated records.
+const COMPACTION_LAG_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+
 /// The group's partition among so many. Part of what is stored: never to be changed.
 pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex(crc32fast::hash(group.as_bytes()) % partitions.max(1) as u32)
+}
+
+/// The settings that the topic is created with.
+pub fn offsets_topic_config() -> BTreeMap<String, String> {
+    let config = [
+        ("cleanup.policy", "compact".to_owned()),
+        ("segment.bytes", limits::OFFSETS_SEGMENT_BYTES.to_string()),
+        ("max.message.bytes", limits::BATCH_BYTES_MAX.to_string()),
+        ("max.compaction.lag.ms", COMPACTION_LAG_MS_MAX.to_string()),
+    ];
+    config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// The topic, made if it is not there yet.
@@ -23,16 +37,11 @@ pub(crate) async fn ensure(metadata: &dyn Metadata) -> Result<std::sync::Arc<Top
     if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
         return Ok(topic.clone());
     }
-    let config = [
-        ("cleanup.policy", "compact".to_owned()),
-        ("segment.bytes", limits::OFFSETS_SEGMENT_BYTES.to_string()),
-        ("max.message.bytes", limits::BATCH_BYTES_MAX.to_string()),
-    ];
     let create = CreateTopic {
         name: OFFSETS_TOPIC.to_owned(),
         partitions: limits::OFFSETS_PARTITIONS,
         replicas: None,
-        config: config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>(),
+        config: offsets_topic_config(),
         validate_only: false,
     };
     match metadata.propose(Request::CreateTopic(create)).await {

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quire_broker::simulation::offsets_topic_config;
 use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
-use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition};
 
 use super::super::invariants::Violation;
 use super::super::network::Node;
@@ -88,15 +89,11 @@ impl World {
 
     /// The internal topic, as brokers make it for the first group that is looked for.
     pub(super) fn create_offsets_topic(&mut self) {
-        let config = [
-            ("cleanup.policy", "compact".to_owned()),
-            ("segment.bytes", limits::OFFSETS_SEGMENT_BYTES.to_string()),
-        ];
         self.ask(Request::CreateTopic(CreateTopic {
             name: OFFSETS_TOPIC.to_owned(),
             partitions: OFFSETS_PARTITIONS,
             replicas: Some(3),
-            config: config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            config: offsets_topic_config(),
             validate_only: false,
         }));
     }

@@ -109,6 +109,7 @@ impl World {
             self.ask(Request::DeleteTopic { name: topic_name(day - 1) });
         }
         self.create_topic(day, 1, 3)?;
+        self.wait_in_sync()?;
         self.replace_client(0);
         self.members[JOB].group = format!("job-{day:04}").into();
         self.members[JOB].topics = [LASTING, day].map(|topic| Arc::from(topic_name(topic))).into();
