@@ -42,7 +42,7 @@ pub enum Mutant {
     OneProcess,
     /// A follower does not cut what it knows to be committed for a leader that lacks it.
     KeepCommitted,
-    /// A leader that was elected while no replica was in sync is confirmed by a replica with a log of its own.
+    /// A leader that may have restarted from an older copy is confirmed by a replica with a log of its own.
     WitnessFirst,
     /// A broker that cannot write records hands its leaderships to other brokers.
     RelievedOfLeading,

@@ -59,8 +59,7 @@ impl Assignment {
         let replicas: BTreeMap<_, _> = partition.replicas.iter().filter_map(replica).collect();
         let own = replicas.get(&broker).map(|replica| replica.broker_epoch);
         let is_current = own.is_some() && own == registration;
-        let is_stuck =
-            partition.awaits_witness(broker) && !partition.witnesses.iter().any(|id| image.is_active(*id));
+        let is_stuck = partition.awaits_witness(broker) && !partition.awaited().any(|id| image.is_active(id));
         Assignment {
             leader: partition.leader.filter(|_| is_current),
             leader_epoch: partition.leader_epoch,
@@ -73,7 +72,7 @@ impl Assignment {
             },
             is_counted: partition.counts_on(broker),
             unclean_epoch: partition.unclean_epoch,
-            absent_witnesses: if is_stuck { partition.witnesses.clone() } else { Vec::new() },
+            absent_witnesses: partition.awaited().filter(|_| is_stuck).collect(),
         }
     }
 }

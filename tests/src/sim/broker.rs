@@ -138,6 +138,8 @@ pub struct Broker {
     pub disk: SimDisk,
     /// Drawn when its disk was new.
     pub directory: u64,
+    /// It does not start before.
+    pub down_until: Time,
     /// Counts its starts.
     pub incarnation: u64,
     pub running: Option<Running>,
@@ -306,6 +308,7 @@ impl Broker {
             id,
             disk,
             directory: seed,
+            down_until: Time::ZERO,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),

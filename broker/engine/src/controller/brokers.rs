@@ -64,7 +64,8 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         let is_suspect = is_elsewhere
             || is_older
             || suspects.contains(&TopicPartition { topic: topic.id, partition: partition.index });
-        let rules = Rules { suspect: is_suspect.then_some(id), ..Rules::new(&after, topic) };
+        let rules =
+            Rules { suspect: is_suspect.then_some(id), restarted: Some(id), ..Rules::new(&after, topic) };
         settle(rules, partition, partition.clone())
     }));
     Ok((epoch, records))

@@ -160,9 +160,8 @@ pub struct Partition {
     /// The last leadership that began without a replica that held everything committed: what was committed before it is void
     /// where that leader does not have it.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The replicas that can confirm a leader that was elected while none was in sync. That leader may run on an older copy of its
-    /// data directory, which only a replica with an intact log of its own can notice. No other replica joins the in-sync replicas
-    /// before one of these has; then the list is empty.
+    /// The replicas that had an intact log of their own when an eligible one restarted. That one may run on an older copy of its data
+    /// directory, which only they can notice. Empty once enough replicas are in sync.
     pub witnesses: Vec<BrokerId>,
 }
 
@@ -311,7 +310,12 @@ impl Partition {
 
     /// Whether this replica cannot be in sync before a witness is.
     pub fn awaits_witness(&self, broker: BrokerId) -> bool {
-        !self.witnesses.is_empty() && !self.counts_on(broker)
+        !self.counts_on(broker) && self.awaited().next().is_some()
+    }
+
+    /// The witnesses of which one must confirm the leader by getting in sync; none once one has.
+    pub fn awaited(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        self.witnesses.iter().copied().filter(|id| self.in_sync.len() == 1 && self.leader != Some(*id))
     }
 
     /// Whether a reassignment is under way.

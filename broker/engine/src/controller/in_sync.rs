@@ -53,7 +53,7 @@ fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> R
     if !request.in_sync.iter().any(|(id, _)| *id == request.leader) {
         return refuse(request.leader, "it leads, and so has to be among them");
     }
-    let has_witness = request.in_sync.iter().any(|(id, _)| before.witnesses.contains(id));
+    let has_witness = before.awaited().any(|witness| request.in_sync.iter().any(|(id, _)| *id == witness));
     for (at, (id, epoch)) in request.in_sync.iter().enumerate() {
         if request.in_sync[..at].iter().any(|(earlier, _)| earlier == id) {
             return refuse(*id, "it is named twice");

@@ -23,11 +23,13 @@ pub(super) struct Rules<'a> {
     pub topic: &'a Topic,
     /// A broker whose replica of this partition can not be trusted.
     pub suspect: Option<BrokerId>,
+    /// A broker that has just restarted.
+    pub restarted: Option<BrokerId>,
 }
 
 impl<'a> Rules<'a> {
     pub fn new(image: &'a Image, topic: &'a Topic) -> Rules<'a> {
-        Rules { image, topic, suspect: None }
+        Rules { image, topic, suspect: None, restarted: None }
     }
 
     fn min_in_sync(&self) -> usize {
@@ -53,6 +55,9 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
     }
     reassignment::complete(&mut draft);
     draft.eligible = eligible(rules, before, &draft);
+    if rules.restarted.is_some_and(|id| draft.eligible.contains(&id)) {
+        draft.witnesses = draft.replicas.iter().copied().filter(|id| !is_new(&draft, *id)).collect();
+    }
     let is_unclean = elect(rules, &mut draft);
     // Who was elected may be all that the partition is to have.
     reassignment::complete(&mut draft);
@@ -100,8 +105,6 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
-        let others = partition.replicas.iter().copied().filter(|id| *id != leader);
-        partition.witnesses = others.filter(|id| !is_new(partition, *id)).collect();
     } else if rules.topic.config.is_unclean_election_enabled {
         return lead_uncleanly(rules.image, partition);
     }
@@ -110,13 +113,13 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
 
 /// Whether a reassignment adds this replica, which may have no record yet.
 fn is_new(partition: &Partition, broker: BrokerId) -> bool {
-    partition.adding.contains(&broker) && !partition.eligible.contains(&broker)
+    partition.adding.contains(&broker) && !partition.counts_on(broker)
 }
 
 /// Keeps the witnesses that are still needed, and whose logs are intact. None is needed where the leader commits alone, or where
 /// a loss is accepted.
 fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
-    let is_needed = partition.in_sync.len() == 1
+    let is_needed = partition.in_sync.len() < rules.min_in_sync()
         && rules.min_in_sync() > 1
         && !rules.topic.config.is_unclean_election_enabled
         && !mutant::is_on(Mutant::WitnessFirst);
@@ -202,7 +205,7 @@ pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<B
 /// If it has any other leader, or no replica is alive.
 pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
-    let is_stuck = !before.witnesses.is_empty() && first_of(image, &before.witnesses).is_none();
+    let is_stuck = before.awaited().next().is_some() && !before.awaited().any(|id| image.is_active(id));
     let mut draft = Partition::clone(before);
     match before.leader {
         Some(leader) if is_stuck => accept_loss(&mut draft, leader),

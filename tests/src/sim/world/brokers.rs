@@ -499,6 +499,10 @@ impl World {
         if broker.running.is_some() {
             return Ok(());
         }
+        if self.schedule.now() < broker.down_until {
+            self.schedule.at(broker.down_until, Happening::Start(id));
+            return Ok(());
+        }
         // The last entries that it had applied may have to be told again.
         let stored = broker.stored;
         let known = stored - self.dice.below(stored.min(5) as u64 + 1) as usize;

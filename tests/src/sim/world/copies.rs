@@ -11,7 +11,7 @@ use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Attempted;
 use super::faults::Crash;
-use super::{Happening, World, node};
+use super::{Happening, World};
 
 impl World {
     /// A machine is copied while it runs, or not.
@@ -22,8 +22,8 @@ impl World {
         self.schedule.after(delay, Happening::PutBack(id, copy));
     }
 
-    /// It stops, and comes back as it was. If its registration does not show that, all brokers stop with it, and it is back
-    /// before the others. Where nobody could notice, it waits for a later registration.
+    /// It stops, and comes back as it was. If its registration does not show that, all brokers stop with it.
+    /// Where nobody could notice, it waits for a later registration.
     pub(super) fn put_back(&mut self, id: BrokerId, copy: Copy) {
         if self.is_healing {
             return;
@@ -37,17 +37,7 @@ impl World {
                 return;
             };
             unnoticed = lacks;
-            let others: Vec<_> = self.brokers.keys().copied().filter(|other| *other != id).collect();
-            // Often the only broker that reaches it has an empty disk.
-            let wiped =
-                self.dice_of_copies.pick(&others).copied().filter(|_| self.dice_of_copies.happens(500));
-            for other in others {
-                self.crash(other, if wiped == Some(other) { Crash::Wipe } else { Crash::Kill });
-                if wiped.is_some_and(|wiped| wiped != other) {
-                    self.network.cut(node(other), node(id));
-                }
-            }
-            self.schedule.after(Duration::from_millis(1), Happening::Start(id));
+            self.stop_all_with(id);
             self.coverage.put_back_unnoticed += 1;
         }
         self.crash(id, Crash::PowerLoss);
@@ -56,6 +46,28 @@ impl World {
         broker.put_back(copy);
         broker.unnoticed = unnoticed;
         self.coverage.put_back += 1;
+    }
+
+    /// Stops all other brokers. Mostly they return in the worst order: first one that may have lost its disk, so that the broker
+    /// that is put back stays eligible and leads; and the rest late.
+    fn stop_all_with(&mut self, put_back: BrokerId) {
+        let others: Vec<_> = self.brokers.keys().copied().filter(|id| *id != put_back).collect();
+        let dice = &mut self.dice_of_copies;
+        let first = dice.pick(&others).copied().filter(|_| dice.happens(800));
+        let wiped = first.filter(|_| dice.happens(600));
+        for id in others {
+            self.crash(id, if wiped == Some(id) { Crash::Wipe } else { Crash::Kill });
+        }
+        let Some(first) = first else { return };
+        for (id, broker) in &mut self.brokers {
+            let down_ms = match *id {
+                id if id == first => 1,
+                id if id == put_back => 250,
+                _ => self.dice_of_copies.between(600, 2500),
+            };
+            broker.down_until = self.schedule.now() + Duration::from_millis(down_ms);
+            self.schedule.at(broker.down_until, Happening::Start(*id));
+        }
     }
 
     /// Forgets the logs that were put back and can do no harm any more.

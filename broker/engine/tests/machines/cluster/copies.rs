@@ -142,7 +142,7 @@ fn with_unconfirmed_leader() -> (Cluster, TopicPartition) {
     let (mut cluster, id) = Cluster::of_three("2");
     (0..3).for_each(|broker| cluster.fence(broker));
     cluster.start(2);
-    assert_eq!(cluster.partition(id).witnesses, ids(&[0, 1]));
+    assert_eq!(Vec::from_iter(cluster.partition(id).awaited()), ids(&[0, 1]));
     let wiped = RegisterBroker { directory: [9; 16], ..cluster.registration(0) };
     cluster.ask(Request::RegisterBroker(wiped));
     cluster.unfence(0);
