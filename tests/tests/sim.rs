@@ -112,6 +112,8 @@ fn seeds_that_failed_once_are_clean() {
         0x2300_0088,
         // A broker started with a clock that was days behind, and stamped records by it (`machines/clocks.rs` of the engine).
         0x2300_02ee,
+        // A session ended just when a request about another broker came to nothing. The simulator took the fencing for a repetition.
+        0x2700_0199,
     ];
     for seed in seeds {
         run(seed);

@@ -268,14 +268,22 @@ impl World {
                 if let (Err(_), Some(active)) = (&answer, &mut controller.active) {
                     let mut actions = Vec::new();
                     active.liveness.handle(now, liveness::Input::NotDone { broker }, &mut actions);
-                    assert!(actions.is_empty(), "what came to nothing rests");
+                    // The session of another broker may have ended since the controller last looked.
+                    for liveness::Action::Propose { broker: other, request } in actions {
+                        assert!(other != broker, "what came to nothing rests");
+                        self.ask_controller(at, Attempted::Liveness(other), request)?;
+                    }
                 }
                 return Ok(());
             }
             Attempted::Preferred => {
                 let controller = self.controllers.get_mut(&at).expect("it exists");
                 if let Some(active) = &mut controller.active {
-                    active.preferred.handle(now, preferred::Input::Answered, &mut Vec::new());
+                    let mut actions = Vec::new();
+                    active.preferred.handle(now, preferred::Input::Answered, &mut actions);
+                    for preferred::Action::Propose(request) in actions {
+                        self.ask_controller(at, Attempted::Preferred, request)?;
+                    }
                 }
                 return Ok(());
             }
