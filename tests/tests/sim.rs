@@ -188,13 +188,13 @@ fn a_leader_that_was_put_back_needs_a_witness() {
 
 /// The most that a broker may keep, however old the cluster is.
 const KEPT_MAX: [(&str, u64); 11] = [
-    ("bytes in files", 2 << 20),
+    ("bytes in files", 1 << 20),
     ("files and directories", 70),
     ("segments of a log", 4),
     ("bytes of a log with retention", 8 << 10),
     ("leader epochs of a log with retention", 10),
-    ("records of a compacted log", 500),
-    ("tombstones of a compacted log", 200),
+    ("records of a compacted log", 400),
+    ("tombstones of a compacted log", 250),
     ("links to leaders", 2),
     ("other values in a shard", 5_000),
     ("values in coordinators", 600),
@@ -204,9 +204,10 @@ const KEPT_MAX: [(&str, u64); 11] = [
 const EMPTY_FRAME_BYTES: u64 = 200;
 
 #[test]
-fn ten_years_pass() {
+fn a_cluster_lives_for_ten_years() {
     const YEAR: usize = 365;
-    let days = if is_left_out("all but the first days of ten_years_pass") { 9 } else { 10 * YEAR };
+    let days =
+        if is_left_out("all but the first days of a_cluster_lives_for_ten_years") { 9 } else { 10 * YEAR };
     let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
     let years::Chronicle { kept, failovers, coverage, replaced, removals_retried } = chronicle;
     assert!(coverage.unknown == 0 && coverage.ended_offline == 0 && removals_retried > 0, "{coverage:?}");

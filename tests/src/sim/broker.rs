@@ -140,6 +140,8 @@ pub struct Broker {
     pub directory: u64,
     /// It does not start before.
     pub down_until: Time,
+    /// How often it reads every log again.
+    pub scrub_interval: Duration,
     /// Counts its starts.
     pub incarnation: u64,
     pub running: Option<Running>,
@@ -309,6 +311,7 @@ impl Broker {
             disk,
             directory: seed,
             down_until: Time::ZERO,
+            scrub_interval: SCRUB.interval,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
@@ -357,7 +360,7 @@ impl Broker {
         };
         let metrics = ShardMetrics::none();
         let mut shard = Shard::new(now, self.id, store, RETENTION_INTERVAL, limits, metrics);
-        shard.scrub(now, SCRUB);
+        shard.scrub(now, ScrubOptions { interval: self.scrub_interval, ..SCRUB });
         let mut running = Running {
             id: self.id,
             disk: self.disk.clone(),

@@ -16,6 +16,7 @@ use super::{Happening, Options, World};
 
 /// The longest wait for one step.
 const PATIENCE: Duration = Duration::from_secs(30);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -129,6 +130,7 @@ impl World {
         let id = BrokerId(self.options.brokers);
         let mut broker = Broker::new(id, self.dice.below(u64::MAX));
         broker.offsets_retention = self.offsets_retention;
+        broker.scrub_interval = SCRUB_INTERVAL;
         self.brokers.insert(id, broker);
         self.controllers.insert(controller_of(id), Controller::new(self.dice.split()));
         self.install_snapshot(controller_of(id))?;
