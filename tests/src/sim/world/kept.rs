@@ -32,9 +32,10 @@ impl World {
             note("files and directories", names);
             note("bytes in files", bytes);
             let (shard, coordinators) = running.memory();
-            // Each has two fields.
-            let epochs = 2 * shard.matches("EpochStart {").count() as u64;
-            note("other values in a shard", values(&shard) - epochs);
+            // Leader epochs and index entries, with their fields, are bounded by the sizes of the logs below.
+            let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
+            let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
+            note("other values in a shard", values(&shard) - of_logs.iter().sum::<u64>());
             note("values in coordinators", values(&coordinators));
             note("links to leaders", shard.matches("Uplink").count() as u64);
             for (handle, _) in running.partitions() {
