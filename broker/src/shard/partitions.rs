@@ -145,9 +145,14 @@ impl Partitions {
         let is_open = |id| self.held.load().get(&id).is_some_and(|shared| shared.is_open());
         let is_settled = |image: &Arc<Image>| {
             let Some(topic) = image.topic(topic) else { return true };
-            let mut held =
-                topic.partitions.iter().filter(|partition| partition.replicas.contains(&self.broker));
-            topic.is_all_held(self.broker)
+            let mut held = topic
+                .partitions
+                .iter()
+                .filter(|partition| partition.replicas.contains(&self.broker))
+                .peekable();
+            // A broker without a replica never reports the topic as held.
+            held.peek().is_none()
+                || topic.is_all_held(self.broker)
                 || !held
                     .all(|partition| is_open(TopicPartition { topic: topic.id, partition: partition.index }))
         };
