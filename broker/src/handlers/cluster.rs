@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_engine::controller::image::{BrokerState, Operation, Partition, Topic};
-use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance};
+use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
 
 use super::access;
 use super::caller::Caller;
 use crate::error::{RequestError, unexpected};
+use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
 
 /// Moves leaderships away from a broker. Returns how many it still has.
@@ -55,7 +56,15 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
         let message = format!("broker {broker} answers this request; ask another one to remove it");
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
-    caller.context.metadata.propose(Request::RemoveBroker { broker }).await?;
+    let metadata = &caller.context.metadata;
+    let removed = metadata.propose(Request::RemoveBroker { broker }).await;
+    if matches!(removed, Err(ProposeError::Refused(_)))
+        && matches!(removal::check(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
+    {
+        // The refusal recommends a rebalance. If that is impossible, its error names the ways out.
+        plan(caller, [broker].into()).await?;
+    }
+    removed?;
     tracing::info!(%broker, by = caller.principal, "the broker was removed from the cluster");
     Ok(())
 }

@@ -67,14 +67,22 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), Failu
     }
     let left = admin.drain_broker(broker).await?;
     if args.output.json {
-        return output::print_json(&DrainJson { broker: broker.0, draining: true, leads: Some(left) });
+        output::print_json(&DrainJson { broker: broker.0, draining: true, leads: Some(left) })?;
+    } else if left == 0 {
+        output::print(&format!("broker {broker} leads nothing any more\n"))?;
+    } else {
+        output::print(&format!("broker {broker} still leads {}\n", counted(left.into(), "partition")))?;
     }
     if left == 0 {
-        return output::print(&format!("broker {broker} leads nothing any more\n"));
+        return Ok(());
     }
-    output::print(&format!("broker {broker} still leads {}\n", counted(left.into(), "partition")))?;
-    output::note("no other in-sync replica can take them yet; ask again, or see: quire cluster status");
-    Ok(())
+    Err(Failure::failed(format!(
+        "no other in-sync replica can lead: partitions go offline if broker {broker} stops"
+    ))
+    .hint("give topics with one replica more: quire topic alter TOPIC --replicas 2")
+    .hint(format!("or move them: quire cluster rebalance --without {broker} --execute"))
+    .hint("if replicas are down or behind, drain again once they are in sync: quire cluster status")
+    .hint(format!("to cancel: quire cluster drain {broker} --undo")))
 }
 
 pub(super) async fn remove(client: &Client, args: &RemoveArgs) -> Result<(), Failure> {

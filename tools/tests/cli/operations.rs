@@ -27,7 +27,11 @@ fn an_operator_sees_the_cluster_and_who_may_do_what() {
     let broker = status["brokers"][0]["broker"].to_string();
 
     assert_eq!(home.stdout(&["cluster", "rebalance"]), "balanced: nothing to move\n");
-    let drained = home.stdout(&["cluster", "drain", &broker]);
+    let way_out = home.failure(&["cluster", "drain", &broker, "--json"], 1);
+    assert!(way_out.contains("quire topic alter TOPIC --replicas 2"), "{way_out}");
+    let drained = crate::support::text(
+        &home.quire(&["cluster", "drain", &broker]).assert().code(1).get_output().stdout,
+    );
     assert_eq!(drained, format!("broker {broker} still leads 3 partitions\n"));
     assert!(home.stdout(&["cluster", "status"]).contains("draining"));
     let undone = home.stdout(&["cluster", "drain", &broker, "--undo"]);
@@ -192,7 +196,7 @@ fn a_rebalancing_is_shown_first_and_moves_everything_off_a_broker_that_is_to_lea
     assert_eq!(status["brokers"][2]["replicas"], 4, "a plan changes nothing");
     home.failure(&["cluster", "rebalance", "--pace", "1MB"], 2);
     let in_use = home.failure(&["cluster", "remove", "3"], 1);
-    assert!(in_use.contains("4"), "{in_use}");
+    assert!(in_use.contains("4 replicas") && in_use.contains("rebalance --without 3"), "{in_use}");
 
     let moving = ["cluster", "rebalance", "--without", "3", "--execute", "--at-once", "2", "--pace", "1GB"];
     let moved = home.quire(&moving).assert().success().get_output().stderr.clone();
