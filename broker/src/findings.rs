@@ -6,6 +6,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+/// The log target of lines that end a warning or an error. `quire dev` shows them, although it hides other INFO lines.
+pub(crate) const RESOLVED: &str = "quire_broker::findings";
+
 /// One condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
@@ -40,7 +43,7 @@ impl Findings {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = all.entry(check).or_default();
         for Finding { summary, .. } in only_in(before, &now) {
-            tracing::info!("no longer reported: {summary}");
+            tracing::info!(target: RESOLVED, "no longer reported: {summary}");
         }
         for Finding { summary, detail, needs_action } in only_in(&now, before) {
             match needs_action {

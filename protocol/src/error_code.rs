@@ -68,7 +68,7 @@ error_codes! {
     22 Internal             "INTERNAL"               false "This is a defect in the broker; its log says more."
     23 InvalidPartitionCount "INVALID_PARTITION_COUNT" false "Give a partition count in the range that the message names; it can grow but not shrink."
     24 NotEnoughReplicas    "NOT_ENOUGH_REPLICAS"    true  "Too few in-sync replicas; retry when brokers are back, or lower min.insync.replicas."
-    25 Unavailable          "UNAVAILABLE"            true  "The partition is not ready yet; retry after a pause."
+    25 Unavailable          "UNAVAILABLE"            true  "Retry after a pause; if it lasts, check the status of the cluster."
     26 InvalidReplicaCount  "INVALID_REPLICA_COUNT"  false "Ask for at most as many replicas as there are brokers."
     27 LeadershipLost       "LEADERSHIP_LOST"        true  "The broker stopped leading before the records were committed; whether they were kept is unknown. Refresh metadata and retry at the new leader."
     28 FencedBrokerEpoch    "FENCED_BROKER_EPOCH"    true  "The broker registered again since; what it asked for before is void."

@@ -158,7 +158,11 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
-        output::note(&format!("{checked}: fine"));
+        // No failure, because the broker starts all the same.
+        output::note(&match quire_broker::traces::variables_error() {
+            Some(why) => format!("warning: the broker would start, but export no traces: {why}"),
+            None => format!("{checked}: fine"),
+        });
         return Ok(Exit::Done);
     }
     let mut stop = StopSignals::listen()?;

@@ -25,6 +25,8 @@ fn default_level(cli: &Cli) -> &'static str {
     let is_broker = matches!(cli.command, Command::Broker(_));
     match cli.common.verbose {
         0 if is_broker => "info,openraft=off",
+        // With the lines that end a warning or an error.
+        0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
         0 => "warn,openraft=off",
         1 if is_broker => "debug,quinn=info,rustls=info,openraft=warn",
         1 => "info,openraft=off",

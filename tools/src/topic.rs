@@ -240,6 +240,9 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         }
         let gap = if index == 0 { "" } else { "\n" };
         output::print(&format!("{gap}{}", page(&topic, output::is_verbose(), Palette::stdout())))?;
+        if let Some(warning) = silent_brokers(&topic) {
+            output::print(&format!(" {}\n", Palette::stdout().warning(&warning)))?;
+        }
         if args.settings {
             output::print(&format!("\n{}", settings(&topic, Palette::stdout())))?;
         }
@@ -409,6 +412,17 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
         thousands(under_replicated),
         thousands(offline),
     )
+}
+
+/// Warns of brokers that count as leaders or in sync, and did not answer. Without a quorum the metadata never show their loss.
+fn silent_brokers(topic: &TopicDescription) -> Option<String> {
+    let is_doubtful = |partition: &&PartitionDescription| {
+        let has_answered = |id: &BrokerId| partition.logs.iter().any(|log| log.broker == *id);
+        partition.leader.is_some() && !partition.in_sync_replicas.iter().all(has_answered)
+    };
+    let doubtful = topic.partitions.iter().filter(is_doubtful).count() as u64;
+    let partitions = counted(doubtful, "partition");
+    (doubtful > 0).then(|| format!("! leaders or in-sync replicas of {partitions} do not answer, so this view may be old: quire cluster status"))
 }
 
 fn settings(topic: &TopicDescription, palette: Palette) -> String {

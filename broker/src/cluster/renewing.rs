@@ -15,6 +15,7 @@ use quire_protocol::{BrokerId, limits};
 use super::certificates::Certificates;
 use super::peers::{PeerError, Peers};
 use crate::clock::Clock;
+use crate::findings::RESOLVED;
 use crate::threads::blocking;
 use crate::tls::authority::{self, PublicKey, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, Identity};
@@ -76,7 +77,7 @@ impl Renewing {
             tracing::error!(why, "cannot renew the broker's certificates");
         }
         if troubles.is_empty() && !self.troubles.is_empty() {
-            tracing::info!("the broker's certificates are up to date again");
+            tracing::info!(target: RESOLVED, "the broker's certificates are up to date again");
         }
         self.troubles = troubles;
     }

@@ -21,6 +21,7 @@ use super::producers;
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
+use crate::findings::RESOLVED;
 use crate::metrics::ShardMetrics;
 
 /// Most bytes handed to a log at once, unless a single batch has more.
@@ -242,7 +243,7 @@ impl Core {
         let is_sound = !self.log.is_corrupt() && !self.log.is_poisoned();
         if is_held && is_sound && self.lack.is_none() {
             if self.shared.trust() && self.shared.is_replicated() {
-                tracing::info!(partition = %self.shared, "this replica has caught up and is no longer suspect");
+                tracing::info!(target: RESOLVED, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
             if self.log.suspicion().is_any() {
                 self.log.trust();
@@ -483,7 +484,7 @@ impl Core {
     /// What was lacking is there again, or was never.
     fn takes_records(&self) {
         if matches!(*self.shared.state(), PartitionState::DiskFull | PartitionState::Exhausted { .. }) {
-            tracing::info!(partition = %self.shared, "records can be appended again");
+            tracing::info!(target: RESOLVED, partition = %self.shared, "records can be appended again");
             self.shared.publish_state(PartitionState::Online);
         }
     }

@@ -16,3 +16,8 @@ mod settings;
 pub(crate) use appends::{AppendTrace, Tracer};
 pub use export::Exporter;
 pub use parent::TraceParent;
+
+/// Why the `OTEL_` variables of this process cannot be used, if so.
+pub fn variables_error() -> Option<String> {
+    settings::Settings::read(&|name| std::env::var(name).ok()).err()
+}

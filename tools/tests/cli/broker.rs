@@ -1,5 +1,7 @@
 //! `quire broker`
 
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
@@ -49,6 +51,13 @@ fn a_configuration_is_checked_before_anything_starts() {
     let home = Home::new();
     let fine = home.quire(&["broker", "--config", path(&config(&home)), "--check"]).assert().success();
     assert!(text(&fine.get_output().stderr).ends_with("quire.toml: fine\n"));
+    let mut check = home.quire(&["broker", "--config", path(&config(&home)), "--check"]);
+    let warned =
+        text(&check.env("OTEL_EXPORTER_OTLP_ENDPOINT", "no URL").assert().success().get_output().stderr);
+    assert!(
+        warned.contains("no traces: OTEL_EXPORTER_OTLP_ENDPOINT must") && !warned.contains("fine"),
+        "{warned}"
+    );
     let wrong = home.file("wrong.toml", "[network]\nlissten = \"127.0.0.1:0\"\n");
     let failure = home.failure(&["broker", "--config", path(&wrong)], 2);
     assert!(failure.contains("line 2") && failure.contains("did you mean \"network.listen\"?"), "{failure}");
@@ -145,4 +154,29 @@ fn variables_of_kubernetes_and_empty_ones_keep_no_broker_from_starting() {
     check().envs(variables).assert().success();
     // A person meant this one, and there is no such option.
     check().env("QUIRE_BROKER_PORT", "9440").assert().code(2);
+}
+
+#[test]
+fn dev_logs_the_end_of_a_warning() -> std::io::Result<()> {
+    let (home, collector) = (Home::new(), TcpListener::bind("127.0.0.1:0")?);
+    let endpoint = format!("http://{}", collector.local_addr()?);
+    let args = "dev --json --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --kafka 127.0.0.1:0";
+    let variables =
+        [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_ref()), ("OTEL_BSP_SCHEDULE_DELAY", "1".as_ref())];
+    let mut broker = home.spawn_with(&Vec::from_iter(args.split(' ')), &variables);
+    broker.line();
+    home.stdout(&["topic", "create", "orders", "--partitions", "1"]);
+    // The third export begins after the outcome of the second is logged.
+    for status in ["400 Bad Request", "200 OK", "200 OK"] {
+        home.stdout(&["produce", "orders", "value", "--trace"]);
+        let (mut export, _) = collector.accept()?;
+        write!(export, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n")?;
+        export.shutdown(std::net::Shutdown::Write)?;
+        export.read_to_end(&mut Vec::new())?;
+    }
+    broker.signal(Signal::TERM);
+    let log = text(&broker.end().stderr);
+    assert!(log.contains("INFO no longer reported: broker 1 cannot export traces"), "{log}");
+    assert!(!log.contains("topic created"), "{log}");
+    Ok(())
 }

@@ -31,6 +31,7 @@ use super::reserve::Reserve;
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire as convert;
 use crate::clock::{Clock, Now};
+use crate::findings::RESOLVED;
 use crate::threads;
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
@@ -322,7 +323,7 @@ impl Journal {
         if end < promised {
             return Err(format!("it ends at offset {end}, and ended at {promised} before a sync failed"));
         }
-        tracing::info!("the metadata log is written again");
+        tracing::info!(target: RESOLVED, "the metadata log is written again");
         log.trust();
         self.log = log;
         Ok(())
