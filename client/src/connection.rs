@@ -86,6 +86,11 @@ impl Connection {
         BrokerId(self.greeting.broker_id)
     }
 
+    /// Returns once the connection has ended.
+    pub(crate) async fn closed(&self) {
+        self.quic.closed().await;
+    }
+
     fn is_open(&self) -> bool {
         self.quic.close_reason().is_none()
     }

@@ -1,6 +1,5 @@
 //! A broker's heartbeats to the active controller, on the control runtime, so that no load keeps them waiting.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use tokio::time::Instant;
 use super::peers::Peers;
 use super::pulse::{Outcome, Pulse, Standing};
 use crate::clock::{Clock, Now, SystemClock, WrongBy};
+use crate::findings::RESOLVED;
 use crate::metadata_log::Metadata;
 use crate::shard::{DiskHealth, Trouble};
 
@@ -44,7 +44,7 @@ struct Shared {
     /// Since when the session has lapsed, if it has.
     lapsed_at: watch::Sender<Option<Instant>>,
     /// The broker was removed, and that was said.
-    is_removed: AtomicBool,
+    is_removed: watch::Sender<bool>,
     /// Whether the broker can write records; set once its shards are started.
     health: OnceLock<Arc<DiskHealth>>,
 }
@@ -58,7 +58,7 @@ impl HeartbeatHandle {
             stale: watch::Sender::new(None),
             is_heard: watch::Sender::new(true),
             lapsed_at: watch::Sender::new(None),
-            is_removed: AtomicBool::new(false),
+            is_removed: watch::Sender::new(false),
             health: OnceLock::new(),
         };
         HeartbeatHandle { shared: Arc::new(shared) }
@@ -85,9 +85,21 @@ impl HeartbeatHandle {
         self.shared.lapsed_at.borrow().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// Whether another broker answered that this one was removed.
+    /// Whether this broker is known to be removed.
     pub(super) fn is_removed(&self) -> bool {
-        self.shared.is_removed.load(Ordering::Relaxed)
+        *self.shared.is_removed.borrow()
+    }
+
+    /// Returns once this broker is known to be removed.
+    pub(super) async fn removed(&self) {
+        let _ = self.shared.is_removed.subscribe().wait_for(|is_removed| *is_removed).await;
+    }
+
+    /// Records the removal, and logs it once.
+    pub(super) fn note_removal(&self) {
+        if !self.shared.is_removed.send_replace(true) {
+            tracing::error!("this broker was removed from the cluster and serves nothing: stop it");
+        }
     }
 
     /// Returns once the controller takes the broker for there.
@@ -152,11 +164,12 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
             handle.shared.is_heard.send_replace(!has_lapsed);
             handle.shared.lapsed_at.send_replace(has_lapsed.then(Instant::now));
             match has_lapsed {
+                _ if handle.is_removed() => {}
                 true => tracing::warn!(
                     session = ?heartbeats.session,
                     "no heartbeat of this broker is answered: it may be fenced; it still serves the records that it has"
                 ),
-                false => tracing::info!("heartbeats of this broker are answered"),
+                false => tracing::info!(target: RESOLVED, "heartbeats of this broker are answered"),
             }
         }
     }
@@ -174,7 +187,7 @@ fn log_trouble(trouble: Option<Trouble>) {
         Some(why) => tracing::error!(
             %why, "this broker cannot write records: other in-sync replicas lead its partitions until it can"
         ),
-        None => tracing::info!("this broker can write records again"),
+        None => tracing::info!(target: RESOLVED, "this broker can write records again"),
     }
 }
 
@@ -197,7 +210,9 @@ impl Heartbeats {
                 "this broker's wall clock differs from the other brokers' clocks: until it is right, this broker leads only \
                  partitions that no other broker can lead, and deletes no records for their age; check NTP on this machine"
             ),
-            None if was_wrong => tracing::info!("this broker's wall clock agrees with the others again"),
+            None if was_wrong => {
+                tracing::info!(target: RESOLVED, "this broker's wall clock agrees with the others again")
+            }
             _ => {}
         }
     }
@@ -227,8 +242,8 @@ impl Heartbeats {
         if answer.is_elsewhere {
             return Outcome::Elsewhere;
         }
-        if answer.is_removed && !handle.shared.is_removed.swap(true, Ordering::Relaxed) {
-            tracing::error!("this broker was removed from the cluster and serves nothing: stop it");
+        if answer.is_removed {
+            handle.note_removal();
         }
         if answer.is_stale {
             handle.is_stale(epoch);

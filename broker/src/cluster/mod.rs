@@ -17,6 +17,7 @@ mod raft_transport;
 mod rebuilding;
 mod registration;
 mod remembered;
+mod removal;
 mod renewing;
 mod returning;
 mod service;
@@ -34,7 +35,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quire_engine::controller::{Image, Refusal, RegisterBroker, Request};
-use quire_protocol::rpc::peer::{HeartbeatRequest, request, response};
 use quire_protocol::{BrokerId, Timestamp, limits};
 use quire_storage::disk::Disk;
 use tokio::runtime::{Handle, Runtime};
@@ -82,8 +82,6 @@ pub(crate) use view::ClusterView;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How many ports a broker tries that chooses its own for other brokers.
 const PORTS_TRIED: u32 = 10;
-/// How often a start that waits looks whether it waits in vain, and how long one broker is asked.
-const REMOVAL_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A broker could not become, or be, one of a cluster's.
 #[derive(Debug, thiserror::Error)]
@@ -294,6 +292,7 @@ impl Cluster {
         };
         let mut tasks = vec![
             control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
+            control.handle().spawn(removal::watch(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
             control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];
@@ -406,7 +405,7 @@ impl Cluster {
         broker.is_alone = self.is_only_broker(id);
         let epoch = tokio::select! {
             registered = self.registration.register(broker.clone(), patience) => registered?,
-            () = self.removed(id) => {
+            () = removal::reported(&self.view) => {
                 let refusal = Refusal::BrokerRemoved { broker: id };
                 return Err(ClusterError::Refused(ProposeError::Refused(refusal)));
             }
@@ -425,25 +424,6 @@ impl Cluster {
         let kept = self.registration.clone().keep(broker, self.heartbeat.clone(), suspects);
         self.tasks.push(self.control.handle().spawn(kept));
         Ok(epoch)
-    }
-
-    /// Returns once somebody says that this broker was removed: the cluster's log does not reach it any more, so that it
-    /// would wait for a controller for ever.
-    async fn removed(&self, broker: BrokerId) {
-        loop {
-            let image = self.metadata.image();
-            if image.is_removed(broker) {
-                return;
-            }
-            for other in image.brokers().filter(|other| other.id != broker && other.peer_port != 0) {
-                let asked = request::Body::Heartbeat(HeartbeatRequest::default());
-                let answer = self.peers.call(other.id, asked, REMOVAL_LOOK_INTERVAL).await;
-                if matches!(answer, Ok(response::Body::Heartbeat(answer)) if answer.is_removed) {
-                    return;
-                }
-            }
-            tokio::time::sleep(REMOVAL_LOOK_INTERVAL).await;
-        }
     }
 
     /// Gives the authority into the metadata, sealed, if this broker still has it alone.

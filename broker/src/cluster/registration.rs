@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::heartbeat::HeartbeatHandle;
 use super::remembered::RememberedEpoch;
 use super::{ClusterError, Waited};
+use crate::findings::RESOLVED;
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
 use crate::threads::blocking;
@@ -124,6 +125,9 @@ impl Registration {
         let (mut pause, mut lost_at) = (PAUSE_MIN, None::<Instant>);
         loop {
             heartbeat.stale(&self.epoch).await;
+            if heartbeat.is_removed() {
+                return;
+            }
             tracing::warn!(
                 "the controller has another registration of this broker, or none: the broker registers again; if this \
                  repeats, another process runs with a copy of its data directory"
@@ -144,7 +148,7 @@ impl Registration {
                 sleep(RETRY_INTERVAL).await;
             };
             match registered {
-                Ok(epoch) => tracing::info!(epoch, "the broker is registered again"),
+                Ok(epoch) => tracing::info!(target: RESOLVED, epoch, "the broker is registered again"),
                 Err(error) => {
                     tracing::error!(%error, "the broker no longer belongs to the cluster: it leads and follows nothing");
                     return;

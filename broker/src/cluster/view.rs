@@ -53,6 +53,11 @@ impl ClusterView {
         self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
     }
 
+    /// Returns once this broker is known to be removed. Its metadata stand still, so it must not answer clients.
+    pub(crate) async fn removed(&self) {
+        self.heartbeat.removed().await;
+    }
+
     /// Asks the brokers for their disk usage.
     pub(crate) async fn usage(&self) -> Usage {
         usage::collect(&self.peers, &self.metadata.image()).await.0

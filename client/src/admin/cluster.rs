@@ -316,10 +316,17 @@ impl Admin {
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<(), Error> {
         let body = request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: broker.0 });
         let connection = self.other_than(broker).await?;
-        match connection.rpc("remove broker", body).await? {
-            response::Body::RemoveBroker(_) => Ok(()),
-            _ => Err(other_answer(&connection, "remove broker")),
-        }
+        let response::Body::RemoveBroker(_) = connection.rpc("remove broker", body).await? else {
+            return Err(other_answer(&connection, "remove broker"));
+        };
+        // Until its next heartbeat the removed broker would answer the caller's next request, from old metadata.
+        let sent_away = async {
+            if let Some(Ok(removed)) = self.client.brokers().broker(broker).await {
+                removed.closed().await;
+            }
+        };
+        let _ = timeout(EACH_BROKER_TIME, sent_away).await;
+        Ok(())
     }
 
     /// A broker cannot remove itself, because the cluster cuts it off before it has the answer. If no other one is reached, it is
@@ -327,6 +334,7 @@ impl Admin {
     async fn other_than(&self, broker: BrokerId) -> Result<std::sync::Arc<Connection>, Error> {
         let (cluster, first) =
             ask!(self, "describe cluster", DescribeCluster, control::DescribeClusterRequest {});
+        self.client.brokers().learn(&cluster.brokers);
         for other in cluster.brokers {
             if other.id != broker.0
                 && other.state() != control::BrokerState::Fenced

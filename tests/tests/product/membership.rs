@@ -11,7 +11,8 @@ use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
 use quire_tests::chaos::{alone, is_left_out};
 use quire_tests::process::{FailingSyncs, can_trace};
-use tokio::net::UnixDatagram;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::operator::{Operator, containing, environment, eventually, get};
@@ -49,7 +50,7 @@ async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<
 }
 
 async fn longest_pause_while_shrinking() -> Result<Duration> {
-    let mut operator = Operator::of_three(&[], None).await?;
+    let mut operator = Operator::of_three(&["QUIRE_KAFKA_LISTEN=local=127.0.0.1:0"], None).await?;
     operator.run("topic create orders --partitions 1 --replicas 3").await?;
     let producer = Client::connect_with(operator.cluster.profile()?).await?.producer().build();
     let (is_shrunk, mut sent, mut longest) = (Cell::new(false), Vec::new(), Duration::ZERO);
@@ -80,18 +81,62 @@ async fn shrink(operator: &mut Operator) -> Result<()> {
     operator.run(&format!("cluster drain {drained}")).await?;
     operator.status_where(|status| status["controller"].is_u64() && status["controller"] != drained).await?;
     operator.run(&format!("cluster drain {drained} --undo")).await?;
+    let mut removed = Vec::new();
     for remaining in [2, 1] {
         let leaving = controller(operator).await?;
         let vacate = format!("cluster rebalance --without {leaving} --execute");
         let way_out = format!("topic alter orders --replicas {remaining}");
-        let (code, refusal) = operator.attempt(&vacate).await?;
-        ensure!(code == Some(1) && refusal.contains(&way_out), "{refusal}");
+        for too_early in [&vacate, &format!("cluster remove {leaving}")] {
+            let (code, refusal) = operator.attempt(too_early).await?;
+            ensure!(code == Some(1) && refusal.contains(&way_out), "{refusal}");
+        }
         operator.run(&way_out).await?;
         operator.run(&vacate).await?;
-        operator.run(&format!("cluster remove {leaving}")).await?;
-        is_not_ready(operator.node(leaving), "removed from the cluster").await?;
-        operator.node(leaving).terminate().await?;
+        remove_running(operator, leaving, remaining).await?;
+        removed.push(leaving);
     }
+    for broker in removed {
+        operator.logs_once(broker, "ERROR this broker was removed").await?;
+        let log = fs::read_to_string(operator.node(broker).log())?;
+        let (_, after) = log.split_once("ERROR this broker was removed").context("not logged")?;
+        ensure!(!after.contains("ERROR") && !after.contains("WARN"), "{log}");
+        operator.node(broker).terminate().await?;
+    }
+    Ok(())
+}
+
+/// Removes a broker, which keeps running and sends its clients to the others.
+async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) -> Result<()> {
+    let address = operator.node(broker).address().to_string();
+    let client = Client::connect_with(operator.cluster.profile()?.at(&address)).await?;
+    client.admin().describe_topic("orders").await?;
+    let log = fs::read_to_string(operator.node(broker).log())?;
+    let kafka =
+        log.lines().find_map(|line| line.strip_prefix("Kafka's clients are served on ")?.split(';').next());
+    let kafka = kafka.context("no listener")?;
+    let mut connected = TcpStream::connect(kafka).await?;
+    ask_versions(&mut connected).await?;
+
+    operator.run(&format!("cluster remove {broker}")).await?;
+    is_not_ready(operator.node(broker), "removed from the cluster").await?;
+    let (code, refusal) = operator.attempt(&format!("--broker {address} cluster status")).await?;
+    ensure!(code == Some(1) && refusal.contains(&format!("broker {broker} was removed")), "{refusal}");
+    eventually(async || {
+        let status = client.admin().cluster_status().await?;
+        ensure!(status.brokers.len() == remaining, "{status:?}");
+        Ok(())
+    })
+    .await?;
+    ensure!(timeout(Duration::from_secs(60), connected.read_u8()).await?.is_err());
+    ensure!(ask_versions(&mut TcpStream::connect(kafka).await?).await.is_err());
+    Ok(())
+}
+
+/// One exchange of Kafka's `ApiVersions`, in version 0.
+async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
+    stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0]).await?;
+    let mut answer = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut answer).await?;
     Ok(())
 }
 
@@ -152,6 +197,17 @@ async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()
     // A broker that waited for another to take over would outlast the patience of `terminate`.
     let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
     write_orders(&operator, 3).await?;
+    // At least one of the brokers has no replica of this topic, and nothing to wait for.
+    operator.run("topic create solo --partitions 1 --replicas 1").await?;
+    operator.run("topic alter solo --partitions 2").await?;
+    for broker in 1..=3 {
+        let address = operator.node(broker).address();
+        operator
+            .run(&format!("--broker {address} topic alter solo --config retention.ms={broker}000000"))
+            .await?;
+        let log = fs::read_to_string(operator.node(broker).log())?;
+        ensure!(!log.contains("still being opened"), "{log}");
+    }
     let took = try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::terminate)).await?;
     println!("all stopped in {took:?}");
 
@@ -237,6 +293,7 @@ async fn each_outage_is_one_error_and_its_end_one_info() -> Result<()> {
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
     write_orders(&operator, 1).await?;
     operator.run("topic create strict --partitions 1 --replicas 3 --config min.insync.replicas=3").await?;
+    ensure!(!operator.run("topic describe strict").await?.contains("may be old"));
     operator.node(2).kill()?;
     operator.logs_once(1, "ERROR partitions have no leader: orders-").await?;
     operator.node(3).kill()?;
@@ -246,6 +303,10 @@ async fn each_outage_is_one_error_and_its_end_one_info() -> Result<()> {
         code == Some(1) && status.starts_with("no quorum: 1 of 3") && status.contains(" seconds old"),
         "{status}"
     );
+    containing(
+        operator.run("topic describe strict").await?,
+        "1 partition do not answer, so this view may be old",
+    )?;
     [2, 3].into_iter().try_for_each(|broker| operator.node(broker).start())?;
     for outage in [
         "broker 1 reaches no quorum",

@@ -32,7 +32,7 @@ struct Entered {
     host: String,
 }
 
-/// Serves a client until it leaves, its login is revoked, or the broker stops.
+/// Serves a client until it leaves, its login is revoked, or the broker stops or is removed.
 pub(super) async fn serve(
     socket: TcpStream,
     address: SocketAddr,
@@ -52,6 +52,10 @@ async fn run(
     listener: &Arc<Listener>,
     context: &Arc<Context>,
 ) -> Result<(), Close> {
+    // Kafka's clients try another broker when a connection closes.
+    if context.cluster.is_removed() {
+        return Ok(());
+    }
     let mut stopping = context.stopping.clone();
     // Boxed: an idle connection must not carry the room for it.
     let entering = timeout(limits::HELLO_TIME_MAX, Box::pin(enter(socket, listener, context)));
@@ -69,6 +73,7 @@ async fn run(
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client) => ended,
+        () = context.cluster.removed() => Ok(()),
         why = login.ended(context) => Err(Close::refused(why)),
     };
     // TLS says goodbye, if that needs no waiting.

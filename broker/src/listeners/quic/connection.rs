@@ -72,6 +72,9 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     let Some(connection) = shake_hands(incoming, &context).await else { return };
     let Slots { _connection, handshake } = slots;
     drop(handshake);
+    if context.cluster.is_removed() {
+        return send_away(&connection, &context);
+    }
     if clients::is_joining(&connection) {
         return context.gate.serve(connection).await;
     }
@@ -96,12 +99,22 @@ async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {
         () = serve_streams(&session, &connection) => {}
+        () = context.cluster.removed() => send_away(&connection, &context),
         why = login.ended(&context) => {
             tokio::time::sleep(LAST_ANSWERS_TIME).await;
             connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
         }
     }
     tracing::debug!(%address, "client disconnected");
+}
+
+/// Closes a connection of a removed broker. The code is retriable, so that clients try their other addresses.
+fn send_away(connection: &Connection, context: &Context) {
+    let why = format!(
+        "broker {} was removed from the cluster: use another broker's address",
+        context.identity.broker
+    );
+    connection.close(close_code(ErrorCode::Unavailable), why.as_bytes());
 }
 
 /// Who a client is, if it may be here.

@@ -1,0 +1,36 @@
+//! How a broker finds out that it was removed. The metadata log no longer reaches it, so the record may never arrive.
+
+use std::time::Duration;
+
+use quire_protocol::rpc::peer::{HeartbeatRequest, request, response};
+
+use super::ClusterView;
+use crate::metadata_log::Metadata;
+
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Notices a removal that no heartbeat reports, because the last controller that this broker knows is gone.
+pub(super) async fn watch(view: ClusterView) {
+    let mut is_heard = view.heartbeat.is_heard();
+    while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() && !view.heartbeat.is_removed() {
+        tokio::select! {
+            () = reported(&view) => view.heartbeat.note_removal(),
+            _ = is_heard.wait_for(|is_heard| *is_heard) => {}
+        }
+    }
+}
+
+/// Asks the other brokers until one reports the removal.
+pub(super) async fn reported(view: &ClusterView) {
+    while !view.is_removed() {
+        let image = view.metadata.image();
+        for other in image.brokers().filter(|other| other.id != view.broker && other.peer_port != 0) {
+            let asked = request::Body::Heartbeat(HeartbeatRequest::default());
+            let answer = view.peers.call(other.id, asked, ASK_INTERVAL).await;
+            if matches!(answer, Ok(response::Body::Heartbeat(answer)) if answer.is_removed) {
+                return;
+            }
+        }
+        tokio::time::sleep(ASK_INTERVAL).await;
+    }
+}
