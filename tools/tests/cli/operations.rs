@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::cluster::Three;
-use crate::support::{Dev, Home, path};
+use crate::support::{Dev, Home, is_left_out, path};
 
 #[test]
 fn an_operator_sees_the_cluster_and_who_may_do_what() {
@@ -112,6 +112,9 @@ fn numbers(value: &Value) -> Vec<u64> {
 
 #[test]
 fn whoever_is_asked_names_the_controller_and_what_a_dead_broker_leaves() {
+    if is_left_out() {
+        return;
+    }
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     let records: String = (0..600).map(|number| format!("{number}\n")).collect();
@@ -168,6 +171,9 @@ fn leads(status: &Value) -> Vec<u64> {
 
 #[test]
 fn a_broker_that_came_back_leads_again_by_itself() {
+    if is_left_out() {
+        return;
+    }
     let soon = [("QUIRE_CLUSTER_LEADER_RETURN_MS", "500")];
     let mut three = Three::start_with(&soon);
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
@@ -243,6 +249,9 @@ fn a_topic_gets_more_replicas_and_fewer() {
 
 #[test]
 fn a_consumer_reads_in_its_rack_and_elsewhere_once_the_broker_there_is_dead() {
+    if is_left_out() {
+        return;
+    }
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
