@@ -28,7 +28,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     }
     let mut sum = Coverage::default();
     let mut with_election_under_way = 0;
-    let seeds = u64::from(rounds(100, 200));
+    let seeds = 200;
     for seed in 0..seeds {
         let coverage = run(seed);
         with_election_under_way += u64::from(coverage.elections_under_way > 0);

@@ -174,6 +174,9 @@ fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> 
 fn explain(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NoLeader => "there is no leader to copy from (start the brokers that are down)",
+        Obstacle::NoWitness => {
+            "no intact replica has confirmed the leader (start the brokers that are down, or accept its log: quire topic elect TOPIC --unclean PARTITION)"
+        }
         Obstacle::NoBroker => "every serving broker has a replica already (add a broker)",
         Obstacle::NoSpace => {
             "no other broker reports enough space (free some, add a broker, or finish the upgrade)"

@@ -99,6 +99,11 @@ fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
         let why = match error {
             Some(error) => error.message,
             None if is_in_sync => return None,
+            None if partition.awaits_witness(broker) && partition.lacks_witness(image) => format!(
+                "no intact replica has confirmed the leader since a restart; start the brokers that are down, or accept the \
+                 leader's log: quire topic elect {} --unclean {}",
+                topic.name, id.partition
+            ),
             None if own.contains(&id) => "its last stop may have lost records".to_owned(),
             None if partition.leader.is_some() => {
                 "it lacked acknowledged records, and has not caught up yet".to_owned()

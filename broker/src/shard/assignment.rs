@@ -59,7 +59,7 @@ impl Assignment {
         let replicas: BTreeMap<_, _> = partition.replicas.iter().filter_map(replica).collect();
         let own = replicas.get(&broker).map(|replica| replica.broker_epoch);
         let is_current = own.is_some() && own == registration;
-        let is_stuck = partition.awaits_witness(broker) && !partition.awaited().any(|id| image.is_active(id));
+        let is_stuck = partition.awaits_witness(broker) && partition.lacks_witness(image);
         Assignment {
             leader: partition.leader.filter(|_| is_current),
             leader_epoch: partition.leader_epoch,

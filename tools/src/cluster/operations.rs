@@ -79,7 +79,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), Failu
     Err(Failure::failed(format!(
         "no other in-sync replica can lead: partitions go offline if broker {broker} stops"
     ))
-    .hint("give topics with one replica more: quire topic alter TOPIC --replicas 2")
+    .hint("add a replica to topics that have only one: quire topic alter TOPIC --replicas 2")
     .hint(format!("or move them: quire cluster rebalance --without {broker} --execute"))
     .hint("if replicas are down or behind, drain again once they are in sync: quire cluster status")
     .hint(format!("to cancel: quire cluster drain {broker} --undo")))

@@ -318,6 +318,13 @@ impl Partition {
         self.witnesses.iter().copied().filter(|id| self.in_sync.len() == 1 && self.leader != Some(*id))
     }
 
+    /// Whether witnesses are awaited, and each of them is down or cannot write.
+    pub fn lacks_witness(&self, image: &Image) -> bool {
+        let is_able =
+            |id| image.broker(id).is_some_and(|it| it.is_active() && it.state != BrokerState::Relieved);
+        self.awaited().next().is_some() && !self.awaited().any(is_able)
+    }
+
     /// Whether a reassignment is under way.
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()

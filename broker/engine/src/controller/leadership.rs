@@ -205,10 +205,9 @@ pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<B
 /// If it has any other leader, or no replica is alive.
 pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
-    let is_stuck = before.awaited().next().is_some() && !before.awaited().any(|id| image.is_active(id));
     let mut draft = Partition::clone(before);
     match before.leader {
-        Some(leader) if is_stuck => accept_loss(&mut draft, leader),
+        Some(leader) if before.lacks_witness(image) => accept_loss(&mut draft, leader),
         Some(leader) => return Err(Refusal::HasLeader { partition: id, leader }),
         None => _ = lead_uncleanly(image, &mut draft),
     }

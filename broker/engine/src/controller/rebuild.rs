@@ -34,6 +34,8 @@ pub struct Plan {
 pub enum Obstacle {
     /// The partition has no leader to copy from.
     NoLeader,
+    /// No witness can confirm the leader, so a new replica could not get in sync.
+    NoWitness,
     /// Every serving broker has a replica of the partition already.
     NoBroker,
     /// No other broker reports enough space.
@@ -62,7 +64,7 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
     let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
     // Nor do copies that wait for a witness, which may never return.
-    let is_copying = |it: &Partition| copying_to(image, it).any(|id| !it.awaits_witness(id));
+    let is_copying = |it: &Partition| !it.lacks_witness(image) && copying_to(image, it).next().is_some();
     let copying = rebuilding.filter(|(_, it)| is_copying(it)).count();
     let mut affected: Vec<_> =
         partitions(image).filter(|(_, it)| it.target().any(|id| lost.contains(&id))).collect();
@@ -72,6 +74,7 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
         let mut target: Vec<_> = partition.target().collect();
         for (slot, broker) in partition.target().enumerate().filter(|(_, id)| lost.contains(id)) {
             let taken = match partition.leader {
+                Some(_) if partition.lacks_witness(image) => Err(Obstacle::NoWitness),
                 Some(_) => take(image, &mut takers, &target, usage.bytes(id)),
                 None => Err(Obstacle::NoLeader),
             };

@@ -189,3 +189,13 @@ fn the_last_intact_replica_needs_no_witness() {
     cluster.ask(Request::RegisterBroker(damaged));
     cluster.change_in_sync(id, &[2, 0]);
 }
+
+#[test]
+fn no_rebuild_starts_that_could_not_get_in_sync() {
+    use quire_engine::controller::rebuild::{self, Obstacle};
+
+    let (mut cluster, _) = with_unconfirmed_leader();
+    cluster.start(3);
+    let plan = rebuild::plan(cluster.image(), &[BrokerId(1)].into(), &Default::default());
+    assert_eq!(plan.blocked, [((BrokerId(1), Obstacle::NoWitness), 1)].into());
+}
