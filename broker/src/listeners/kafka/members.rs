@@ -125,7 +125,7 @@ pub(super) async fn sync(client: &Client, asked: SyncGroupRequest, version: i16)
                 .with_assignment(assignment)
         }
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR),
-        Err(refused) => failed(refused.number()),
+        Err(refused) => failed(refused.number_for_member()),
     }
 }
 
@@ -133,7 +133,8 @@ pub(super) async fn beat(client: &Client, asked: HeartbeatRequest) -> HeartbeatR
     let asker = asker(client, &asked.member_id, asked.generation_id, asked.group_instance_id.as_ref());
     let beat = ClassicBeat { group: shared(&asked.group_id), asker };
     let answered = ask(client, &asked.group_id, ClassicRequest::Beat(beat)).await;
-    HeartbeatResponse::default().with_error_code(answered.map_or_else(Refused::number, |_| errors::NONE))
+    HeartbeatResponse::default()
+        .with_error_code(answered.map_or_else(Refused::number_for_member, |_| errors::NONE))
 }
 
 /// Each member is answered by itself.
@@ -178,6 +179,14 @@ pub(super) enum Refused {
 }
 
 impl Refused {
+    /// Clients do not expect a loading coordinator in answers to Heartbeat and SyncGroup: aiokafka ends with an exception.
+    fn number_for_member(self) -> i16 {
+        match self.number() {
+            errors::COORDINATOR_LOAD_IN_PROGRESS => errors::COORDINATOR_NOT_AVAILABLE,
+            number => number,
+        }
+    }
+
     pub(super) fn number(self) -> i16 {
         match self {
             Refused::NotAuthorized => errors::GROUP_AUTHORIZATION_FAILED,
@@ -224,4 +233,16 @@ fn shared(text: &StrBytes) -> Arc<str> {
 
 fn millis(ms: i32) -> Duration {
     Duration::from_millis(ms.max(0) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_look_for_a_loading_coordinator_again() {
+        for refusal in [GroupRefusal::Loading, GroupRefusal::Busy] {
+            assert_eq!(Refused::Refusal(refusal).number_for_member(), errors::COORDINATOR_NOT_AVAILABLE);
+        }
+    }
 }
