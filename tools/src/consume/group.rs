@@ -1,9 +1,12 @@
 //! Reading as a member of a group.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumeError, GroupConsumer, GroupPartition, Position};
+use quire_protocol::ErrorCode;
 
 use crate::connect;
 use crate::failure::{Exit, Failure};
@@ -40,6 +43,8 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         true => Some(Ends::of(client, group, &topic).await?),
         false => None,
     };
+    let has_lost = Arc::new(AtomicBool::new(false));
+    let on_loss = Arc::clone(&has_lost);
     let mut builder = client
         .consumer()
         .group(group)
@@ -50,8 +55,9 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         // Processed is what was written, and that is known here.
         .commit_manually()
         .on_assigned(|partitions| output::note(&format!("reading {}", group_partitions(partitions))))
-        .on_revoked(|partitions| {
+        .on_revoked(move |partitions| {
             let lost = partitions.iter().any(|partition| partition.is_lost);
+            on_loss.fetch_or(lost, Ordering::Relaxed);
             let verb = if lost { "lost" } else { "gave up" };
             output::note(&format!("{verb} {}", group_partitions(partitions)));
         });
@@ -73,6 +79,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     };
     // Ending takes as long as the coordinator lets it wait. Others wait for a member that does not leave.
     stop.force_after(LEAVE_TIME);
+    let had_lost = has_lost.load(Ordering::Relaxed);
     // What is out is processed, whatever ended it; what is not is not, and how far that is was committed before it.
     let committed = match let_out {
         Ok(true) => consumer.commit_sync().await,
@@ -83,13 +90,25 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let ending = ending?;
     let_out?;
     output::note(&format!("{written}, {}", describe(ending, args)));
-    if writer.records > 0 {
-        committed.map_err(Failure::from)?;
+    match committed {
+        // The last commit also reports those that were refused at an earlier loss, after which the member went on.
+        Err(error) if had_lost && is_fencing(error.code()) => {
+            output::note("offsets of lost partitions were not committed: the group gets those records again");
+        }
+        Err(error) if writer.records > 0 => return Err(error.into()),
+        _ => {}
     }
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
     Ok(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done })
+}
+
+fn is_fencing(code: Option<ErrorCode>) -> bool {
+    matches!(
+        code,
+        Some(ErrorCode::StaleMemberEpoch | ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember)
+    )
 }
 
 fn group_partitions(partitions: &[GroupPartition]) -> String {
