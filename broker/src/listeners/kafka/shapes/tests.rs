@@ -251,6 +251,14 @@ fn the_manual_lists_what_is_served() {
 /// Every count and length is a promise of bytes to come. The decoder takes memory on its word.
 #[test]
 fn damaged_requests_take_no_memory() {
+    // The limit holds for the whole process, so no other test may run in it.
+    if std::env::var_os("QUIRE_TEST_ALONE").is_none() {
+        let mut alone = std::process::Command::new(std::env::current_exe().expect("it runs"));
+        alone.arg("damaged_requests_take_no_memory").env("QUIRE_TEST_ALONE", "1");
+        let ran = alone.output().expect("it starts");
+        assert!(String::from_utf8_lossy(&ran.stdout).contains(" 1 passed; 0 failed"), "{ran:?}");
+        return;
+    }
     let limit = crate::ALLOCATOR.allocated() + (512 << 20);
     crate::ALLOCATOR.set_limit(limit).expect("less is allocated");
     let mut random = SplitMix64::new(2);
