@@ -18,8 +18,9 @@ fn variants() -> Vec<(&'static str, Tuning, u64)> {
     vec![
         ("as tuned", tuned(), 1),
         ("datagrams of 1452 bytes", Tuning { datagram_bytes: 1452, ..tuned() }, 1),
-        ("datagrams of 4000 bytes", Tuning { datagram_bytes: 4000, ..tuned() }, 1),
+        ("datagrams of 6500 bytes", Tuning { datagram_bytes: 6500, ..tuned() }, 1),
         ("datagrams of 9000 bytes", Tuning { datagram_bytes: 9000, ..tuned() }, 1),
+        ("datagrams of 16,000 bytes", Tuning { datagram_bytes: 16_000, ..tuned() }, 1),
         ("no offload", Tuning { offload: false, ..tuned() }, 1),
         ("no offload, 65,000 bytes", Tuning { datagram_bytes: 65_000, offload: false, ..tuned() }, 1),
         ("initial window of 12 KiB", Tuning { congestion_window_bytes: 12 << 10, ..tuned() }, 1),

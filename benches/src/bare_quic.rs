@@ -50,13 +50,13 @@ pub struct Tuning {
 impl Default for Tuning {
     fn default() -> Tuning {
         Tuning {
-            datagram_bytes: 6500,
+            datagram_bytes: quire_protocol::limits::UDP_PAYLOAD_BYTES_MAX,
             offload: true,
             congestion_window_bytes: 1 << 20,
             // Little in flight stays in the processor's caches: a quarter faster than 8 MiB.
             send_window_bytes: 1 << 20,
             stream_window_bytes: 4 << 20,
-            acknowledged_together: 10,
+            acknowledged_together: 4,
             socket_buffer_bytes: 8 << 20,
             write_bytes: 256 << 10,
             single_thread: false,
@@ -237,7 +237,8 @@ impl Tuning {
         socket.set_nonblocking(true)?;
         let mut config = quinn::EndpointConfig::default();
         config.max_udp_payload_size(self.datagram_bytes).context("a legal payload size")?;
-        Ok(quinn::Endpoint::new(config, server, socket.into(), Arc::new(quinn::TokioRuntime))?)
+        let (socket, runtime) = (quire_quic::socket(socket.into())?, Arc::new(quinn::TokioRuntime));
+        Ok(quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?)
     }
 
     fn transport(&self) -> Result<quinn::TransportConfig> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Endpoint, EndpointConfig, IdleTimeout, Runtime, TokioRuntime, TransportConfig, VarInt};
+use quinn::{Endpoint, EndpointConfig, IdleTimeout, TokioRuntime, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, RootCertStore};
@@ -144,7 +144,7 @@ async fn refused_by_host(remote: SocketAddr) {
 fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoint> {
     let socket = match sockets.bind(local) {
         Some(bound) => bound?,
-        None => TokioRuntime.wrap_udp_socket(system_socket(local)?.into())?,
+        None => quire_quic::socket(system_socket(local)?.into())?,
     };
     let mut config = EndpointConfig::default();
     config

@@ -110,8 +110,9 @@ pub const COLD_READS_PER_CONNECTION: usize = 4;
 /// How long a consumer may leave frames that it gave credit for in the broker's hands.
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Largest UDP payload sent and accepted (bytes): segmentation offload sends ten at once, which must fit 64 KiB.
-pub const UDP_PAYLOAD_BYTES_MAX: u16 = 6500;
+/// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it between processes of one
+/// machine, else what Ethernet does, with or without jumbo frames.
+pub const UDP_PAYLOAD_BYTES_MAX: u16 = 32_000;
 /// Socket buffers asked of the kernel, each way (bytes).
 pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 /// What one stream may have received and not yet read (bytes).
@@ -469,7 +470,8 @@ const _: () = {
     assert!(RPC_BYTES_MAX <= RPC_CONNECTION_BYTES && RPC_CONNECTION_BYTES <= RPC_MEMORY_BYTES);
     // Hello is bounded by its connection alone.
     assert!(HELLO_BYTES_MAX * STREAMS_BEFORE_HELLO as usize <= RPC_CONNECTION_BYTES);
-    assert!(UDP_PAYLOAD_BYTES_MAX as u32 * 10 < 64 * 1024);
+    // A window holds many packets, so that acknowledgements return while more are sent.
+    assert!(16 * UDP_PAYLOAD_BYTES_MAX as u64 <= SEND_WINDOW_BYTES_MIN);
     assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
     assert!(KEEP_ALIVE_INTERVAL.as_millis() * 3 < IDLE_TIME_MAX.as_millis());
     assert!(HELLO_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX && PEER_MESSAGE_BYTES_MAX <= PEER_CONNECTION_BYTES);

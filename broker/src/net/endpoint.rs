@@ -6,9 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{
-    AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, ServerConfig, TokioRuntime, TransportConfig, VarInt,
-};
+use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use quire_protocol::limits;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -94,7 +92,7 @@ impl HeldSocket {
 fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match sockets.bind(address) {
         Some(bound) => bound,
-        None => TokioRuntime.wrap_udp_socket(socket(address)?.into()),
+        None => quire_quic::socket(socket(address)?.into()),
     }
 }
 
@@ -161,7 +159,7 @@ mod tests {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
-        let socket = TokioRuntime.wrap_udp_socket(socket.into()).expect("a socket");
+        let socket = quire_quic::socket(socket.into()).expect("a socket");
         open_on(socket, tls, made.reset_key.clone()).expect("a socket").0
     }
 

@@ -1,8 +1,10 @@
-//! The QUIC settings and ciphers that Quire's clients and brokers share.
+//! The UDP socket, QUIC settings and ciphers that Quire's clients and brokers share.
 #![forbid(unsafe_code)]
 
 mod ciphers;
+mod socket;
 mod transport;
 
 pub use ciphers::provider;
+pub use socket::socket;
 pub use transport::{fit_send_window, transport};

@@ -7,6 +7,10 @@ use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quire_protocol::{limits, window};
 
+/// A peer acknowledges at once when more packets than this wait for it. That is little enough for the congestion window of the largest
+/// datagrams where several connections share a small socket buffer; a sender whose window is smaller waits for the peer's timer.
+const ACK_ELICITING_THRESHOLD: u32 = 4;
+
 /// The settings of a connection on which the other side may open no streams.
 pub fn transport() -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
@@ -15,7 +19,7 @@ pub fn transport() -> TransportConfig {
     congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements
-        .ack_eliciting_threshold(VarInt::from_u32(10))
+        .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
         .max_ack_delay(Some(Duration::from_millis(5)));
 
     let mut transport = TransportConfig::default();

@@ -19,11 +19,7 @@ const ASYNC_AND_NETWORK: &[&str] =
 
 const CRATES: &[Crate] = &[
     Crate { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
-    Crate {
-        folder: "protocol/quic",
-        may_use: &["quire-protocol"],
-        may_not_touch: &["tokio", "socket2", "memmap2"],
-    },
+    Crate { folder: "protocol/quic", may_use: &["quire-protocol"], may_not_touch: &["socket2", "memmap2"] },
     Crate {
         folder: "broker/engine",
         may_use: &["quire-protocol"],

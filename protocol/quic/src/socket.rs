@@ -1,0 +1,206 @@
+//! The UDP socket under an endpoint.
+//!
+//! It differs from quinn's own in two ways:
+//! - quinn hands over ten datagrams at once, and the kernel takes 64 KiB. Larger datagrams are sent in several calls.
+//! - A call that returns fewer messages than it has room for has emptied the socket. No further call confirms that.
+
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use quire_protocol::limits;
+use tokio::io::Interest;
+
+/// Most that the kernel sends in one call (bytes): 64 KiB, less the headers of IP and UDP.
+const SEND_BYTES_MAX: usize = 65_487;
+/// Most that the kernel joins into one received message (bytes).
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;
+
+/// Makes a bound socket one for an endpoint. Must be called on a tokio runtime.
+///
+/// # Errors
+/// If the operating system refuses an option, or the runtime the socket.
+pub fn socket(bound: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    let state = UdpSocketState::new((&bound).into())?;
+    Ok(Arc::new(Socket { io: tokio::net::UdpSocket::from_std(bound)?, state }))
+}
+
+#[derive(Debug)]
+struct Socket {
+    io: tokio::net::UdpSocket,
+    state: UdpSocketState,
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Writable { socket: self, waiting: None })
+    }
+
+    /// If the socket's buffer fills between two calls, quinn later hands over all datagrams again. The peer discards those that it has.
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.io.try_io(Interest::WRITABLE, || {
+            calls(transmit).try_for_each(|call| self.state.send((&self.io).into(), &call))
+        })
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut count = 0;
+        while count == 0 {
+            ready!(self.io.poll_recv_ready(context))?;
+            // `WouldBlock` makes tokio wait for the next datagram. Other errors are about datagrams that were sent, and QUIC has timeouts.
+            let _ = self.io.try_io(Interest::READABLE, || {
+                count = self.state.recv((&self.io).into(), buffers, meta)?;
+                if count < buffers.len().min(BATCH_SIZE) {
+                    Err(io::ErrorKind::WouldBlock.into())
+                } else {
+                    Ok(())
+                }
+            });
+        }
+        Poll::Ready(Ok(count))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.io.local_addr()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    /// quinn allocates so many of the largest datagrams for each message that it receives.
+    fn max_receive_segments(&self) -> usize {
+        self.state.gro_segments().min(MESSAGE_BYTES_MAX.div_ceil(limits::UDP_PAYLOAD_BYTES_MAX.into()))
+    }
+}
+
+/// Divides datagrams into calls that the kernel takes.
+fn calls<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = Transmit<'a>> {
+    let Transmit { destination, ecn, contents, segment_size, src_ip } = *transmit;
+    let call_bytes = segment_size.map_or(usize::MAX, |size| size * (SEND_BYTES_MAX / size).max(1));
+    contents.chunks(call_bytes).map(move |contents| Transmit {
+        destination,
+        ecn,
+        contents,
+        segment_size: segment_size.filter(|size| *size < contents.len()),
+        src_ip,
+    })
+}
+
+/// Lets one connection wait for room in the socket's buffer.
+struct Writable {
+    socket: Arc<Socket>,
+    waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+}
+
+impl UdpPoller for Writable {
+    fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Writable { socket, waiting } = self.get_mut();
+        if waiting.is_none() && socket.io.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
+            return Poll::Ready(Ok(()));
+        }
+        let wait = waiting.get_or_insert_with(|| {
+            let socket = Arc::clone(socket);
+            Box::pin(async move { socket.io.writable().await })
+        });
+        let result = ready!(wait.as_mut().poll(context));
+        *waiting = None;
+        Poll::Ready(result)
+    }
+}
+
+impl fmt::Debug for Writable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Writable").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::time::Duration;
+
+    use super::*;
+
+    fn bound() -> Arc<dyn AsyncUdpSocket> {
+        socket(std::net::UdpSocket::bind("127.0.0.1:0").expect("a port")).expect("a runtime")
+    }
+
+    fn transmit(destination: SocketAddr, contents: &[u8], segment_size: Option<usize>) -> Transmit<'_> {
+        Transmit { destination, ecn: None, contents, segment_size, src_ip: None }
+    }
+
+    async fn send(from: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) {
+        let mut poller = Arc::clone(from).create_io_poller();
+        poll_fn(|context| poller.as_mut().poll_writable(context)).await.expect("it is open");
+        from.try_send(transmit).expect("it has room");
+    }
+
+    /// Receives so many datagrams, into as much memory as quinn has for it.
+    async fn receive(socket: &dyn AsyncUdpSocket, count: usize) -> Vec<Vec<u8>> {
+        let message_bytes = usize::from(limits::UDP_PAYLOAD_BYTES_MAX) * socket.max_receive_segments();
+        let (mut memory, mut datagrams) = (vec![0; message_bytes * BATCH_SIZE], Vec::new());
+        while datagrams.len() < count {
+            let mut buffers: Vec<_> = memory.chunks_mut(message_bytes).map(IoSliceMut::new).collect();
+            let mut meta = [RecvMeta::default(); BATCH_SIZE];
+            let received = poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut meta));
+            let received = tokio::time::timeout(Duration::from_secs(20), received).await;
+            let messages = received.expect("all arrive").expect("it is open");
+            for (buffer, meta) in buffers.iter().zip(&meta[..messages]) {
+                datagrams.extend(buffer[..meta.len].chunks(meta.stride).map(<[u8]>::to_vec));
+            }
+        }
+        datagrams
+    }
+
+    #[test]
+    fn calls_are_as_few_as_the_kernel_allows_and_cut_no_datagram() {
+        let to = SocketAddr::from(([127, 0, 0, 1], 1));
+        let divided = |bytes, segment_size| {
+            let contents = vec![0; bytes];
+            let whole = transmit(to, &contents, segment_size);
+            calls(&whole).map(|call| (call.contents.len(), call.segment_size)).collect::<Vec<_>>()
+        };
+        assert_eq!(divided(32_000, None), [(32_000, None)]);
+        assert_eq!(divided(14_520, Some(1452)), [(14_520, Some(1452))]);
+        assert_eq!(divided(89_000, Some(8900)), [(62_300, Some(8900)), (26_700, Some(8900))]);
+        assert_eq!(divided(64_100, Some(32_000)), [(64_000, Some(32_000)), (100, None)]);
+    }
+
+    #[tokio::test]
+    async fn more_than_the_kernel_takes_in_one_call_arrives_datagram_by_datagram() {
+        let (from, to) = (bound(), bound());
+        for size in [1200, 8950, 13_000, limits::UDP_PAYLOAD_BYTES_MAX.into()] {
+            // As many as quinn hands over, and as fit a socket buffer of the default size.
+            let count = from.max_transmit_segments().min(10).min(130_000 / size);
+            let contents: Vec<u8> = (0..=250).cycle().take(count * size - 7).collect();
+            send(&from, &transmit(to.local_addr().expect("bound"), &contents, Some(size))).await;
+            assert!(receive(&*to, count).await.iter().eq(contents.chunks(size)), "datagrams of {size} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_datagram_is_left_in_the_socket() {
+        let (from, to) = (bound(), bound());
+        for burst in [1, BATCH_SIZE - 1, BATCH_SIZE, BATCH_SIZE + 1, 2 * BATCH_SIZE + 1, 1] {
+            for number in 0..burst {
+                send(&from, &transmit(to.local_addr().expect("bound"), &[number as u8], None)).await;
+            }
+            assert_eq!(receive(&*to, burst).await.concat(), Vec::from_iter(0..burst as u8));
+        }
+    }
+}
