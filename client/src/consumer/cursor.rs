@@ -21,6 +21,13 @@ pub(super) struct Bound {
     pub time: Option<Timestamp>,
 }
 
+impl Bound {
+    /// Whether reading stops before this record.
+    fn excludes(&self, offset: Offset, timestamp: Timestamp) -> bool {
+        self.end.is_some_and(|end| offset >= end) || self.time.is_some_and(|time| timestamp >= time)
+    }
+}
+
 /// A position in one partition's records.
 #[derive(Debug)]
 pub(super) struct Cursor {
@@ -148,6 +155,17 @@ impl Cursor {
         self.frames = slice.frames;
     }
 
+    /// The record that [`Cursor::next`] would return, if it is the next one of the open frame. Inlined as [`Records::next_if`] is.
+    #[inline(always)]
+    pub(super) fn next_of_frame(&mut self) -> Option<ConsumedRecord> {
+        let (records, _) = self.records.as_mut().filter(|_| !self.is_finished)?;
+        let (position, bound) = (self.position, &self.bound);
+        let record =
+            records.next_if(|offset, timestamp| offset >= position && !bound.excludes(offset, timestamp))?;
+        self.passed(Offset(record.offset.0 + 1));
+        Some(self.consumed(record))
+    }
+
     pub(super) fn next(&mut self) -> Next {
         while !self.is_finished {
             let Some((records, next_offset)) = &mut self.records else {
@@ -162,9 +180,7 @@ impl Cursor {
             match records.next() {
                 Some(Ok(record)) if record.offset < self.position => {}
                 Some(Ok(record)) => {
-                    if self.is_end(record.offset)
-                        || self.bound.time.is_some_and(|time| record.timestamp >= time)
-                    {
+                    if self.bound.excludes(record.offset, record.timestamp) {
                         self.is_finished = true;
                         break;
                     }
@@ -217,6 +233,7 @@ impl Cursor {
         })
     }
 
+    #[inline(always)]
     fn consumed(&self, record: RecordView) -> ConsumedRecord {
         ConsumedRecord {
             topic: Arc::clone(&self.topic),
@@ -277,11 +294,11 @@ pub(super) mod tests {
         Cursor::new("t".into(), PartitionIndex(0), Offset(position), bound)
     }
 
-    /// Reads until no record comes; what came instead.
+    /// Reads as a consumer does until no record comes; what came instead.
     fn drain(cursor: &mut Cursor) -> (Vec<u64>, Next) {
         let mut offsets = Vec::new();
         loop {
-            match cursor.next() {
+            match cursor.next_of_frame().map_or_else(|| cursor.next(), Next::Record) {
                 Next::Record(record) => {
                     assert_eq!(record.value.as_deref(), Some(record.offset.to_string().as_bytes()));
                     offsets.push(record.offset.0);

@@ -394,6 +394,11 @@ impl Stream for Consumer {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
+        if let Order::Turns(Some(place)) = consumer.order
+            && let Some(record) = consumer.cursors[place].next_of_frame()
+        {
+            return Poll::Ready(Some(Ok(record)));
+        }
         match consumer.order {
             Order::Turns(_) => consumer.poll_turns(context).map(|next| next.map(|(_, next)| next)),
             Order::ByTime { .. } => consumer.poll_by_time(context),

@@ -102,42 +102,55 @@ impl Records {
         Ok(Records { header: *header, rest, next: 0, delta_min: 0, failed: false })
     }
 
-    /// Takes one record. Only its fields share the batch's memory: what they are cut from is not counted for each.
-    fn read(&mut self) -> Result<RecordView, &'static str> {
-        let mut cursor = self.rest.as_ref();
-        let length = take_length(&mut cursor)?.ok_or("length is negative")?;
-        let body = cursor.get(..length).ok_or("length runs past the batch")?;
-        let taken = self.rest.len() - cursor.len() + length;
-        let record = self.parse(body)?;
-        self.delta_min = record.offset.since(self.header.base_offset) as u32 + 1;
-        self.rest.advance(taken);
-        Ok(record)
+    /// Takes the next record if it is well-formed and `is_wanted` accepts its offset and timestamp. Everything else is left to
+    /// [`Iterator::next`].
+    ///
+    /// Inlined, so that the record is built where the caller needs it. Moving it there costs more than parsing it.
+    #[inline(always)]
+    pub fn next_if(&mut self, is_wanted: impl FnOnce(Offset, Timestamp) -> bool) -> Option<RecordView> {
+        if self.failed || self.next == self.header.record_count {
+            return None;
+        }
+        self.read(is_wanted).ok()?
     }
 
-    /// Reads a record whose bytes are a part of `rest`.
-    fn parse(&self, record: &[u8]) -> Result<RecordView, &'static str> {
+    /// Takes one record, if it is wanted. Only its fields share the batch's memory: what they are cut from is not counted for each.
+    #[inline(always)]
+    fn read(
+        &mut self,
+        is_wanted: impl FnOnce(Offset, Timestamp) -> bool,
+    ) -> Result<Option<RecordView>, &'static str> {
+        let mut rest = self.rest.as_ref();
+        let length = take_length(&mut rest)?.ok_or("length is negative")?;
+        let (record, rest) = rest.split_at_checked(length).ok_or("length runs past the batch")?;
         let (_attributes, mut cursor) = record.split_first().ok_or("attributes are missing")?;
         let timestamp_delta = varint::take(&mut cursor).ok_or("timestamp is cut short")?;
         let offset_delta = varint::take(&mut cursor).ok_or("offset is cut short")?;
         let offset_delta = check_delta(&self.header, self.delta_min, offset_delta)?;
-        let key = take_bytes(&self.rest, &mut cursor)?;
-        let value = take_bytes(&self.rest, &mut cursor)?;
-        let headers = take_headers(&self.rest, &mut cursor)?;
+        let offset = Offset(self.header.base_offset.0 + u64::from(offset_delta));
+        let timestamp = match self.header.timestamp_type {
+            TimestampType::CreateTime => {
+                Timestamp(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
+            }
+            TimestampType::LogAppendTime => self.header.max_timestamp,
+        };
+        if !is_wanted(offset, timestamp) {
+            return Ok(None);
+        }
+        let (key, value) = (take_field(&mut cursor)?, take_field(&mut cursor)?);
+        let headers = match take_length(&mut cursor)?.ok_or("header count is negative")? {
+            0 => Vec::new(),
+            count => take_headers(&self.rest, &mut cursor, count)?,
+        };
         if !cursor.is_empty() {
             return Err("it is longer than its fields");
         }
-        Ok(RecordView {
-            offset: Offset(self.header.base_offset.0 + u64::from(offset_delta)),
-            timestamp: match self.header.timestamp_type {
-                TimestampType::CreateTime => {
-                    Timestamp(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
-                }
-                TimestampType::LogAppendTime => self.header.max_timestamp,
-            },
-            key,
-            value,
-            headers,
-        })
+        let share = |field| self.rest.slice_ref(field);
+        let (key, value) = (key.map(share), value.map(share));
+        self.rest.advance(self.rest.len() - rest.len());
+        self.delta_min = offset_delta + 1;
+        self.next += 1;
+        Ok(Some(RecordView { offset, timestamp, key, value, headers }))
     }
 }
 
@@ -152,17 +165,17 @@ impl Iterator for Records {
             self.failed = true;
             return (!self.rest.is_empty()).then(|| Err(RecordsError::LeftOver(self.rest.len())));
         }
-        let index = self.next;
-        let base_offset = self.header.base_offset;
-        let record = self.read().map_err(|what| RecordsError::Malformed { base_offset, index, what });
+        let (base_offset, index) = (self.header.base_offset, self.next);
+        let record =
+            self.read(|_, _| true).map_err(|what| RecordsError::Malformed { base_offset, index, what });
         self.failed = record.is_err();
-        self.next += 1;
-        Some(record)
+        record.transpose()
     }
 }
 
 /// The offset delta of a record, if it is one of the batch's and none before it has it. In a whole batch that is the
 /// record's number.
+#[inline]
 pub(super) fn check_delta(header: &BatchHeader, delta_min: u32, delta: i64) -> Result<u32, &'static str> {
     let delta = u32::try_from(delta).map_err(|_| "offset is out of order")?;
     let is_in_order = match header.is_whole() {
@@ -173,6 +186,7 @@ pub(super) fn check_delta(header: &BatchHeader, delta_min: u32, delta: i64) -> R
 }
 
 /// Reads a length; -1 is `None`.
+#[inline]
 pub(super) fn take_length(cursor: &mut &[u8]) -> Result<Option<usize>, &'static str> {
     match varint::take(cursor).ok_or("a length is cut short")? {
         -1 => Ok(None),
@@ -180,24 +194,23 @@ pub(super) fn take_length(cursor: &mut &[u8]) -> Result<Option<usize>, &'static 
     }
 }
 
-/// Reads a field from `cursor`, which is a part of `memory`, and shares it.
-fn take_bytes(memory: &Bytes, cursor: &mut &[u8]) -> Result<Option<Bytes>, &'static str> {
+/// Reads a length and so many bytes.
+#[inline]
+fn take_field<'a>(cursor: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
     let Some(length) = take_length(cursor)? else { return Ok(None) };
-    let bytes = cursor.get(..length).ok_or("a field runs past its record")?;
-    *cursor = &cursor[length..];
-    Ok(Some(memory.slice_ref(bytes)))
+    cursor.split_off(..length).ok_or("a field runs past its record").map(Some)
 }
 
-fn take_headers(memory: &Bytes, cursor: &mut &[u8]) -> Result<Vec<Header>, &'static str> {
-    let count = take_length(cursor)?.ok_or("header count is negative")?;
+/// Reads so many headers from `cursor`, which is a part of `memory`.
+fn take_headers(memory: &Bytes, cursor: &mut &[u8], count: usize) -> Result<Vec<Header>, &'static str> {
     if count > limits::RECORD_HEADERS_MAX {
         return Err("it has too many headers");
     }
     let mut headers = Vec::new();
     for _ in 0..count {
-        let key = take_bytes(memory, cursor)?.ok_or("a header has no name")?;
-        let key = std::str::from_utf8(&key).map_err(|_| "a header's name is not UTF-8")?.to_owned();
-        headers.push(Header { key, value: take_bytes(memory, cursor)? });
+        let key = take_field(cursor)?.ok_or("a header has no name")?;
+        let key = std::str::from_utf8(key).map_err(|_| "a header's name is not UTF-8")?.to_owned();
+        headers.push(Header { key, value: take_field(cursor)?.map(|value| memory.slice_ref(value)) });
     }
     Ok(headers)
 }

@@ -20,6 +20,7 @@ pub(super) fn len(value: i64) -> usize {
 }
 
 /// Takes one integer off the front of `bytes`; `None` if it is cut short or too long.
+#[inline]
 pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     let mut value = 0u64;
     for (index, byte) in bytes.iter().take(LEN_MAX).enumerate() {

@@ -146,6 +146,31 @@ proptest! {
     }
 
     #[test]
+    fn taking_records_conditionally_gives_the_same_records_and_errors(
+        records in vec(any_record(), 1..6),
+        damage: Option<(proptest::sample::Index, u8)>,
+        mut wanted: u32,
+    ) {
+        let mut body = build(Compression::None, &records)[61..].to_vec();
+        if let Some((at, byte)) = damage {
+            let at = at.index(body.len());
+            body[at] = byte;
+        }
+        let batch = forged(&body, Compression::None, records.len() as u32);
+        let header = BatchHeader::check(&batch).expect("the forged header is consistent");
+        let open = || Records::open(&header, &batch).expect("it is not compressed");
+        let mut conditional = open();
+        for expected in open() {
+            wanted = wanted.rotate_right(1);
+            let taken = conditional.next_if(|_, _| wanted & 1 == 1);
+            prop_assert_eq!(taken.is_some(), wanted & 1 == 1 && expected.is_ok());
+            let taken = taken.map(Ok).or_else(|| conditional.next()).expect("as many");
+            prop_assert_eq!(taken.map_err(|error| error.to_string()), expected.map_err(|error| error.to_string()));
+        }
+        prop_assert!(conditional.next_if(|_, _| true).is_none() && conditional.next().is_none());
+    }
+
+    #[test]
     fn hostile_records_give_errors_and_never_more_than_they_claim(
         body in vec(any::<u8>(), 0..400),
         compression in any_compression(),
