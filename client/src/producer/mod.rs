@@ -27,14 +27,14 @@ pub use partitioner::{PartitionFunction, Partitioner};
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use quire_protocol::batch::{Compression, HEADER_LEN, Record};
 use quire_protocol::stream::Acks;
 use quire_protocol::{PartitionIndex, limits};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::AbortHandle;
 use tracing::Span;
 
@@ -332,7 +332,12 @@ impl Shared {
         mut record: Record,
     ) -> Result<Delivery, SendError> {
         let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
-        let enqueued = self.place(topic, partition, &record).await;
+        let memory = accumulator::record_bytes(&record);
+        let enqueued = match self.place_at_once(topic, partition, &record, memory) {
+            Some(placed) => placed,
+            // Boxed, because callers move this future for each record, and one that can look up a topic has kilobytes.
+            None => Box::pin(self.place(topic, partition, &record, memory)).await,
+        };
         match (span, &enqueued) {
             (None, _) => {}
             (Some(span), Ok(delivery)) => delivery.end_with_batch(span),
@@ -341,24 +346,38 @@ impl Shared {
         enqueued
     }
 
-    /// Puts a record into a batch of this partition, or of the one that the partitioner chooses.
+    /// Puts a record into a batch of this partition, or of the one that the partitioner chooses. It takes `memory` bytes.
     async fn place(
         self: &Arc<Self>,
         topic: &str,
         partition: Option<PartitionIndex>,
         record: &Record,
+        memory: usize,
     ) -> Result<Delivery, SendError> {
         let topic = self.topic(topic).await?;
-        let partitions = topic.metadata.partitions();
-        let choice = match partition {
-            None => self.options.partitioner.choose(record, partitions),
-            Some(partition) if partition.0 < partitions => Choice::Partition(partition.0),
-            Some(partition) => {
-                let topic = topic.metadata.name.to_string();
-                return Err(SendError::UnknownPartition { topic, partition, partitions });
-            }
+        self.check(&topic, partition, memory)?;
+        let permit = match self.delivered.memory.try_acquire_many(memory as u32) {
+            Ok(permit) => permit,
+            Err(_) => self.wait_for_memory(memory).await?,
         };
-        self.append(&topic, choice, record).await
+        self.append(&topic, partition, record, permit)
+    }
+
+    /// As [`Shared::place`], if the topic is known and there is room. That is so for nearly every record.
+    fn place_at_once(
+        self: &Arc<Self>,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        record: &Record,
+        memory: usize,
+    ) -> Option<Result<Delivery, SendError>> {
+        let topics = self.topics.load();
+        let topic = find(&topics, topic).filter(|topic| topic.is_usable())?;
+        if self.is_closed.load(Ordering::Acquire) || self.check(topic, partition, memory).is_err() {
+            return None;
+        }
+        let permit = self.delivered.memory.try_acquire_many(memory as u32).ok()?;
+        Some(self.append(topic, partition, record, permit))
     }
 
     /// The topic's queues; looked up, with retries until the delivery timeout, the first time.
@@ -380,7 +399,7 @@ impl Shared {
     }
 
     fn usable_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
-        self.known_topic(name).filter(|known| !known.is_refused.load(Ordering::Acquire))
+        self.known_topic(name).filter(|known| known.is_usable())
     }
 
     /// Asks for a topic again if what is known of it is old. It serves meanwhile: an outage holds up nobody, nor the
@@ -414,9 +433,7 @@ impl Shared {
     }
 
     fn known_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
-        let topics = self.topics.load();
-        let at = topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok()?;
-        Some(Arc::clone(&topics[at]))
+        find(&self.topics.load(), name).cloned()
     }
 
     /// Makes the queues of a topic, with those there are already.
@@ -495,20 +512,22 @@ impl Shared {
         queue
     }
 
-    async fn append(
+    /// `permit` is the record's memory.
+    fn append(
         self: &Arc<Self>,
         topic: &Arc<TopicQueues>,
-        choice: Choice,
+        partition: Option<PartitionIndex>,
         record: &Record,
+        permit: SemaphorePermit<'_>,
     ) -> Result<Delivery, SendError> {
-        let memory = accumulator::record_bytes(record);
-        self.check_size(topic, memory)?;
-        let permit = match self.delivered.memory.try_acquire_many(memory as u32) {
-            Ok(permit) => permit,
-            Err(_) => self.wait_for_memory(memory).await?,
+        let choice = match partition {
+            None => self.options.partitioner.choose(record, topic.metadata.partitions()),
+            Some(partition) => Choice::Partition(partition.0),
         };
-        let queue = topic.queue(choice, memory);
-        let appended = lock(&queue.accumulator).append(record, memory, crate::clock::now(), Instant::now)?;
+        let (memory, timestamp) = (permit.num_permits(), crate::clock::now());
+        let (queue, mut accumulator) = topic.queue(choice, memory);
+        let appended = accumulator.append(record, memory, timestamp, Instant::now)?;
+        drop(accumulator);
         permit.forget();
         // Once a batch, and not for each record.
         if appended.wake {
@@ -518,8 +537,18 @@ impl Shared {
         Ok(appended.delivery)
     }
 
-    /// `record_bytes` is what the record takes of a batch, which it must fit alone.
-    fn check_size(&self, topic: &TopicQueues, record_bytes: usize) -> Result<(), SendError> {
+    /// Checks that the partition exists and the record fits. `record_bytes` is what it takes of a batch, which it must fit alone.
+    fn check(
+        &self,
+        topic: &TopicQueues,
+        partition: Option<PartitionIndex>,
+        record_bytes: usize,
+    ) -> Result<(), SendError> {
+        let partitions = topic.metadata.partitions();
+        if let Some(partition) = partition.filter(|partition| partition.0 >= partitions) {
+            let topic = topic.metadata.name.to_string();
+            return Err(SendError::UnknownPartition { topic, partition, partitions });
+        }
         let bytes = HEADER_LEN + record_bytes;
         let limit = match self.options.compression {
             Compression::None => topic.metadata.message_bytes_max,
@@ -533,7 +562,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn wait_for_memory(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, SendError> {
+    async fn wait_for_memory(&self, bytes: usize) -> Result<SemaphorePermit<'_>, SendError> {
         // What lingers would hold the memory that it waits for.
         if !self.options.linger.is_zero() {
             self.seal_all();
@@ -605,54 +634,66 @@ async fn look_up_patiently(
     }
 }
 
+/// The topic of this name, among topics in the order of their names.
+fn find<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
+    topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok().map(|at| &topics[at])
+}
+
+/// A partition's queue, and its accumulator under its lock.
+type Locked<'a> = (&'a PartitionQueue, MutexGuard<'a, Accumulator>);
+
 impl TopicQueues {
+    fn is_usable(&self) -> bool {
+        !self.is_refused.load(Ordering::Acquire)
+    }
+
     /// The queue for a record that takes so much memory (bytes).
-    fn queue(&self, choice: Choice, memory: usize) -> &Arc<PartitionQueue> {
-        let partition = match choice {
-            Choice::Partition(partition) => partition,
-            Choice::Next => self.sticky.fetch_add(1, Ordering::Relaxed) % self.queues.len() as u32,
-            Choice::Sticky => self.sticky_partition(memory),
-        };
-        &self.queues[partition as usize]
+    fn queue(&self, choice: Choice, memory: usize) -> Locked<'_> {
+        match choice {
+            Choice::Partition(partition) => self.locked(partition),
+            Choice::Next => {
+                self.locked(self.sticky.fetch_add(1, Ordering::Relaxed) % self.queues.len() as u32)
+            }
+            Choice::Sticky => self.sticky_queue(memory),
+        }
+    }
+
+    fn locked(&self, partition: u32) -> Locked<'_> {
+        let queue = &self.queues[partition as usize];
+        (queue, lock(&queue.accumulator))
     }
 
     /// The partition whose batch is being filled. After that batch is full or was sent, the next partition follows; also if this one
     /// does not accept the batch and another one would.
-    fn sticky_partition(&self, memory: usize) -> u32 {
+    fn sticky_queue(&self, memory: usize) -> Locked<'_> {
         let partitions = self.queues.len() as u32;
         let current = self.sticky.load(Ordering::Relaxed) % partitions;
-        let queue = &self.queues[current as usize];
-        let open = {
-            let mut accumulator = lock(&queue.accumulator);
-            let open = accumulator.open_for(memory);
-            if open == OpenBatch::Full {
-                accumulator.seal();
-            }
-            open
-        };
-        let must_leave = match open {
+        let (queue, mut accumulator) = self.locked(current);
+        let must_leave = match accumulator.open_for(memory) {
             OpenBatch::None => true,
             OpenBatch::Full => {
+                accumulator.seal();
                 queue.changed.notify_one();
                 true
             }
             OpenBatch::HasRoom { records, begun_at } => match queue.standing.prospect(|| 0) {
-                Prospect::LeavesAtOnce => return current,
+                Prospect::LeavesAtOnce => return (queue, accumulator),
                 // Reading the clock and the other partitions for each record would cost too much.
                 Prospect::Waits(_) if !records.is_power_of_two() || begun_at.elapsed() < STUCK_AFTER => {
-                    return current;
+                    return (queue, accumulator);
                 }
                 // Every other partition may refuse as well.
-                Prospect::Refused(_) if !records.is_power_of_two() => return current,
+                Prospect::Refused(_) if !records.is_power_of_two() => return (queue, accumulator),
                 Prospect::Waits(_) | Prospect::Refused(_) => false,
             },
         };
+        drop(accumulator);
         let (next, prospect) = standing::best_after(current, partitions, |at| self.prospect(at));
         if !must_leave && !prospect.is_much_better_than(self.prospect(current)) {
-            return current;
+            return self.locked(current);
         }
         self.sticky.store(next, Ordering::Relaxed);
-        next
+        self.locked(next)
     }
 
     /// What a new batch of this partition would wait for.

@@ -258,3 +258,16 @@ async fn a_linger_leaves_time_for_the_delivery() {
     let producer = rig.client.producer().linger(10 * timeout).delivery_timeout(timeout).build();
     producer.send("t", record("a")).await.expect("acknowledged");
 }
+
+/// The futures held the look-up of a topic, and copying them took a quarter of a producer's processor time.
+#[tokio::test(flavor = "multi_thread")]
+async fn futures_that_are_made_for_each_record_are_small() {
+    let rig = Rig::with_topic(1).await;
+    let producer = rig.client.producer().build();
+    let sizes = [
+        size_of_val(&producer.enqueue("t", record("a"))),
+        size_of_val(&producer.enqueue_to("t", partition(0), record("a"))),
+        size_of_val(&producer.send("t", record("a"))),
+    ];
+    assert!(sizes.iter().all(|bytes| *bytes <= 1024), "{sizes:?} bytes");
+}
