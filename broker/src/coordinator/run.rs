@@ -298,7 +298,7 @@ async fn read_log(handle: PartitionHandle, load: Load, end: Offset, pieces: mpsc
             Ok(Err(LogError::Disk(error))) if is_wanted => {
                 // Where it is damaged another replica leads soon; what is read twice means the same twice.
                 let error = handle.read_failed(error).await;
-                tracing::warn!(partition = %handle.id(), %error, "the log of the groups cannot be read; trying again");
+                tracing::warn!(partition = %handle, %error, "the log of the groups cannot be read; trying again");
                 tokio::time::sleep(READ_RETRY_INTERVAL).await;
             }
             _ => return,

@@ -15,6 +15,7 @@ use quire_protocol::{TopicPartition, limits};
 use tokio::io::AsyncReadExt;
 
 use super::Dial;
+use crate::metadata_log::Metadata;
 use crate::shard::{Event, Fetched, Router, Uplink};
 
 /// Why a stream is of no use any more.
@@ -30,7 +31,7 @@ enum End {
     #[error(transparent)]
     Malformed(#[from] StreamError),
     /// What the leader sent was damaged on its way, or before.
-    #[error("{partition}: {error}")]
+    #[error("{error}")]
     Damaged {
         /// Of this partition.
         partition: TopicPartition,
@@ -40,7 +41,13 @@ enum End {
 }
 
 /// Keeps a stream to the leader while it is wanted.
-pub(super) async fn keep(uplink: Arc<Uplink>, shard: usize, router: Router, dial: Arc<dyn Dial>) {
+pub(super) async fn keep(
+    uplink: Arc<Uplink>,
+    shard: usize,
+    router: Router,
+    dial: Arc<dyn Dial>,
+    metadata: Arc<dyn Metadata>,
+) {
     let leader = uplink.leader();
     let mut pause = limits::REDIAL_PAUSE_MIN;
     loop {
@@ -63,8 +70,12 @@ pub(super) async fn keep(uplink: Arc<Uplink>, shard: usize, router: Router, dial
         match end {
             End::Unwanted => {}
             End::Lost(_) => tracing::debug!(%leader, shard, %end, "a leader's stream ended"),
-            End::Malformed(_) | End::Damaged { .. } => {
-                tracing::error!(%leader, shard, %end, "a leader sent frames that cannot be read; requesting them again");
+            End::Malformed(error) => {
+                tracing::error!(%leader, shard, %error, "a leader sent a malformed message; connecting again");
+            }
+            End::Damaged { partition, error } => {
+                let partition = metadata.image().partition_name(partition);
+                tracing::error!(%leader, partition, %error, "a leader sent damaged frames; requesting them again");
             }
         }
         if began.elapsed() > limits::REDIAL_PAUSE_MAX {

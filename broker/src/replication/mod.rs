@@ -84,7 +84,7 @@ impl Replicas {
             match wanted {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());
-                    let stream = follower::keep(uplink, shard, router, Arc::clone(&self.dial));
+                    let stream = follower::keep(uplink, shard, router, Arc::clone(&self.dial), metadata);
                     streams.insert(key, under_way.spawn(stream));
                 }
                 Outgoing::Disconnect(leader) => {

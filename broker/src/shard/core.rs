@@ -376,7 +376,7 @@ impl Core {
     /// Takes back a job that was handed out.
     pub(super) fn complete(&mut self, done: JobDone) -> Completed {
         self.jobs_under_way -= 1;
-        let completed = self.log.complete(done);
+        let completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(Retained { from, to, reason }) = completed.retained {
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "records were deleted");
         }
@@ -394,7 +394,7 @@ impl Core {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == Truncated::Rebuild {
             // Many more batches of one producer than it may have unanswered, all uncommitted: rare, and worth the wait.
-            self.producers = producers::load(&self.log);
+            self.producers = self.shared.span().in_scope(|| producers::load(&self.log));
         }
     }
 

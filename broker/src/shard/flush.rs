@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 use quire_protocol::{TopicPartition, limits};
 use quire_storage::JobKind;
+use tracing::Span;
 
 use super::event::Event;
 use super::health::DiskHealth;
@@ -24,6 +25,7 @@ struct Submitted {
     partition: TopicPartition,
     task: Task,
     back: Direct,
+    span: Span,
 }
 
 /// The way to the pool.
@@ -44,9 +46,9 @@ impl FlusherQueue {
         self.scrubs.send((step, back.clone())).expect("the scrubber runs as long as a shard can reach it");
     }
 
-    /// Hands over a task; its result goes `back`.
+    /// Hands over a task, which runs in the current span; its result goes `back`.
     pub(super) fn submit(&self, partition: TopicPartition, task: Task, back: &Direct) {
-        let submitted = Submitted { partition, task, back: back.clone() };
+        let submitted = Submitted { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(_) => &self.jobs,
@@ -121,20 +123,20 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
 /// Does one part after another, at no more than [`limits::COMPACTION_BYTES_PER_SECOND`]: nobody waits for it, and others
 /// use the disk.
 fn compact(submitted: &Receiver<Submitted>, metrics: &ShardMetrics) {
-    while let Ok(Submitted { partition, task, back }) = submitted.recv() {
+    while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {
             Task::Job(job) => job.compacted_bytes(),
             _ => 0,
         };
         let began = Instant::now();
-        back.send(Event::Done(partition, task.perform(metrics)));
+        back.send(Event::Done(partition, span.in_scope(|| task.perform(metrics))));
         let due = Duration::from_nanos(bytes * 1_000_000_000 / limits::COMPACTION_BYTES_PER_SECOND);
         std::thread::sleep(due.saturating_sub(began.elapsed()));
     }
 }
 
 fn flush(submitted: &Receiver<Submitted>, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
-    while let Ok(Submitted { partition, task, back }) = submitted.recv() {
-        back.send(Event::Done(partition, perform(partition, task)));
+    while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
+        back.send(Event::Done(partition, span.in_scope(|| perform(partition, task))));
     }
 }

@@ -266,6 +266,11 @@ impl fmt::Display for PartitionHandle {
 }
 
 impl Shared {
+    /// Names the partition in the log lines of storage, which knows only its directory.
+    pub(super) fn span(&self) -> tracing::Span {
+        tracing::error_span!("partition", name = %self)
+    }
+
     /// A partition that is about to be opened.
     pub fn new(
         id: TopicPartition,

@@ -314,6 +314,17 @@ impl Shard {
         self.closing.as_ref().is_some_and(|closing| closing.done.is_none())
     }
 
+    /// The span for a task of this partition.
+    pub(super) fn span_of(&self, id: TopicPartition) -> tracing::Span {
+        match self.slots.get(&id) {
+            Some(Slot::Open { partition, .. }) => partition.shared().span(),
+            Some(Slot::Opening { shared, .. } | Slot::Closing { shared } | Slot::Failed { shared, .. }) => {
+                shared.span()
+            }
+            None => tracing::Span::none(),
+        }
+    }
+
     fn touch(&mut self, id: TopicPartition) {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id)
             && !std::mem::replace(&mut partition.is_touched, true)

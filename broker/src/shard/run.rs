@@ -71,10 +71,10 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
     let (mut events, mut tasks) = (Vec::new(), Vec::new());
     let mut lone = LoneSyncs::default();
     let mut trouble = None;
-    let submit = |tasks: &mut Vec<(TopicPartition, Task)>, lone: &mut LoneSyncs| {
+    let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, lone: &mut LoneSyncs| {
         lone.under_way += tasks.len();
         for (partition, task) in tasks.drain(..) {
-            exits.flushers.submit(partition, task, exits.back);
+            shard.span_of(partition).in_scope(|| exits.flushers.submit(partition, task, exits.back));
         }
     };
     while !shard.is_closed() {
@@ -100,9 +100,9 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
             exits.health.shard_lacks(exits.number, trouble);
         }
         let here = if inbox.is_empty() { lone.take(now.time, &mut tasks) } else { None };
-        submit(&mut tasks, &mut lone);
+        submit(&shard, &mut tasks, &mut lone);
         shard.answer(&mut tasks);
-        submit(&mut tasks, &mut lone);
+        submit(&shard, &mut tasks, &mut lone);
         if let Some(step) = shard.take_scrub(now) {
             exits.flushers.scrub(step, exits.back);
         }

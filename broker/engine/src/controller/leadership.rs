@@ -208,11 +208,11 @@ pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Rec
     let mut draft = Partition::clone(before);
     match before.leader {
         Some(leader) if before.lacks_witness(image) => accept_loss(&mut draft, leader),
-        Some(leader) => return Err(Refusal::HasLeader { partition: id, leader }),
+        Some(leader) => return Err(Refusal::HasLeader { partition: image.partition_name(id), leader }),
         None => _ = lead_uncleanly(image, &mut draft),
     }
     let changed = settle(Rules::new(image, topic), before, draft);
-    let changed = changed.ok_or(Refusal::NobodyToLead { partition: id })?;
+    let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
     Ok(changed_in(id.topic, vec![changed]).into_iter().collect())
 }

@@ -23,7 +23,7 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, 
         && before.leader.is_some()
         && after.leader.is_none()
     {
-        return Err(Refusal::NobodyToLead { partition: request.partition });
+        return Err(Refusal::NobodyToLead { partition: image.partition_name(request.partition) });
     }
     Ok(changed_in(topic.id, changed.into_iter().collect()).into_iter().collect())
 }

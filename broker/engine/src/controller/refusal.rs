@@ -191,16 +191,18 @@ pub enum Refusal {
     /// An unclean election of a partition that has a leader.
     #[error("partition {partition} is led by broker {leader}: no election is needed")]
     HasLeader {
-        /// The partition.
-        partition: TopicPartition,
+        /// The partition's name.
+        partition: String,
         /// Its leader.
         leader: BrokerId,
     },
     /// A change that would leave a partition without a leader.
-    #[error("partition {partition} would have no leader: none of its replicas is there")]
+    #[error(
+        "partition {partition} would have no leader: no replica that could lead is up; start the broker of one"
+    )]
     NobodyToLead {
-        /// The partition.
-        partition: TopicPartition,
+        /// The partition's name.
+        partition: String,
     },
     /// A replica named twice.
     #[error("broker {broker} is named twice; a broker holds one replica of a partition")]

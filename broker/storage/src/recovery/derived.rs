@@ -29,7 +29,7 @@ pub(crate) fn load_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
         Ok(index) => segment.provide_index(index, true),
         Err(LoadError::Io(error)) => return Err(error),
         Err(error) => {
-            tracing::warn!(segment = segment.file_name(), %error, "rebuilding an index");
+            tracing::warn!(log = %dir.display(), segment = segment.file_name(), %error, "rebuilding an index");
             let mut index = SegmentIndex::new(segment.base_offset());
             let bytes = FileBytes(segment.open(disk, dir)?);
             let interval = segment.index_interval();

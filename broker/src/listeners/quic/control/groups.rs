@@ -65,11 +65,14 @@ pub(super) async fn commit(
     });
     let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false };
     let outcomes = groups::commit(caller, commit).await?;
+    let image = caller.context.metadata.image();
     Ok(control::CommitOffsetsResponse {
         errors: outcomes
             .into_iter()
             .map(|(partition, outcome)| match outcome.code() {
-                Some(code) => control::Error::new(code, format!("{partition}: {outcome}")),
+                Some(code) => {
+                    control::Error::new(code, format!("{}: {outcome}", image.partition_name(partition)))
+                }
                 None => control::Error::default(),
             })
             .collect(),
