@@ -63,15 +63,20 @@ fn choose(given: Option<&str>, standing: impl Fn(&str) -> Standing) -> Result<St
 fn standing(name: &str, ours: SocketAddr) -> Standing {
     // A profile that can not be used is no loss.
     let Ok(profile) = Profile::load(Some(name)) else { return Standing::Free };
-    let address = profile.address().to_owned();
-    let place = address.strip_prefix("quire://").unwrap_or(&address).parse::<SocketAddr>();
-    match place {
-        Ok(place) if place == ours => Standing::Free,
-        Ok(place) if place.ip().is_loopback() => match is_free_udp(place) {
-            Ok(()) => Standing::Free,
-            Err(_) => Standing::Running(address),
-        },
-        _ => Standing::Elsewhere(address),
+    standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok())
+}
+
+/// `addresses` are those of a profile: several, once other brokers have joined.
+fn standing_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -> bool) -> Standing {
+    let local = |address: &str| {
+        let address = address.trim();
+        let place: SocketAddr = address.strip_prefix("quire://").unwrap_or(address).parse().ok()?;
+        (place == ours || place.ip().is_loopback()).then_some(place)
+    };
+    match addresses.split(',').map(local).collect::<Option<Vec<_>>>() {
+        None => Standing::Elsewhere(addresses.to_owned()),
+        Some(places) if places.contains(&ours) || places.iter().copied().all(is_free) => Standing::Free,
+        Some(_) => Standing::Running(addresses.to_owned()),
     }
 }
 
@@ -84,6 +89,19 @@ mod tests {
     fn a_name_that_is_free_is_taken() {
         assert_eq!(choose(None, |_| Standing::Free), Ok("dev".to_owned()));
         assert_eq!(choose(Some("mine"), |_| Standing::Free), Ok("mine".to_owned()));
+    }
+
+    /// After `quire cluster profile` the profile counted as another machine's, and `quire dev` wrote `dev-2`.
+    #[test]
+    fn a_profile_with_several_addresses_is_judged_by_all_of_them() {
+        let ours = SocketAddr::from(([127, 0, 0, 1], 9440));
+        let standing = |addresses| standing_of(addresses, ours, |place| place.port() > 9450);
+        for free in ["quire://127.0.0.1:9440", "127.0.0.1:9450, 127.0.0.1:9440", "127.0.0.1:9460,[::1]:9470"]
+        {
+            assert_eq!(standing(free), Standing::Free, "{free}");
+        }
+        assert!(matches!(standing("127.0.0.1:9460,127.0.0.1:9450"), Standing::Running(_)));
+        assert!(matches!(standing("127.0.0.1:9440,log-2.example.org:9440"), Standing::Elsewhere(_)));
     }
 
     #[test]
