@@ -271,6 +271,11 @@ fn every_command_on_the_page_of_users_works() -> Result<()> {
 }
 
 #[test]
+fn the_commands_for_kafkas_clients_work() -> Result<()> {
+    every_command_works("config/KAFKA.md")
+}
+
+#[test]
 fn the_readme_begins_with_what_the_gate_runs() -> Result<()> {
     let readme = fs::read_to_string(root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = steps(&readme).into_iter().next() else { bail!("no sh block") };

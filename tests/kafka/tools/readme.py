@@ -1,0 +1,39 @@
+"""Runs the examples for Kafka's clients that stand in the README, against `quire dev`."""
+import os
+import re
+import shlex
+import sys
+
+from harness import installs
+from harness.processes import kill, run as run_command, start, wait_for
+from harness.quire import Dev
+
+
+def block(language, address):
+    page = (installs.HERE / "../../README.md").read_text("utf-8")
+    (body,) = re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    assert "localhost:9092" in body, f"the {language} block names another broker"
+    return body.replace("localhost:9092", address)
+
+
+def prints(expected, command, log, **options):
+    """Runs a consumer that does not end, until it has printed this."""
+    consumer = start(command, log, **options)
+    try:
+        wait_for(f"{expected} in {log}", lambda: expected in log.read_text())
+        consumer.terminate()
+        consumer.wait(10)
+    finally:
+        kill(consumer)
+
+
+def run(_setup, folder, _report):
+    installs.need("kcat", "stdbuf")
+    with Dev(folder / "readme") as quire:
+        *commands, consume = block("bash", quire.address).splitlines()
+        run_command("bash", "-euo", "pipefail", "-c", "\n".join(commands))
+        prints("paid", ["stdbuf", "-oL", *shlex.split(consume)], quire.folder / "kcat.log")
+        quire("produce", "orders", "shipped", "--key", "customer-7")
+        python = [sys.executable, "-uc", block("python", quire.address)]
+        env = os.environ | {"PYTHONPATH": str(installs.python())}
+        prints("b'customer-7' b'shipped'", python, quire.folder / "python.log", env=env)
