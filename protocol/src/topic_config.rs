@@ -267,7 +267,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "retention.ms",
-        doc: "Segments go when their newest record was appended longer ago than this; -1 keeps for ever.",
+        doc: "Segments go when their newest record was appended longer ago than this; -1 keeps them forever.",
         set: |c, v| unlimited(v, 0, u64::MAX >> 1).map(|n| c.retention = n.map(Duration::from_millis)),
         show: |c| c.retention.map_or("-1".into(), |d| d.as_millis().to_string()),
     },

@@ -53,7 +53,7 @@ pub enum Command {
     /// list, describe, explain, reset, delete
     #[command(subcommand)]
     Group(group::GroupCommand),
-    /// run a broker from a config file
+    /// run a broker; found or join a cluster
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record
     Drill(drill::DrillArgs),

@@ -60,13 +60,18 @@ use warm_up::HoldArgs;
 
 const EXAMPLES: &str = "\
 Examples:
-  quire bench produce                                      1 KiB records, flat out, all on disk
-  quire bench produce --rate 10000 --in-flight 1000        on schedule: lateness counts as latency
-  quire bench produce --producers 16 --in-flight 1         one record at a time, sharing syncs
-  quire bench end-to-end --rate 10000 --verify             from producer to consumer, verified
+  # 1 KiB records, flat out, all on disk
+  quire bench produce
+  # on schedule: lateness counts as latency
+  quire bench produce --rate 10000 --in-flight 1000
+  # one record at a time, sharing syncs
+  quire bench produce --producers 16 --in-flight 1
+  # from producer to consumer, verified
+  quire bench end-to-end --rate 10000 --verify
   quire bench consume --partitions 8 --consumers 8
-  quire bench produce --replicas 3                         on a cluster of three brokers
-  quire bench produce --matrix --sync always,interval --record-size 100,1KiB,64KiB --json
+  # on a cluster of three brokers
+  quire bench produce --replicas 3
+  quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
 at the end; --cluster loads brokers that run.";

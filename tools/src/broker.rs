@@ -28,6 +28,7 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Run a broker: a cluster of one, or one of several.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("place").required(true).multiple(true).args(["config", "data"]))]
 #[command(after_help = "\
 A cluster in three commands: 'quire broker --init --data DIR' founds it and writes a join token, then 'quire broker
 --join HOST:PORT --token-file FILE --data DIR' twice, each on its own machine. HOST:PORT is where clients connect to a broker of
@@ -42,7 +43,7 @@ config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the
 it is ready and when it stops (Type=notify). Exit code 5 asks for a restart: the metadata log has failed.")]
 pub struct BrokerArgs {
     /// The configuration file [default: the defaults, with --data]
-    #[arg(short, long, value_name = "FILE", required_unless_present = "data", value_parser = path())]
+    #[arg(short, long, value_name = "FILE", value_parser = path())]
     config: Option<PathBuf>,
     /// Keep data here; overrides the file
     #[arg(long, value_name = "DIR", value_parser = path())]

@@ -50,7 +50,7 @@ pub enum ClusterCommand {
     Drain(operations::DrainArgs),
     /// Remove a broker that holds nothing, for good
     Remove(operations::RemoveArgs),
-    /// Even out who holds and leads what; shows the plan unless told to carry it out
+    /// Even out replicas and leaderships; shows the plan, and --execute runs it
     Rebalance(rebalance::RebalanceArgs),
     /// Elect leaders for all partitions without one, after a cluster was restored from copies
     Elect(elect::ElectArgs),

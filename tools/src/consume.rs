@@ -47,9 +47,10 @@ a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), a
 
 Examples:
   quire consume flights
-  quire consume flights --from 2013-06-13 --until 2013-06-14 -n 2 --format '%T %p:%o %k %s\\n'
+  quire consume flights --from 2013-06-13 --until 2013-06-14
+  quire consume flights -n 2 --format '%T %p:%o %k %s\\n'
   quire consume flights --from -10 --no-follow --json
-  quire consume flights --group billing                     (in several terminals, too)")]
+  quire consume flights --group billing  # in several terminals, too")]
 pub struct ConsumeArgs {
     /// The topic to read
     topic: String,

@@ -56,8 +56,8 @@ Examples:
   quire replay flights --from 2013-06-13 --until 2013-06-14 --speed 3600
   quire replay orders --from '2h ago' --max-gap 5s
   quire replay orders --key customer-7 --header region=eu --flat-out --json
-  quire replay orders --from 2013-06-13 --into orders-test --into-profile staging --speed 10
-  quire replay flights --from 2013-06-13 --until 2013-06-14 --speed 3600 --dry-run")]
+  quire replay orders --into orders-test --into-profile staging --speed 10
+  quire replay flights --from 2013-06-13 --speed 3600 --dry-run")]
 pub struct ReplayArgs {
     /// The topic to replay
     topic: String,

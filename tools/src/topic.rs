@@ -37,12 +37,14 @@ pub enum TopicCommand {
     /// Show a topic's partitions: leader, log start, high watermark, size
     Describe(DescribeArgs),
     /// Change a topic's configuration, add partitions, or change how many replicas it has
+    #[command(override_usage = "quire topic alter [OPTIONS] <TOPIC>")]
     Alter(alter::AlterArgs),
     /// Delete the oldest records of a topic
     Trim(trim::TrimArgs),
     /// Delete topics and all their records
     Delete(DeleteArgs),
     /// Give a partition other replicas
+    #[command(override_usage = "quire topic reassign [OPTIONS] <TOPIC> <PARTITION>")]
     Reassign(ReassignArgs),
     /// Elect preferred leaders; with --unclean, elect a replica that may lack records
     Elect(ElectArgs),
@@ -327,7 +329,7 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
         Some(partition) => {
             let question = format!("lose acknowledged records of {} partition {partition}?", args.topic);
             if !args.yes && !question::is_confirmed(&question) {
-                return Err(Failure::failed("nobody elected: not confirmed"));
+                return Err(Failure::failed("no leader was elected: not confirmed"));
             }
             let elected = client.admin().elect_unclean_leader(&args.topic, PartitionIndex(partition)).await;
             elected.map(|()| 1)

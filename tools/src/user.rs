@@ -45,7 +45,8 @@ pub struct NameArg {
 The profile holds the user's key: keep it as you keep a password.
 
 Examples:
-  quire user create billing --may consume:flights --may join:billing > billing.toml
+  quire user create billing --may consume:flights --may join:billing \\
+      > billing.toml
   quire consume flights --group billing --profile ./billing.toml")]
 pub struct CreateArgs {
     #[command(flatten)]

@@ -32,14 +32,17 @@ pub struct ElectArgs {
 pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     let status = client.admin().cluster_status().await?;
     if let Some(away) = status.brokers.iter().find(|broker| broker.state == BrokerState::Fenced) {
-        return Err(Failure::failed(format!("nobody elected: broker {} does not serve", away.broker.id))
-            .hint("start it first: its replicas may hold records that the others lack"));
+        return Err(Failure::failed(format!(
+            "no leader was elected: broker {} does not serve",
+            away.broker.id
+        ))
+        .hint("start it first: its replicas may hold records that the others lack"));
     }
     let offline = offline(client).await?;
     let count = counted(offline.len() as u64, "partition");
     let question = format!("elect leaders for {count}, and lose what they lack?");
     if !offline.is_empty() && !args.yes {
-        question::agree(&question, "nobody elected")?;
+        question::agree(&question, "no leader was elected")?;
     }
     for (topic, partition) in &offline {
         match client.admin().elect_unclean_leader(topic, *partition).await {

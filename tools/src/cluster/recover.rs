@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use quire_broker::DataDirectoryError;
 use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_client::{Client, Profile};
+use quire_protocol::OFFSETS_TOPIC;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -76,10 +77,12 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
     }
     output::note("next: start the broker as before, then add others: quire cluster token");
-    if let Some(topic) = report.topics.iter().find(|topic| topic.replicas_before > 1) {
+    // The topic of committed offsets gets its replicas by itself.
+    let mut topics = report.topics.iter().filter(|topic| topic.topic != OFFSETS_TOPIC);
+    if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
+        let (name, replicas) = (output::quoted(&topic.topic), topic.replicas_before);
         output::note(&format!(
-            "once they have joined, add replicas to each partition: quire topic reassign {} …",
-            output::quoted(&topic.topic)
+            "once they have joined, give each topic its replicas: quire topic alter {name} --replicas {replicas}"
         ));
     }
     Ok(())

@@ -27,7 +27,8 @@ log may never have been acknowledged, or other brokers may have replaced them: a
 
 Examples:
   quire log export /var/lib/quire flights > flights.ndjson
-  quire log export /var/lib/quire flights --partition 3 --from 18422 --format '%o %k\\n'")]
+  quire log export /var/lib/quire flights --partition 3 --from 18422 \\
+      --format '%o %k\\n'")]
 pub struct ExportArgs {
     /// The data directory of a stopped broker
     #[arg(value_parser = path())]

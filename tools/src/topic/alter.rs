@@ -12,7 +12,7 @@ use super::{TopicJson, headline, setting, setting_of};
 use crate::connect;
 use crate::failure::Failure;
 use crate::flags::JsonArg;
-use crate::output::{self, Palette, counted};
+use crate::output::{self, Palette};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// A topic of at least so many replicas gets `min.insync.replicas` 2, as one that is created with them.
@@ -74,10 +74,8 @@ async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Resul
     let topic = admin.describe_topic_metadata(&args.topic).await.map_err(about)?;
     let brokers = admin.cluster_status().await?.brokers;
     if wanted > brokers.len() {
-        let there = counted(brokers.len() as u64, "broker");
-        return Err(Failure::failed(format!(
-            "{wanted} replicas need as many brokers, and there are {there}"
-        )));
+        let why = format!("{wanted} replicas need {wanted} brokers, and the cluster has {}", brokers.len());
+        return Err(Failure::failed(why).hint("let more brokers join: quire cluster token"));
     }
     let min_in_sync: usize = setting_of(&topic, MIN_IN_SYNC).parse().unwrap_or(1);
     if min_in_sync > wanted {

@@ -19,7 +19,7 @@ Events
   group        list, describe, explain, reset, delete
 
 Operations
-  broker       run a broker from a config file
+  broker       run a broker; found or join a cluster
   cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
   profile      list, use, show, remove
   ping         ask every broker for an answer

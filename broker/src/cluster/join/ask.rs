@@ -62,7 +62,7 @@ pub enum JoinError {
         expected: Fingerprint,
     },
     /// What answers there shows no broker's certificate. It was told nothing.
-    #[error("the broker at {at} is no broker of a cluster that can be joined: {why}")]
+    #[error("the broker at {at} cannot be joined: {why}")]
     NoCluster {
         /// Where.
         at: String,
