@@ -350,11 +350,14 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.damaged(&mut self.core, now),
             Role::Following(following) => following.damaged(&mut self.core, now),
-            // Whoever may lead next is to be another.
-            Role::Idle if self.assignment.membership.replicas.len() > 1 => {
-                self.core.wanted.push(Wanted::Distrust);
-            }
-            Role::Idle => {}
+            Role::Idle => self.report_suspect(),
+        }
+    }
+
+    /// Reports a replica that neither leads nor follows, so that the next leader is another.
+    fn report_suspect(&mut self) {
+        if self.assignment.membership.replicas.len() > 1 {
+            self.core.wanted.push(Wanted::Distrust);
         }
     }
 
@@ -387,6 +390,10 @@ impl Partition {
                 if self.is_waiting {
                     self.play(now);
                 }
+            }
+            Role::Idle if completed.poisoned.is_some() => {
+                self.core.fail("a write or sync of its log failed");
+                self.report_suspect();
             }
             Role::Idle => {}
         }

@@ -3,7 +3,7 @@
 use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::topic_config::Sync;
-use quire_storage::disk::{CrashOptions, Survival};
+use quire_storage::disk::{CrashOptions, Fault, Survival};
 
 use super::*;
 
@@ -147,4 +147,19 @@ fn an_empty_log_that_began_anew_is_trusted_once_it_has_caught_up() {
     in_sync.membership.partition_epoch += 1;
     rig.configure(in_sync);
     assert!(!rig.shared.is_suspect());
+}
+
+/// A job failed while the partition had no leader, and nothing reported it. The partition showed as online, and its replica
+/// neither followed the next leader nor asked for a restart.
+#[test]
+fn a_log_that_fails_while_nobody_leads_is_failed_and_reported() {
+    let mut rig = Rig::warm(TopicConfig::default());
+    rig.produce(&Stream::new(Acks::All), "its sync fails");
+    let assignment = Arc::new(replicated(None, 2, true));
+    rig.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+    assert!(!rig.distrusts());
+    rig.disk.inject(Fault::SyncFails { nth: 1 });
+    rig.run_all();
+    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "{:?}", rig.handle().state());
+    assert!(rig.shared.is_suspect() && rig.distrusts());
 }
