@@ -40,6 +40,7 @@ mod segment;
 mod shared;
 pub mod small_file;
 mod suspicion;
+mod synced_end;
 mod unwritten;
 
 pub use error::{

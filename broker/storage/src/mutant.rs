@@ -1,9 +1,10 @@
-//! The rule of this crate that tests can leave out, to see that it is noticed. Never in a build that keeps records.
+//! The rules of this crate that tests can leave out, to see that it is noticed. Never in a build that keeps records.
 
 use std::cell::Cell;
 
 std::thread_local! {
     static KEEPS_FILES: Cell<bool> = const { Cell::new(false) };
+    static FORGETS_SYNCED_END: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether logs that this thread opens go on in files of which a sync failed.
@@ -13,4 +14,13 @@ pub fn keep_failed_files(keeps: bool) {
 
 pub(crate) fn keeps_failed_files() -> bool {
     KEEPS_FILES.get()
+}
+
+/// Whether logs that this thread closes without a checkpoint leave no note of how far they are synced.
+pub fn forget_synced_end(forgets: bool) {
+    FORGETS_SYNCED_END.set(forgets);
+}
+
+pub(crate) fn forgets_synced_end() -> bool {
+    FORGETS_SYNCED_END.get()
 }

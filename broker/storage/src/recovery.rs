@@ -2,7 +2,8 @@
 //!
 //! A clean marker that fits the manifest says where the log ends; nothing is scanned. Otherwise every frame from the
 //! last checkpoint on is checked (`scan.rs`). A bad frame is *corruption* if a later intact frame was appended when the
-//! bad one was already committed; then nothing is changed, so that the next open finds the same. Otherwise it is a
+//! bad one was already committed, or if the last close noted that it was synced (`synced_end.rs`);
+//! then nothing is changed, so that the next open finds the same. Otherwise it is a
 //! *torn tail*: the log is cut there, by a change of the manifest and not of the file.
 //!
 //! What is kept above the checkpoint is written again and synced before anything trusts it: where it is if the last process

@@ -14,7 +14,7 @@ use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SegmentEntry, SegmentFile};
 use crate::recovery::Corruption;
 use crate::recovery::scan::{self, Cut, Piece, Scan, Totals};
-use crate::unwritten;
+use crate::{synced_end, unwritten};
 
 /// What reading a whole log found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,6 +136,8 @@ pub fn verify_each(
         pieces.push(piece(disk, &path, *entry).map_err(io_error(&path))?);
     }
     let mut scan = whole_log(&manifest, point.as_ref());
+    let noted = synced_end::noted(&disk.list(dir).map_err(io_error(dir))?);
+    scan.synced_end = scan.synced_end.max(noted.unwrap_or_default());
     let mut corruption = None;
     let cut = scan::run(&mut scan, &mut pieces, &mut corruption, each).map_err(io_error(dir))?;
     if corruption.is_none() && cut.is_none() {

@@ -31,7 +31,7 @@ use crate::recovery::{self, FileBytes};
 use crate::segment::{Extent, Segment};
 use crate::shared::Shared;
 use crate::suspicion::Suspicion;
-use crate::{small_file, unwritten};
+use crate::{small_file, synced_end, unwritten};
 
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 1024 * 1024;
@@ -96,6 +96,7 @@ impl Place {
             true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(BEGUN_ANEW))?,
             false => Suspicion::default(),
         };
+        synced_end::remove(&*self.disk, &self.dir).map_err(fatal("removing the note of the synced end"))?;
         let done = match work.to {
             CutTo::End(to) => match self.truncate(&work, to)? {
                 Some(done) => done,

@@ -23,8 +23,8 @@ use crate::manifest::{Compacted, Manifest, Sealed, SegmentName};
 use crate::poison::PoisonReason;
 use crate::retention::{Retained, RetentionReason};
 use crate::segment::Segment;
-use crate::small_file;
 use crate::suspicion::Suspicion;
+use crate::{small_file, synced_end};
 
 /// The first allocation for a segment (bytes): what a log with a few records takes on disk.
 const FIRST_STEP_BYTES: u64 = 64 * 1024;
@@ -326,6 +326,16 @@ impl Log {
                 return Err(CloseError::Poisoned(Arc::new(reason)));
             }
         }
+        let stored = self.store_end();
+        let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
+        stored
+            .inspect_err(|_| synced_end::note(disk, dir, self.durable.next_offset))?
+            .mark_clean(disk, dir)
+            .map_err(|source| CloseError::Io { operation: "marking the log clean", source })
+    }
+
+    /// Writes the checkpoint of a log that is synced to its end.
+    fn store_end(&mut self) -> Result<Checkpoint, CloseError> {
         let place = self.place();
         if self.upkeep.is_cut_unstored {
             self.manifest
@@ -335,9 +345,7 @@ impl Log {
         let work = self.checkpoint_work(false);
         let checkpoint = work.checkpoint;
         Job::upkeep(place, UpkeepWork::Checkpoint(work)).run().into_result()?;
-        checkpoint
-            .mark_clean(&*self.shared.disk, &self.shared.dir)
-            .map_err(|source| CloseError::Io { operation: "marking the log clean", source })
+        Ok(checkpoint)
     }
 
     fn next_sync(&mut self) -> Option<SyncWork> {

@@ -23,7 +23,7 @@ use crate::manifest::{Manifest, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::PoisonReason;
 use crate::segment::{Extent, Segment};
 use crate::small_file::{self, LoadError, ReplaceError};
-use crate::suspicion;
+use crate::{suspicion, synced_end};
 
 /// Where the scan begins.
 pub(super) struct Start {
@@ -166,7 +166,7 @@ impl Start {
         Scan {
             seed: FrameSeed::new(opening.partition),
             index_interval: opening.options.index_interval_bytes,
-            synced_end: self.point.next_offset,
+            synced_end: synced_end::noted(&opening.names).unwrap_or_default().max(self.point.next_offset),
             expected: self.point.next_offset,
             chain: self.chain,
             last_append_time: self.point.last_append_time,

@@ -801,3 +801,54 @@ fn a_segment_that_was_lost_before_a_record_was_in_it_damages_none() {
     let finding = inspect::verify(&disk, Path::new(DIR), None).expect("readable").finding.expect("lost");
     assert!(finding.meaning.contains("No record at or after"), "{}", finding.meaning);
 }
+
+/// Six committed frames in a log that is closed on a full disk; the segment, and a position in its last frame.
+fn closed_without_room() -> (SimDisk, PathBuf, u64) {
+    let mut harness = Harness::new(SimDisk::new(8), options());
+    for tag in 0..6 {
+        harness.append(vec![new_batch(1, 300, tag, Timestamp(5))]).expect("room");
+        harness.commit();
+    }
+    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let position = harness.frames[0].bytes.len() as u64 * 5 + 150;
+    harness.disk.set_capacity(Some(0));
+    assert!(harness.log.close().is_err(), "there is no room for a checkpoint");
+    harness.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
+    harness.disk.set_capacity(None);
+    (harness.disk, active, position)
+}
+
+/// A broker stopped in order on a full disk, and a bit of its last frame flipped. Recovery cut the frame as a torn tail, and the
+/// replica stayed eligible to lead without records that it had acknowledged.
+#[test]
+fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
+    let (disk, active, position) = closed_without_room();
+    disk.flip_bit(&active, position, 0);
+    for _ in 0..2 {
+        let (_, report) = open(&disk, &options()).expect("damage is no error of opening");
+        assert_eq!(
+            report.corruption.map(|damage| (damage.offset, damage.intact_from)),
+            Some((Offset(5), Offset(6)))
+        );
+        assert!(report.is_suspect && report.torn_tail.is_none());
+    }
+    let finding = inspect::verify(&disk, Path::new(DIR), None).expect("readable").finding.expect("damaged");
+    assert_eq!((finding.kind, finding.offset), (FindingKind::Corruption, Offset(5)));
+}
+
+#[test]
+fn the_note_of_a_close_without_room_goes_with_recovery_or_a_reset() {
+    for is_damaged in [false, true] {
+        let (disk, active, position) = closed_without_room();
+        if is_damaged {
+            disk.flip_bit(&active, position, 0);
+        }
+        let (mut log, report) = open(&disk, &options()).expect("it can be opened");
+        assert_eq!((report.is_suspect, log.end_offset()), (is_damaged, Offset(6)));
+        if is_damaged {
+            log.restart_at(Offset::ZERO);
+            assert!(log.run_jobs(SYNC).begins_anew);
+        }
+        assert_eq!(files(&disk, "tmp"), [] as [PathBuf; 0]);
+    }
+}
