@@ -36,6 +36,8 @@ pub enum Mutant {
     DedupeWindow,
     /// A suspect replica stays out of leadership and in-sync replicas until it caught up.
     SuspectRule,
+    /// A log that is closed without room for a checkpoint notes how far it is synced. The switch is the storage crate's.
+    SyncedEndNoted,
     /// A broker whose data directory keeps an older registration than it served in is suspect.
     RememberedEpoch,
     /// While a process of a broker is alive, a second one is refused.
@@ -116,6 +118,7 @@ impl Mutant {
         Mutant::SyncBeforeAcknowledging,
         Mutant::DedupeWindow,
         Mutant::SuspectRule,
+        Mutant::SyncedEndNoted,
         Mutant::RememberedEpoch,
         Mutant::OneProcess,
         Mutant::KeepCommitted,

@@ -32,7 +32,7 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
 };
-use quire_storage::disk::{Disk, SimDisk};
+use quire_storage::disk::{Disk, Operation, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -147,6 +147,10 @@ pub struct Broker {
     pub running: Option<Running>,
     /// How far its logs were when it stopped, as far as that is certain to be there.
     pub left: BTreeMap<TopicPartition, Progress>,
+    /// After an orderly stop: up to where its logs were committed and synced.
+    pub closed: BTreeMap<TopicPartition, Offset>,
+    /// Whether its disk was replaced, or a write or sync of it failed.
+    has_lost_data: bool,
     /// Up to where its disk has the metadata log.
     pub stored: Index,
     /// The last registration that its disk keeps.
@@ -268,6 +272,8 @@ pub struct Running {
     producing: BTreeMap<StreamId, Producing>,
     pub events: Vec<Event>,
     distrusted: BTreeSet<TopicPartition>,
+    /// [`Broker::closed`], of the logs that this process has not opened yet.
+    pub closed: BTreeMap<TopicPartition, Offset>,
     /// Followers whose progress has reached its shard.
     pub reported: BTreeSet<(TopicPartition, BrokerId)>,
     taken: Vec<Taken>,
@@ -315,6 +321,8 @@ impl Broker {
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
+            closed: BTreeMap::new(),
+            has_lost_data: false,
             stored: 0,
             remembered: 0,
             unnoticed: BTreeMap::new(),
@@ -325,7 +333,20 @@ impl Broker {
     /// Its disk is replaced by an empty one, while it is stopped.
     pub fn replace_disk(&mut self, seed: u64) {
         assert!(self.running.is_none(), "a disk is replaced while nothing runs");
-        *self = Broker { incarnation: self.incarnation, ..Broker::new(self.id, seed) };
+        *self = Broker { incarnation: self.incarnation, has_lost_data: true, ..Broker::new(self.id, seed) };
+    }
+
+    /// Takes the trace of its disk, which would grow without a bound, and notes the failures in it.
+    pub fn watch_disk(&mut self) {
+        let mut failed = self.disk.take_trace().into_iter().filter(|event| !event.succeeded);
+        self.has_lost_data |=
+            failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
+    }
+
+    /// Whether its disk was ever replaced, or failed to write or sync.
+    pub fn has_lost_data(&mut self) -> bool {
+        self.watch_disk();
+        self.has_lost_data
     }
 
     /// What is on its disk now, as a snapshot of the machine has it.
@@ -344,6 +365,7 @@ impl Broker {
         assert!(self.running.is_none(), "a disk is put back while nothing runs");
         (self.disk, self.stored, self.remembered) = (copy.disk, copy.stored, copy.remembered);
         self.left.clear();
+        self.closed.clear();
     }
 
     /// Starts, with the metadata that its disk has.
@@ -378,6 +400,7 @@ impl Broker {
             producing: BTreeMap::new(),
             events: Vec::new(),
             distrusted: BTreeSet::new(),
+            closed: std::mem::take(&mut self.closed),
             reported: BTreeSet::new(),
             taken: Vec::new(),
             removals: Vec::new(),
@@ -471,6 +494,16 @@ impl Running {
         (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
     }
 
+    /// Up to where the logs of replicas that are not suspect were committed and synced, when they were last checked.
+    pub fn safe_ends(&self) -> BTreeMap<TopicPartition, Offset> {
+        let safe_end = |held: &Held| {
+            let Seen { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;
+            Some(ends.as_ref()?.durable_end.min(*high_watermark))
+        };
+        let trusted = self.held.iter().filter(|(_, held)| !held.shared.is_suspect());
+        trusted.filter_map(|(id, held)| Some((*id, safe_end(held)?))).collect()
+    }
+
     /// The `Debug` output of its shard with the streams to followers, and of its coordinators.
     pub fn memory(&self) -> (String, String) {
         (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.desks))
@@ -485,6 +518,11 @@ impl Running {
     pub fn has_failed(&self) -> bool {
         let is_failed = |held: &Held| matches!(*held.shared.state(), PartitionState::Failed { .. });
         self.shard.trouble().is_none() && self.held.values().any(is_failed)
+    }
+
+    /// Whether it has a replica of a partition that is not being removed.
+    pub fn holds(&self, id: TopicPartition) -> bool {
+        self.held.contains_key(&id)
     }
 
     /// Whether what it has of a partition is held against it.
@@ -622,6 +660,7 @@ impl Running {
         let mut removal = Removal { what, done: Vec::new() };
         for partition in ids {
             self.held.remove(&partition);
+            self.closed.remove(&partition);
             let (done, is_done) = oneshot::channel();
             removal.done.push(is_done);
             self.events.push(Event::Remove { partition, done });
@@ -689,8 +728,6 @@ impl Running {
 
     /// Registers once every log was opened, or could not be; tells again what is not known yet.
     pub fn beat(&mut self, effects: &mut Vec<Effect>) {
-        // Nothing reads it.
-        drop(self.disk.take_trace());
         let is_opening = |held: &Held| *held.shared.state() == PartitionState::Opening;
         if self.registration.is_none() && !self.held.values().any(is_opening) {
             let suspects = self.held.iter().filter(|(_, held)| held.shared.is_suspect());

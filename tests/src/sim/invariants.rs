@@ -49,6 +49,10 @@ pub enum Violation {
     WentBack { broker: BrokerId, partition: TopicPartition, shown: u64, knows: Offset },
     /// Committed records were cut off on a clean path.
     TookBack { broker: BrokerId, partition: TopicPartition, from: Offset, to: Offset },
+    /// A log lost committed records over an orderly stop, and its replica is not suspect.
+    Shrunk { broker: BrokerId, partition: TopicPartition, had: Offset, has: Offset },
+    /// A log was opened again after a failure, and its replica is not suspect.
+    TrustedAfterFailure { broker: BrokerId, partition: TopicPartition },
     /// A consumer was given something else than what is committed where it was.
     FalseRead { consumer: u32, partition: TopicPartition, from: Offset, end: Offset },
     /// What a consumer has read is not there any more.
@@ -202,6 +206,16 @@ impl Invariants {
         last.map_or(Offset::ZERO, |frame| frame.committed)
     }
 
+    /// Up to where a broker's log is the committed history; `None` if the log was not seen yet.
+    pub fn has_committed(&self, partition: TopicPartition, broker: BrokerId) -> Option<Offset> {
+        let truth = self.partitions.get(&partition)?;
+        let log = truth.logs.get(&broker)?;
+        let is_committed = |frame: &&Frame| {
+            truth.committed.get(&frame.end.0).is_some_and(|known| known.chain == frame.chain)
+        };
+        Some(log.frames.iter().rfind(is_committed).map_or(log.start, |frame| frame.end))
+    }
+
     /// Whether nothing of it is acknowledged that is not synced.
     pub fn is_synced(&self, partition: TopicPartition) -> bool {
         self.partitions.get(&partition).is_some_and(|truth| truth.is_synced)
@@ -302,6 +316,13 @@ impl Invariants {
     /// A broker's process is gone; what its log is from here on it will tell.
     pub fn forget(&mut self, broker: BrokerId) {
         for truth in self.partitions.values_mut() {
+            truth.logs.remove(&broker);
+        }
+    }
+
+    /// The same for one log, which is recovered in the running process.
+    pub fn forget_log(&mut self, broker: BrokerId, partition: TopicPartition) {
+        if let Some(truth) = self.partitions.get_mut(&partition) {
             truth.logs.remove(&broker);
         }
     }

@@ -15,9 +15,14 @@ pub struct Killed {
 
 /// Leaves out a rule and runs seeds until that is noticed; `None` if it is not within so many.
 pub fn kill(mutant: Mutant, seeds_max: u64) -> Option<Killed> {
-    mutant::set(Some(mutant));
+    leave_out(Some(mutant));
     let killed =
         (0..seeds_max).find_map(|seed| outcome(seed).err().map(|how| Killed { seeds: seed + 1, how }));
-    mutant::set(None);
+    leave_out(None);
     killed
+}
+
+fn leave_out(mutant: Option<Mutant>) {
+    mutant::set(mutant);
+    quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
 }

@@ -142,8 +142,24 @@ impl World {
             return Ok(());
         }
         self.look(id, &changed)?;
+        changed.iter().try_for_each(|(handle, _)| self.check_kept(id, handle))?;
         self.follow_unnoticed()?;
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
+    }
+
+    /// After an orderly stop a log has every committed record that it had synced, or its replica is suspect.
+    fn check_kept(&mut self, broker: BrokerId, handle: &PartitionHandle) -> Result<(), Violation> {
+        let running = self.brokers.get_mut(&broker).and_then(|broker| broker.running.as_mut());
+        let Some(running) = running else { return Ok(()) };
+        let (partition, has) = (handle.id(), handle.reader().end_offset());
+        match running.closed.remove(&partition) {
+            Some(had)
+                if has < had && self.invariants.is_synced(partition) && !running.is_suspect(partition) =>
+            {
+                Err(Violation::Shrunk { broker, partition, had, has })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Holds what a broker has against everything that was seen before.
@@ -209,8 +225,24 @@ impl World {
         partition: TopicPartition,
         task: Task,
     ) -> Result<(), Violation> {
+        if let Task::Open { readers: Some(_), .. } = &task {
+            // A log that failed is recovered as after a crash. Its high watermark is its leader's, and can cover records that no
+            // sync of this disk did, so that the log may come back shorter. That is safe only while its replica is suspect.
+            if !self
+                .running(id)
+                .is_some_and(|running| running.is_suspect(partition) || !running.holds(partition))
+            {
+                return Err(Violation::TrustedAfterFailure { broker: id, partition });
+            }
+            self.invariants.forget_log(id, partition);
+        }
+        let is_replaced = matches!(task, Task::Replace { .. });
         let done = task.run();
         self.tell(id, |running, effects| {
+            if is_replaced {
+                // The controller stopped counting on the replica before its files were removed.
+                running.closed.remove(&partition);
+            }
             running.events.push(Event::Done(partition, done));
             effects.push(Effect::Round);
         })
@@ -422,6 +454,7 @@ impl World {
     pub(super) fn heartbeat(&mut self, id: BrokerId) -> Result<(), Violation> {
         let process = self.process(id);
         self.tell(id, Running::beat)?;
+        self.brokers.get_mut(&id).expect("it exists").watch_disk();
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running else { return Ok(()) };
@@ -460,6 +493,7 @@ impl World {
         }
         if may_stop && running.wants_drain {
             self.say(format_args!("broker {id}: leads nothing any more, and stops"));
+            self.may_close_without_room(id);
             return self.tell(id, Running::close);
         }
         Ok(())

@@ -75,6 +75,15 @@ impl World {
     /// # Errors
     /// [`Violation::BeyondPromise`] if one of them leads, and the other replicas can no longer notice what it lacks.
     pub(super) fn follow_unnoticed(&mut self) -> Result<(), Violation> {
+        if self.brokers.values().all(|broker| broker.unnoticed.is_empty()) {
+            return Ok(());
+        }
+        // The controller's list of suspects alone is no excuse: a defect could put an intact replica on it.
+        let harmed: Vec<_> = self
+            .brokers
+            .values_mut()
+            .filter_map(|broker| broker.has_lost_data().then_some(broker.id))
+            .collect();
         let image = self.metadata.0.image();
         let mut is_untraceable = false;
         for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
@@ -84,7 +93,7 @@ impl World {
                 let handle = running.and_then(|running| running.partition(*partition));
                 let leads = handle.is_some_and(|handle| handle.standing().is_leading);
                 let Some(known) = image.partition(*partition) else { return leads };
-                evidence.replicas.retain(|other| !known.suspects.contains(other));
+                evidence.replicas.retain(|other| !(known.suspects.contains(other) && harmed.contains(other)));
                 let ends = running.and_then(|running| running.ends(*partition));
                 let lacks = ends.is_none_or(|ends| ends.durable_end.0 < self.invariants.exposed(*partition));
                 let is_leader = known.leader == Some(*id);
@@ -92,8 +101,10 @@ impl World {
                 if leads && is_leader && known.in_sync.len() > 1 {
                     return false;
                 }
-                let is_evident = !evidence.replicas.is_empty()
-                    && ends.is_none_or(|ends| ends.log_end < evidence.committed);
+                // Records that it appended itself hide nothing: they are of another leader epoch.
+                let has = self.invariants.has_committed(*partition, *id);
+                let is_evident =
+                    !evidence.replicas.is_empty() && has.is_none_or(|has| has < evidence.committed);
                 is_untraceable |= leads && is_leader && lacks && !is_evident;
                 leads || is_leader || lacks && (known.in_sync.contains(id) || known.eligible.contains(id))
             });

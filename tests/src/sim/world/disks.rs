@@ -79,6 +79,13 @@ impl World {
         self.schedule.after(delay, Happening::TroubleDisk(trouble));
     }
 
+    /// Sometimes the broker whose bits flip has no room for the checkpoints of its stop. By chance alone that is too rare.
+    pub(super) fn may_close_without_room(&mut self, id: BrokerId) {
+        if self.options.damaged == Some(id) && !self.is_healing && self.disks.dice.happens(150) {
+            self.trouble(id, DiskTrouble::Full, Duration::from_millis(100));
+        }
+    }
+
     fn trouble(&mut self, id: BrokerId, trouble: DiskTrouble, lasts: Duration) {
         self.say(format_args!("broker {id}: its disk is {trouble:?} for {lasts:?}"));
         let until = self.schedule.now() + lasts;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quire_protocol::BrokerId;
-use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
+use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
 
 use super::super::broker::{Broker, Running};
 use super::super::invariants::Violation;
@@ -104,8 +104,7 @@ impl World {
         let disk = self.brokers[&id].disk.clone();
         let files = log_files(&disk);
         let Some(path) = self.dice.pick(&files).cloned() else { return };
-        let Ok(len) = disk.open(&path, quire_storage::disk::OpenMode::Read).and_then(|file| file.len())
-        else {
+        let Ok(len) = disk.open(&path, OpenMode::Read).and_then(|file| file.len()) else {
             return;
         };
         // Files are longer than what is in them; what is written stands at the beginning.
@@ -113,9 +112,31 @@ impl World {
         if end == 0 {
             return;
         }
-        let (position, bit) = (self.dice.below(end), self.dice.below(8) as u8);
+        let position = self.dice.below(end);
+        self.flip(id, &path, position);
+    }
+
+    /// A bit flips where it is hardest to notice: in the last frame of a log that was closed without its clean marker.
+    fn damage_unmarked_end(&mut self, id: BrokerId) {
+        let disk = self.brokers[&id].disk.clone();
+        let mut segments = log_files(&disk);
+        segments.retain(|path| {
+            path.extension().is_some_and(|extension| extension == "log")
+                && disk.open(&path.with_file_name("clean"), OpenMode::Read).is_err()
+        });
+        let of_logs = segments.chunk_by(|one, next| one.parent() == next.parent());
+        let ends: Vec<_> = of_logs
+            .filter_map(|log| log.iter().rev().find_map(|path| Some((path, last_written(&disk, path)?))))
+            .collect();
+        if let Some((path, position)) = self.dice.pick(&ends) {
+            self.flip(id, path, *position);
+        }
+    }
+
+    fn flip(&mut self, id: BrokerId, path: &Path, position: u64) {
+        let bit = self.dice.below(8) as u8;
         self.say(format_args!("broker {id}: bit {bit} of byte {position} of {} flips", path.display()));
-        disk.flip_bit(&path, position, bit);
+        self.brokers[&id].disk.flip_bit(path, position, bit);
         self.coverage.flips += 1;
     }
 
@@ -178,8 +199,13 @@ impl World {
 
     pub(super) fn stopped_in_order(&mut self, id: BrokerId) {
         self.say(format_args!("broker {id}: stopped in order"));
+        let broker = self.brokers.get_mut(&id).expect("it exists");
+        broker.closed = broker.running.as_ref().map(Running::safe_ends).unwrap_or_default();
         self.ended(id);
         self.brokers[&id].disk.kill();
+        if self.options.damaged == Some(id) && !self.is_healing {
+            self.damage_unmarked_end(id);
+        }
         self.coverage.rolls += 1;
         let delay = self.dice.wait(Duration::from_millis(5), Duration::from_millis(300));
         self.schedule.after(delay, Happening::Start(id));
@@ -285,4 +311,12 @@ fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     }
     files.sort();
     files
+}
+
+/// The position of a file's last byte that is not zero.
+fn last_written(disk: &SimDisk, path: &Path) -> Option<u64> {
+    let file = disk.open(path, OpenMode::Read).ok()?;
+    let mut bytes = vec![0; file.len().ok()? as usize];
+    file.read_exact_at(0, &mut bytes).ok()?;
+    bytes.iter().rposition(|byte| *byte != 0).map(|position| position as u64)
 }
