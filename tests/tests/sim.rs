@@ -114,6 +114,12 @@ fn seeds_that_failed_once_are_clean() {
         0x2300_02ee,
         // A session ended just when a request about another broker came to nothing. The simulator took the fencing for a repetition.
         0x2700_0199,
+        // A log failed while its partition had no leader, and nothing reported it (`shard/tests/suspects.rs`).
+        0x2810_0123,
+        // A suspect log was opened again after a failed sync and came back shorter. The simulator treated that as a clean truncation.
+        0x2810_0191,
+        // A broker stopped on a full disk, and its damaged last frame was cut as a torn tail (`logs/faults.rs` of the storage).
+        0x2810_1884,
     ];
     for seed in seeds {
         run(seed);
