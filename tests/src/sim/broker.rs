@@ -5,6 +5,7 @@
 
 mod coordinating;
 mod streams;
+mod watching;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
     PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, Shared, SlowDisk,
-    Standing, Store, Task, Uplink, is_over, remove_topic,
+    Store, Task, Uplink, is_over, remove_topic,
 };
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
@@ -32,13 +33,15 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
 };
-use quire_storage::disk::{Disk, Operation, SimDisk};
+use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::desk::{Desk, GroupAnswer};
 use super::network::{End, StreamId};
 use super::quorum::{self, Index};
+
+use watching::Seen;
 
 /// How long a follower may lack what its leader has.
 const REPLICA_LAG: Duration = Duration::from_millis(800);
@@ -192,18 +195,6 @@ struct Held {
     seen: Option<Seen>,
 }
 
-/// Everything about a replica that the checks after a round depend on.
-#[derive(Debug, PartialEq)]
-struct Seen {
-    ends: Option<Progress>,
-    /// Log start, high watermark and end, as readers see them.
-    offsets: [Offset; 3],
-    standing: Standing,
-    is_suspect: bool,
-    registration: Option<u64>,
-    retention: Option<Duration>,
-}
-
 /// The follower's end of a replicate stream.
 #[derive(Debug)]
 struct Upstream {
@@ -336,19 +327,6 @@ impl Broker {
         *self = Broker { incarnation: self.incarnation, has_lost_data: true, ..Broker::new(self.id, seed) };
     }
 
-    /// Takes the trace of its disk, which would grow without a bound, and notes the failures in it.
-    pub fn watch_disk(&mut self) {
-        let mut failed = self.disk.take_trace().into_iter().filter(|event| !event.succeeded);
-        self.has_lost_data |=
-            failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
-    }
-
-    /// Whether its disk was ever replaced, or failed to write or sync.
-    pub fn has_lost_data(&mut self) -> bool {
-        self.watch_disk();
-        self.has_lost_data
-    }
-
     /// What is on its disk now, as a snapshot of the machine has it.
     pub fn copy(&self, seed: u64) -> Copy {
         let (stored, remembered) = match &self.running {
@@ -465,43 +443,6 @@ impl Running {
     /// The partitions whose logs are open, with their settings.
     pub fn partitions(&self) -> impl Iterator<Item = (&PartitionHandle, &TopicConfig)> {
         self.held.values().filter(|held| held.shared.is_open()).map(|held| (&held.handle, &*held.config))
-    }
-
-    /// Those of them that changed since the last call, with their retention.
-    pub fn take_changed(&mut self) -> Vec<(PartitionHandle, Option<Duration>)> {
-        let mut changed = Vec::new();
-        for (id, held) in self.held.iter_mut().filter(|(_, held)| held.shared.is_open()) {
-            let reader = held.handle.reader();
-            let seen = Some(Seen {
-                ends: self.shard.ends(*id),
-                offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
-                standing: held.handle.standing(),
-                is_suspect: held.shared.is_suspect(),
-                registration: self.registration,
-                retention: held.config.retention,
-            });
-            if held.seen != seen {
-                held.seen = seen;
-                changed.push((held.handle.clone(), held.config.retention));
-            }
-        }
-        changed
-    }
-
-    /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.
-    pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
-        let Seen { standing, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
-        (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
-    }
-
-    /// Up to where the logs of replicas that are not suspect were committed and synced, when they were last checked.
-    pub fn safe_ends(&self) -> BTreeMap<TopicPartition, Offset> {
-        let safe_end = |held: &Held| {
-            let Seen { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;
-            Some(ends.as_ref()?.durable_end.min(*high_watermark))
-        };
-        let trusted = self.held.iter().filter(|(_, held)| !held.shared.is_suspect());
-        trusted.filter_map(|(id, held)| Some((*id, safe_end(held)?))).collect()
     }
 
     /// The `Debug` output of its shard with the streams to followers, and of its coordinators.

@@ -1,0 +1,77 @@
+//! What the checks observe of a broker: its disk, and its replicas after each round.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_broker::simulation::{PartitionHandle, Standing};
+use quire_engine::replication::Progress;
+use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use quire_storage::disk::Operation;
+
+use super::{Broker, Held, Running};
+
+/// Everything about a replica that the checks after a round depend on.
+#[derive(Debug, PartialEq)]
+pub(super) struct Seen {
+    ends: Option<Progress>,
+    /// Log start, high watermark and end, as readers see them.
+    offsets: [Offset; 3],
+    standing: Standing,
+    is_suspect: bool,
+    registration: Option<u64>,
+    retention: Option<Duration>,
+}
+
+impl Broker {
+    /// Takes the trace of its disk, which would grow without a bound, and notes the failures in it.
+    pub fn watch_disk(&mut self) {
+        let mut failed = self.disk.take_trace().into_iter().filter(|event| !event.succeeded);
+        self.has_lost_data |=
+            failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
+    }
+
+    /// Whether its disk was ever replaced, or failed to write or sync.
+    pub fn has_lost_data(&mut self) -> bool {
+        self.watch_disk();
+        self.has_lost_data
+    }
+}
+
+impl Running {
+    /// The open partitions that changed since the last call, with their retention.
+    pub fn take_changed(&mut self) -> Vec<(PartitionHandle, Option<Duration>)> {
+        let mut changed = Vec::new();
+        for (id, held) in self.held.iter_mut().filter(|(_, held)| held.shared.is_open()) {
+            let reader = held.handle.reader();
+            let seen = Some(Seen {
+                ends: self.shard.ends(*id),
+                offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
+                standing: held.handle.standing(),
+                is_suspect: held.shared.is_suspect(),
+                registration: self.registration,
+                retention: held.config.retention,
+            });
+            if held.seen != seen {
+                held.seen = seen;
+                changed.push((held.handle.clone(), held.config.retention));
+            }
+        }
+        changed
+    }
+
+    /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.
+    pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
+        let Seen { standing, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
+        (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
+    }
+
+    /// Up to where the logs of replicas that are not suspect were committed and synced, when they were last checked.
+    pub fn safe_ends(&self) -> BTreeMap<TopicPartition, Offset> {
+        let safe_end = |held: &Held| {
+            let Seen { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;
+            Some(ends.as_ref()?.durable_end.min(*high_watermark))
+        };
+        let trusted = self.held.iter().filter(|(_, held)| !held.shared.is_suspect());
+        trusted.filter_map(|(id, held)| Some((*id, safe_end(held)?))).collect()
+    }
+}
