@@ -111,7 +111,7 @@ pub const COLD_READS_PER_CONNECTION: usize = 4;
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it between processes of one
-/// machine, else what Ethernet does, with or without jumbo frames.
+/// machine, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten.
 pub const UDP_PAYLOAD_BYTES_MAX: u16 = 32_000;
 /// Socket buffers asked of the kernel, each way (bytes).
 pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;

@@ -524,9 +524,10 @@ impl Shared {
             None => self.options.partitioner.choose(record, topic.metadata.partitions()),
             Some(partition) => Choice::Partition(partition.0),
         };
-        let (memory, timestamp) = (permit.num_permits(), crate::clock::now());
+        let memory = permit.num_permits();
         let (queue, mut accumulator) = topic.queue(choice, memory);
-        let appended = accumulator.append(record, memory, timestamp, Instant::now)?;
+        // The clock is read under the lock, so that timestamps follow the order of the records.
+        let appended = accumulator.append(record, memory, crate::clock::now(), Instant::now)?;
         drop(accumulator);
         permit.forget();
         // Once a batch, and not for each record.

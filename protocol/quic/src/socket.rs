@@ -41,10 +41,9 @@ impl AsyncUdpSocket for Socket {
         Box::pin(Writable { socket: self, waiting: None })
     }
 
-    /// If the socket's buffer fills between two calls, quinn later hands over all datagrams again. The peer discards those that it has.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.io.try_io(Interest::WRITABLE, || {
-            calls(transmit).try_for_each(|call| self.state.send((&self.io).into(), &call))
+        send_in_calls(transmit, |call| {
+            self.io.try_io(Interest::WRITABLE, || self.state.send((&self.io).into(), call))
         })
     }
 
@@ -86,6 +85,21 @@ impl AsyncUdpSocket for Socket {
     fn max_receive_segments(&self) -> usize {
         self.state.gro_segments().min(MESSAGE_BYTES_MAX.div_ceil(limits::UDP_PAYLOAD_BYTES_MAX.into()))
     }
+}
+
+/// Fails only if nothing was sent. If the socket's buffer fills after the first call, the rest is lost as in any full queue. quinn would
+/// otherwise send all of it again, and forever if it never fits at once.
+fn send_in_calls(
+    transmit: &Transmit<'_>,
+    mut send: impl FnMut(&Transmit<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    for (number, call) in calls(transmit).enumerate() {
+        match send(&call) {
+            Err(error) if number > 0 && error.kind() == io::ErrorKind::WouldBlock => break,
+            sent => sent?,
+        }
+    }
+    Ok(())
 }
 
 /// Divides datagrams into calls that the kernel takes.
@@ -179,6 +193,23 @@ mod tests {
         assert_eq!(divided(14_520, Some(1452)), [(14_520, Some(1452))]);
         assert_eq!(divided(89_000, Some(8900)), [(62_300, Some(8900)), (26_700, Some(8900))]);
         assert_eq!(divided(64_100, Some(32_000)), [(64_000, Some(32_000)), (100, None)]);
+    }
+
+    #[test]
+    fn quinn_sends_again_only_if_nothing_was_sent() {
+        let contents = vec![0; 320_000];
+        let whole = transmit(([127, 0, 0, 1], 1).into(), &contents, Some(32_000));
+        let with_room_for = |room: usize| {
+            let mut tried = 0;
+            let sent = send_in_calls(&whole, |_| {
+                tried += 1;
+                if tried <= room { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+            });
+            (sent.map_err(|error| error.kind()), tried)
+        };
+        assert_eq!(with_room_for(0), (Err(io::ErrorKind::WouldBlock), 1));
+        assert_eq!(with_room_for(2), (Ok(()), 3));
+        assert_eq!(with_room_for(5), (Ok(()), 5));
     }
 
     #[tokio::test]

@@ -7,8 +7,8 @@ use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quire_protocol::{limits, window};
 
-/// A peer acknowledges at once when more packets than this wait for it. That is little enough for the congestion window of the largest
-/// datagrams where several connections share a small socket buffer; a sender whose window is smaller waits for the peer's timer.
+/// A peer acknowledges at once when more packets than this wait for it. A sender whose congestion window holds fewer waits for the
+/// peer's timer, which argues for few; each acknowledgement of a lone record is a packet more, which argues for many.
 const ACK_ELICITING_THRESHOLD: u32 = 4;
 
 /// The settings of a connection on which the other side may open no streams.

@@ -80,10 +80,12 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     // The topic of committed offsets gets its replicas by itself.
     let mut topics = report.topics.iter().filter(|topic| topic.topic != OFFSETS_TOPIC);
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
-        let (name, replicas) = (output::quoted(&topic.topic), topic.replicas_before);
-        output::note(&format!(
-            "once they have joined, give each topic its replicas: quire topic alter {name} --replicas {replicas}"
-        ));
+        let alter = format!("quire topic alter {}", output::quoted(&topic.topic));
+        output::note("once they have joined, restore each topic:");
+        output::note(&format!("  {alter} --replicas {}", topic.replicas_before));
+        if let Some(minimum) = topic.min_insync_replicas_before {
+            output::note(&format!("  {alter} --config min.insync.replicas={minimum}"));
+        }
     }
     Ok(())
 }

@@ -139,6 +139,9 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
             .as_array()
             .is_some_and(|in_sync| in_sync.len() == 2)
     });
+    home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
+    home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
+    home.pipe(&["produce", "orders"], lines(100));
     kill(four);
     kill(three);
 }
