@@ -130,6 +130,10 @@ impl World {
 
     /// The controller's verdict on what a broker's clock showed arrives there.
     pub(super) fn clock_judged(&mut self, process: Process, looked_at: Time, verdict: ClockVerdict) {
+        let known = self.running(process.0).map(|running| running.wall.verdict());
+        if known != Some(verdict) {
+            self.say(format_args!("broker {}: the verdict on its clock is {verdict:?}", process.0));
+        }
         if let Some(running) = self.brokers.get_mut(&process.0).and_then(|broker| broker.running.as_mut()) {
             running.wall.judged(looked_at, verdict);
         }
