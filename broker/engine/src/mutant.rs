@@ -42,6 +42,8 @@ pub enum Mutant {
     RememberedEpoch,
     /// While a process of a broker is alive, a second one is refused.
     OneProcess,
+    /// A registration replaces only the one that it names.
+    RegistrationCompared,
     /// A follower does not cut what it knows to be committed for a leader that lacks it.
     KeepCommitted,
     /// A leader that may have restarted from an older copy is confirmed by a replica with a log of its own.
@@ -52,6 +54,8 @@ pub enum Mutant {
     TrustedClock,
     /// What is written after the wall clock jumped back is not stamped as old.
     StampedAfterJump,
+    /// A broker appends nothing before the first verdict on its wall clock.
+    VerdictBeforeAppend,
     /// A controller decides on what is pending too, not on what is applied alone.
     DecideOnPending,
     /// A controller decides only once the first entry of its own term is applied.
@@ -121,11 +125,13 @@ impl Mutant {
         Mutant::SyncedEndNoted,
         Mutant::RememberedEpoch,
         Mutant::OneProcess,
+        Mutant::RegistrationCompared,
         Mutant::KeepCommitted,
         Mutant::WitnessFirst,
         Mutant::RelievedOfLeading,
         Mutant::TrustedClock,
         Mutant::StampedAfterJump,
+        Mutant::VerdictBeforeAppend,
         Mutant::DecideOnPending,
         Mutant::DecideAfterOwnTerm,
     ];

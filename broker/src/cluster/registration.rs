@@ -1,16 +1,16 @@
 //! A broker's registration with the controller: asked for at the start, and again whenever it turns out not to be this
 //! process's any more.
 //!
-//! A request of an earlier process of the same broker may be taken late, after this one's: then the controller knows
-//! another registration than this process lives in, and everything that it says is void. It says again who it is, as at
-//! the start, with what it can not be trusted with by now.
+//! Each request names the registration that it replaces, so that a late one of an earlier process is refused. Earlier versions name
+//! none: if such a request is taken late, everything that this process sends is void. It then registers again, with the replicas that
+//! are suspect by then.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quire_engine::controller::{RegisterBroker, Request, Response};
+use quire_engine::controller::{Refusal, RegisterBroker, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -58,6 +58,7 @@ impl Registration {
         let began = Instant::now();
         let mut waited = Waited::new("the broker is not registered yet");
         broker.remembered_epoch = Some(self.load_epoch().await?);
+        broker.replaces = broker.remembered_epoch;
         loop {
             // The same process asks again with the same incarnation, and is answered the same.
             match self.metadata.propose(Request::RegisterBroker(broker.clone())).await {
@@ -76,6 +77,11 @@ impl Registration {
                     }
                     self.epoch.send_replace(Some(epoch));
                     return Ok(epoch);
+                }
+                // The last start was cut short, or the data directory is an older copy.
+                Err(ProposeError::Refused(Refusal::OtherRegistration { epoch, .. })) => {
+                    broker.replaces = Some(epoch);
+                    continue;
                 }
                 Ok(other) => waited.tell(&format!("answered {other:?}")),
                 // Another process of this broker is alive, which may be about to end.

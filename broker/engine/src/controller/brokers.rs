@@ -34,6 +34,12 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     if request.incarnation == [0; 16] {
         return Err(Refusal::NoIncarnation { broker: request.broker });
     }
+    if let Some((known, replaces)) = known.zip(request.replaces)
+        && known.epoch != replaces
+        && !mutant::is_on(Mutant::RegistrationCompared)
+    {
+        return Err(Refusal::OtherRegistration { broker: known.id, epoch: known.epoch });
+    }
     let is_elsewhere = known.is_some_and(|known| is_changed(known.directory, request.directory));
     let is_older = known.is_some_and(|known| is_older_copy(known, request.remembered_epoch));
     let suspects: BTreeSet<_> = request.suspects.iter().copied().collect();

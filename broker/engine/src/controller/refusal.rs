@@ -125,6 +125,16 @@ pub enum Refusal {
         /// The epoch it gave.
         given: u64,
     },
+    /// A registration that names another one to replace than the current one. A live process asks again.
+    #[error(
+        "broker {broker} is registered with epoch {epoch}, and the request replaces another registration"
+    )]
+    OtherRegistration {
+        /// The broker.
+        broker: BrokerId,
+        /// The epoch it has.
+        epoch: u64,
+    },
     /// A broker that others would miss.
     #[error(
         "broker {broker} still holds {replicas} replicas; move them first: quire cluster rebalance --without {broker}"
@@ -318,7 +328,9 @@ impl Refusal {
                 ErrorCode::InvalidConfig
             }
             Refusal::UnknownBroker { .. } => ErrorCode::UnknownBroker,
-            Refusal::StaleBrokerEpoch { .. } => ErrorCode::FencedBrokerEpoch,
+            Refusal::StaleBrokerEpoch { .. } | Refusal::OtherRegistration { .. } => {
+                ErrorCode::FencedBrokerEpoch
+            }
             Refusal::NotLeader { .. } => ErrorCode::NotLeader,
             Refusal::LeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             Refusal::PartitionEpoch { .. } => ErrorCode::PartitionChanged,

@@ -205,6 +205,9 @@ pub struct RegisterBroker {
     /// The epoch of the last registration that its data directory keeps, 0 before there is one; `None` if the broker keeps
     /// none. An older copy of the directory keeps an older one, and lacks what was written since.
     pub remembered_epoch: Option<u64>,
+    /// The epoch of the registration that this one replaces; `None` replaces any. A request that arrives after its process has ended
+    /// would otherwise replace its successor's, and look like one from an older copy of the data directory.
+    pub replaces: Option<u64>,
     /// Where Kafka's clients reach it.
     pub kafka: Vec<KafkaAddress>,
 }

@@ -242,6 +242,7 @@ impl RegisterBroker {
             suspects: self.suspects.iter().copied().map(partition_id).collect(),
             is_alone: self.is_alone,
             remembered_epoch: self.remembered_epoch,
+            replaces: self.replaces,
             kafka: KafkaAddress::all_to_stored(&self.kafka),
         }
     }
@@ -263,6 +264,7 @@ impl RegisterBroker {
             suspects: suspects.collect::<Result<_, _>>()?,
             is_alone: sent.is_alone,
             remembered_epoch: sent.remembered_epoch,
+            replaces: sent.replaces,
             kafka: KafkaAddress::all_from_stored(sent.kafka)?,
         })
     }
@@ -364,7 +366,11 @@ impl Refusal {
             let end = (0..=limits::ERROR_TEXT_BYTES_MAX).rev().find(|at| sentence.is_char_boundary(*at));
             sentence.truncate(end.unwrap_or_default());
         }
-        sent::Refusal { code: self.code().number().into(), sentence }.encode_to_vec()
+        let registered = match *self {
+            Refusal::OtherRegistration { broker, epoch } => Some(broker_epoch(broker, epoch)),
+            _ => None,
+        };
+        sent::Refusal { code: self.code().number().into(), sentence, registered }.encode_to_vec()
     }
 
     /// Reads a refusal. A code that this version does not know counts as a request that it does not understand.
@@ -374,6 +380,9 @@ impl Refusal {
     pub fn decode(bytes: &[u8]) -> Result<Refusal, WireError> {
         check_length(bytes)?;
         let sent = sent::Refusal::decode(bytes)?;
+        if let Some(sent::BrokerEpoch { broker_id, broker_epoch: epoch }) = sent.registered {
+            return Ok(Refusal::OtherRegistration { broker: BrokerId(broker_id), epoch });
+        }
         let code = u16::try_from(sent.code).ok().and_then(ErrorCode::from_number);
         Ok(Refusal::Elsewhere { code: code.unwrap_or(ErrorCode::InvalidRequest), sentence: sent.sentence })
     }

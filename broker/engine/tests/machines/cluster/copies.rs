@@ -16,6 +16,30 @@ impl Cluster {
     }
 }
 
+/// The controller received a registration again after its process had ended and the next one had served. It looked like an older copy,
+/// so the intact replicas of that broker became suspect, and a leader that did run on an older copy had no witness left.
+#[test]
+fn a_late_registration_of_an_ended_process_changes_nothing() {
+    let (mut cluster, id) = Cluster::of_three("2");
+    let start = |cluster: &mut Cluster| {
+        let last = Some(cluster.epoch(1));
+        let registration =
+            RegisterBroker { remembered_epoch: last, replaces: last, ..cluster.registration(1) };
+        let request = Request::RegisterBroker(registration);
+        assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
+        cluster.ask(request.clone());
+        cluster.ask(request.clone());
+        cluster.unfence(1);
+        request
+    };
+    let late = start(&mut cluster);
+    start(&mut cluster);
+    let refusal = cluster.try_ask(late).expect_err("its process has ended");
+    assert_eq!(refusal, Refusal::OtherRegistration { broker: BrokerId(1), epoch: 3 });
+    assert_eq!(Refusal::decode(&refusal.encode()), Ok(refusal), "a live process learns the epoch");
+    assert_eq!((cluster.epoch(1), cluster.partition(id).suspects), (3, vec![]));
+}
+
 #[test]
 fn a_directory_that_keeps_an_older_epoch_than_its_broker_served_in_is_suspect() {
     let (mut cluster, id) = Cluster::of_three("2");
