@@ -25,6 +25,8 @@ pub struct Now {
     /// Whether append times may go back to it where the last record lies well ahead. The clock is trusted, so that record's was
     /// wrong, and every broker of the cluster reads such logs.
     pub may_set_back: bool,
+    /// Whether records must wait, because the wall clock was not yet compared with the other brokers' clocks.
+    pub awaits_verdict: bool,
 }
 
 /// Where the time comes from.
@@ -52,6 +54,8 @@ struct Known {
     /// ask for the time in each round, and must not wait for each other while nothing changes.
     is_trusted: AtomicBool,
     ahead_ms: AtomicI64,
+    /// Set to false after `lead_ms` has its value by the verdict.
+    awaits_verdict: AtomicBool,
     /// The [`Lead`] of what is written.
     lead_ms: AtomicI64,
     /// When it is looked at again even if it does not jump (ms since the origin): a clock may be trusted after a rest.
@@ -81,6 +85,7 @@ impl SystemClock {
             wall: Mutex::new(WallClock::new(verdict)),
             is_trusted: AtomicBool::new(false),
             ahead_ms: AtomicI64::new(0),
+            awaits_verdict: AtomicBool::new(verdict == ClockVerdict::Pending),
             lead_ms: AtomicI64::new(Lead::NONE.0),
             next_look_ms: AtomicI64::new(0),
             is_compared_by_all: AtomicBool::new(verdict == ClockVerdict::Alone),
@@ -128,6 +133,7 @@ impl SystemClock {
         let is_trusted = wall.is_trusted(time);
         let next_look_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + LOOK_INTERVAL_MS };
         self.known.lead_ms.store(wall.lead(time).0, Ordering::Relaxed);
+        self.known.awaits_verdict.store(wall.awaits_verdict(), Ordering::Release);
         self.known.is_trusted.store(is_trusted, Ordering::Relaxed);
         self.known.next_look_ms.store(next_look_ms, Ordering::Relaxed);
         is_trusted
@@ -191,8 +197,9 @@ impl Clock for SystemClock {
             false => self.look(time, wall, ahead_ms),
         };
         let may_set_back = is_trusted && known.is_compared_by_all.load(Ordering::Relaxed);
+        let awaits_verdict = known.awaits_verdict.load(Ordering::Acquire);
         let timestamp = Lead(known.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
-        Now { time, timestamp, wall, is_trusted, may_set_back }
+        Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
     }
 
     fn remember(&self, earlier: Timestamp) {

@@ -245,6 +245,8 @@ pub const BROKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 pub const CLOCK_OFFSET_MAX_DEFAULT: Duration = Duration::from_secs(30);
 /// A wall clock that went on by so much more or less than the time that has passed has jumped.
 pub const CLOCK_JUMP_MIN: Duration = Duration::from_secs(10);
+/// A broker that has started appends records without a verdict on its wall clock once the controller has had none for so long.
+pub const CLOCK_VERDICT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A standalone broker that starts later than this after its last start doubts its wall clock.
 pub const CLOCK_UNSEEN_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A standalone broker deletes nothing for its age for so long after its wall clock jumped, or was doubted.

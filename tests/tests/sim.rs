@@ -120,6 +120,11 @@ fn seeds_that_failed_once_are_clean() {
         0x2810_0191,
         // A broker stopped on a full disk, and its damaged last frame was cut as a torn tail (`logs/faults.rs` of the storage).
         0x2810_1884,
+        // A broker whose clock was behind led before its first verdict arrived (`shard/tests/acknowledgements.rs`).
+        0x3200_0acc,
+        0x3210_1971,
+        // A registration arrived after the next process of its broker had served (`cluster/copies.rs` of the engine).
+        0x3200_15c0,
     ];
     for seed in seeds {
         run(seed);

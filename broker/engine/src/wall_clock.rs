@@ -9,8 +9,8 @@
 //!   an hour, so that people or NTP can set the clock first.
 //!
 //! Nor is anything stamped older than it is: while a clock that jumped back is in doubt, time goes on from where it was
-//! ([`Lead`]). That holds before the first verdict too: a broker may lead by then. A broker whose clock has been behind since
-//! its start stamps by the time of the others, as soon as the controller reports the difference.
+//! ([`Lead`]). A broker whose clock has been behind since its start stamps by the time of the others, as soon as the controller
+//! reports the difference. It can be elected before that report arrives, so it appends nothing until then.
 
 use quire_protocol::{Timestamp, limits};
 
@@ -43,12 +43,24 @@ pub struct WallClock {
     was_trusted: bool,
     /// When a jump was noticed, if no verdict since then says that the clock is right.
     jumped_at: Option<Time>,
+    /// Whether records wait for the first verdict.
+    is_awaited: bool,
+    /// When the controller first had no verdict.
+    pending_since: Option<Time>,
 }
 
 impl WallClock {
     /// A clock that was not looked at yet.
     pub fn new(verdict: ClockVerdict) -> WallClock {
-        WallClock { verdict, ahead_ms: None, trusted_ahead_ms: None, was_trusted: false, jumped_at: None }
+        WallClock {
+            verdict,
+            ahead_ms: None,
+            trusted_ahead_ms: None,
+            was_trusted: false,
+            jumped_at: None,
+            is_awaited: verdict == ClockVerdict::Pending,
+            pending_since: None,
+        }
     }
 
     /// Compares both clocks; by how much (ms) the wall clock has jumped since the last look, if it has.
@@ -82,15 +94,21 @@ impl WallClock {
     /// Takes the controller's verdict on the time that this clock showed at a moment.
     pub fn judged(&mut self, looked_at: Time, verdict: ClockVerdict) {
         if verdict == ClockVerdict::Pending {
+            // No other broker may be there to compare with.
+            let since = *self.pending_since.get_or_insert(looked_at);
+            self.is_awaited &= looked_at.since(since) < limits::CLOCK_VERDICT_WAIT_MAX;
             return;
         }
         self.verdict = verdict;
+        // The difference to the others is of no use if the clock has jumped since.
+        let is_current = self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at);
+        self.is_awaited &= matches!(verdict, ClockVerdict::Wrong { .. }) && !is_current;
         if verdict == ClockVerdict::Right {
             self.jumped_at.take_if(|jumped_at| *jumped_at <= looked_at);
         }
         if let ClockVerdict::Wrong { ahead_ms: wrong_ms } = verdict
             && !self.was_trusted
-            && self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at)
+            && is_current
         {
             let of_others_ms = self.ahead_ms.map(|ahead_ms| ahead_ms.saturating_sub(wrong_ms));
             self.trusted_ahead_ms = self.trusted_ahead_ms.max(of_others_ms);
@@ -102,6 +120,11 @@ impl WallClock {
     pub fn lead(&self, now: Time) -> Lead {
         let is_needed = !self.is_trusted(now) && !mutant::is_on(Mutant::StampedAfterJump);
         Lead(self.trusted_ahead_ms.filter(|_| is_needed).unwrap_or(Lead::NONE.0))
+    }
+
+    /// Whether records wait for the first verdict. By a clock that is behind they would be stamped as old, and deleted early.
+    pub fn awaits_verdict(&self) -> bool {
+        self.is_awaited && !mutant::is_on(Mutant::VerdictBeforeAppend)
     }
 
     /// The last verdict.

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::machine::Reactive;
@@ -38,6 +39,9 @@ use super::waiters::{Answer, Safe, Waiters};
 use crate::clock::Now;
 use crate::error::RequestError;
 
+/// How often batches that wait for the first verdict on the wall clock are looked at. No event announces it.
+const VERDICT_LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// A partition that this broker leads.
 #[derive(Debug)]
 pub(super) struct Leading {
@@ -50,6 +54,8 @@ pub(super) struct Leading {
     queued: VecDeque<Queued>,
     /// Whether the log makes space for the first of them.
     awaits_space: bool,
+    /// When to look again whether they may be stamped, if they wait for that.
+    held_until: Option<Time>,
     waiters: Waiters,
     /// Streams that were told of a failure: what they still have on the way must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
@@ -116,6 +122,7 @@ impl Leading {
             actions,
             queued: VecDeque::new(),
             awaits_space: false,
+            held_until: None,
             waiters,
             broken,
             followers: BTreeMap::new(),
@@ -317,7 +324,9 @@ impl Leading {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.tell(core, now, LeaderInput::TimePassed);
         }
-        while !self.queued.is_empty() && !self.awaits_space {
+        self.held_until =
+            (now.awaits_verdict && !self.queued.is_empty()).then(|| now.time + VERDICT_LOOK_INTERVAL);
+        while !self.queued.is_empty() && !self.awaits_space && self.held_until.is_none() {
             self.append_group(core, now);
         }
         self.wake_followers(core);
@@ -373,7 +382,7 @@ impl Leading {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.leader.deadline()
+        self.leader.deadline().into_iter().chain(self.held_until).min()
     }
 
     pub(super) fn standing(&self, assignment: &Assignment) -> Standing {

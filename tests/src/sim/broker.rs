@@ -130,6 +130,8 @@ pub enum Answer {
     Made(Response),
     /// It never will be.
     Refused,
+    /// A registration must replace this one.
+    OtherRegistration(u64),
     /// It may have been, or may be yet.
     Unknown,
 }
@@ -256,6 +258,8 @@ pub struct Running {
     held: BTreeMap<TopicPartition, Held>,
     /// The registration that it lives in.
     pub registration: Option<u64>,
+    /// The registration that its next one replaces.
+    replaces: u64,
     remembered: u64,
     pub is_asking: BTreeSet<Purpose>,
     ups: BTreeMap<BrokerId, Upstream>,
@@ -296,6 +300,12 @@ fn incarnation_id(incarnation: u64) -> [u8; 16] {
     let mut id = [1; 16];
     id[..8].copy_from_slice(&incarnation.to_le_bytes());
     id
+}
+
+/// The number of a broker's own process with this incarnation; `None` for one that runs on a copy of its disk.
+pub(super) fn process_number(id: [u8; 16]) -> Option<u64> {
+    let number = u64::from_le_bytes(*id.first_chunk()?);
+    (incarnation_id(number) == id).then_some(number)
 }
 
 impl Broker {
@@ -371,6 +381,7 @@ impl Broker {
             applied: 0,
             held: BTreeMap::new(),
             registration: None,
+            replaces: self.remembered,
             remembered: self.remembered,
             is_asking: BTreeSet::new(),
             ups: BTreeMap::new(),
@@ -679,6 +690,7 @@ impl Running {
                 directory: incarnation_id(self.directory),
                 suspects: suspects.map(|(id, _)| *id).collect(),
                 remembered_epoch: Some(self.remembered),
+                replaces: Some(self.replaces),
                 ..RegisterBroker::default()
             };
             self.ask(Purpose::Register, Request::RegisterBroker(request), effects);
@@ -702,9 +714,13 @@ impl Running {
         self.is_asking.remove(&purpose);
         match (purpose, answer) {
             (Purpose::Register, Answer::Made(Response::BrokerRegistered { epoch })) => {
-                self.remembered = epoch;
+                (self.remembered, self.replaces) = (epoch, epoch);
                 self.registration = Some(epoch);
                 self.follow_metadata(effects);
+            }
+            (Purpose::Register, Answer::OtherRegistration(epoch)) => {
+                self.replaces = epoch;
+                self.beat(effects);
             }
             (Purpose::Propose(partition, leader_epoch, number), answer) => {
                 let outcome = match answer {
@@ -714,7 +730,7 @@ impl Running {
                         return self.follow_metadata(effects);
                     }
                     Answer::Made(_) | Answer::Unknown => Outcome::Unknown,
-                    Answer::Refused => Outcome::Refused,
+                    Answer::Refused | Answer::OtherRegistration(_) => Outcome::Refused,
                 };
                 self.events.push(Event::ProposalAnswered { partition, leader_epoch, number, outcome });
                 effects.push(Effect::Round);

@@ -245,3 +245,32 @@ fn a_broker_that_starts_with_a_clock_that_is_behind_stamps_by_the_time_of_the_ot
     assert_eq!(wall.lead(at(50)).stamp(at(50), later), Timestamp(right.0 + 50));
     assert!(!wall.is_trusted(at(50)));
 }
+
+#[test]
+fn records_wait_for_the_first_verdict_that_tells_the_time() {
+    let behind = ClockVerdict::Wrong { ahead_ms: -DAY_MS };
+    let started = || {
+        let mut clock = WallClock::new(ClockVerdict::Pending);
+        clock.look(at(0), Timestamp(NOON - DAY_MS));
+        assert!(clock.awaits_verdict());
+        clock
+    };
+    assert!(!WallClock::new(ClockVerdict::Alone).awaits_verdict());
+    for verdict in [ClockVerdict::Alone, ClockVerdict::Right, behind] {
+        let mut clock = started();
+        clock.judged(at(0), verdict);
+        clock.judged(at(100), ClockVerdict::Pending);
+        assert!(!clock.awaits_verdict(), "{verdict:?}");
+    }
+
+    let mut jumped = started();
+    jumped.look(at(50), Timestamp(NOON - 2 * DAY_MS));
+    jumped.judged(at(0), behind);
+    assert!(jumped.awaits_verdict(), "the verdict is about a time that the clock no longer shows");
+
+    let (mut uncompared, wait_ms) = (started(), limits::CLOCK_VERDICT_WAIT_MAX.as_millis() as u64);
+    for (ms, awaits) in [(5000, true), (4999 + wait_ms, true), (5000 + wait_ms, false)] {
+        uncompared.judged(at(ms), ClockVerdict::Pending);
+        assert_eq!(uncompared.awaits_verdict(), awaits, "the wait begins with the first answer: {ms}");
+    }
+}

@@ -227,3 +227,25 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
     }
     is_new.then(|| surviving_end(&rig.disk))
 }
+
+/// A broker that started with a clock days behind was elected before its first verdict arrived. It stamped records as days old, and
+/// deleted them for their age after its next start.
+#[test]
+fn batches_wait_for_the_first_verdict_on_the_clock_and_get_the_time_by_it() {
+    let mut rig = Rig::warm(TopicConfig::default());
+    let (mut stream, end) = (Stream::new(Acks::All), rig.handle().reader().end_offset());
+    rig.now.awaits_verdict = true;
+    rig.produce(&stream, "first");
+    rig.produce(&stream, "second");
+    rig.run_all();
+    assert_eq!((rig.handle().reader().end_offset(), stream.outcomes()), (end, vec![]));
+
+    rig.advance(rig.shard.deadline().expect("it looks again").since(rig.now.time));
+    assert!(rig.now.time <= Time::ZERO + Duration::from_millis(100), "soon");
+    (rig.now.awaits_verdict, rig.now.timestamp) = (false, Timestamp(9_000_000));
+    rig.round([]);
+    rig.run_all();
+    let acks = stream.answers().into_iter().map(|ack| ack.expect("appended"));
+    let acks: Vec<_> = acks.map(|ack| (ack.base_offset.0, ack.append_time.0)).collect();
+    assert_eq!(acks, [(end.0, 9_000_000), (end.0 + 1, 9_000_000)]);
+}

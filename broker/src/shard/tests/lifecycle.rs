@@ -41,6 +41,7 @@ fn a_shard_without_partitions_closes_at_once() {
         wall: Timestamp(0),
         is_trusted: true,
         may_set_back: true,
+        awaits_verdict: false,
     };
     let mut shard = new_shard(now, store(&SimDisk::new(1)));
     let (done, mut closed) = oneshot::channel();
@@ -89,6 +90,7 @@ fn a_partition_deleted_while_it_is_opened_is_let_go_of() {
         wall: Timestamp(0),
         is_trusted: true,
         may_set_back: true,
+        awaits_verdict: false,
     };
     let disk = SimDisk::new(1);
     let mut shard = new_shard(now, store(&disk));
@@ -206,6 +208,7 @@ fn settings_that_change_while_the_log_is_opened_count() {
         wall: Timestamp(0),
         is_trusted: true,
         may_set_back: true,
+        awaits_verdict: false,
     };
     let mut shard = new_shard(now, store(&SimDisk::new(1)));
     let (queue, _events) = mpsc::channel(1);

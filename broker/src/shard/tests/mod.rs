@@ -126,6 +126,7 @@ impl Rig {
             wall: Timestamp(1_000_000),
             is_trusted: true,
             may_set_back: true,
+            awaits_verdict: false,
         };
         let (queue, _queue) = mpsc::channel(1);
         let shared = Arc::new(Shared::new(PARTITION, false, queue, alone(leader_epoch), Arc::new(config)));

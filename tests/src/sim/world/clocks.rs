@@ -1,13 +1,13 @@
 //! Wall clocks: each runs a little too fast or too slowly, and one broker's jumps, for a moment or for long.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_broker::simulation::Now;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::wall_clock::Lead;
-use quire_protocol::{BrokerId, Timestamp};
+use quire_protocol::{BrokerId, Timestamp, limits};
 
 use super::super::dice::Dice;
 use super::super::invariants::Violation;
@@ -32,6 +32,8 @@ pub(super) struct WallClocks {
     jumps_in_the_end: Option<BrokerId>,
     /// Processes that have trusted their clock while it was right.
     were_right: BTreeSet<Process>,
+    /// When each process had its first round.
+    started: BTreeMap<Process, Time>,
 }
 
 impl WallClocks {
@@ -48,6 +50,7 @@ impl WallClocks {
             wrong: None,
             jumps_in_the_end,
             were_right: BTreeSet::new(),
+            started: BTreeMap::new(),
         }
     }
 
@@ -70,19 +73,32 @@ impl World {
         let time = self.schedule.now();
         let wall = self.clocks.shows(id, time);
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
-        let (is_trusted, lead) = running.map_or((false, Lead::NONE), |running| {
+        let (is_trusted, lead, awaits_verdict) = running.map_or((false, Lead::NONE, true), |running| {
             running.wall.look(time, wall);
-            (running.wall.is_trusted(time), running.wall.lead(time))
+            (running.wall.is_trusted(time), running.wall.lead(time), running.wall.awaits_verdict())
         });
-        Now { time, timestamp: lead.stamp(time, wall), wall, is_trusted, may_set_back: is_trusted }
+        Now {
+            time,
+            timestamp: lead.stamp(time, wall),
+            wall,
+            is_trusted,
+            may_set_back: is_trusted,
+            awaits_verdict,
+        }
     }
 
-    /// A process that once had the right time never gives its shard an old one for records.
+    /// A process that once had the right time never gives its shard an old one for records. Nor does one that has not yet waited for the
+    /// time of other brokers.
     pub(super) fn check_stamp(&mut self, broker: BrokerId, now: Now) -> Result<(), Violation> {
         let behind_ms = BEGINNING + now.time.since(Time::ZERO).as_millis() as i64 - now.timestamp.0;
         let (process, offset_ms_max) = (self.process(broker), CLOCK_OFFSET_MAX.as_millis() as i64);
         if behind_ms > offset_ms_max && self.clocks.were_right.contains(&process) {
             return Err(Violation::StampedOld { broker, behind_ms });
+        }
+        let started = *self.clocks.started.entry(process).or_insert(now.time);
+        let must_wait = self.options.brokers > 1 && now.time.since(started) < limits::CLOCK_VERDICT_WAIT_MAX;
+        if behind_ms > offset_ms_max && must_wait && !now.awaits_verdict {
+            return Err(Violation::StampedUnjudged { broker, behind_ms });
         }
         if now.is_trusted && behind_ms.abs() <= offset_ms_max {
             self.clocks.were_right.insert(process);

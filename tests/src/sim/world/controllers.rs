@@ -312,6 +312,9 @@ impl World {
         }
         let answer = match answer {
             Ok(response) => Answer::Made(response),
+            Err(NotDone::Refused(quire_engine::controller::Refusal::OtherRegistration { epoch, .. })) => {
+                Answer::OtherRegistration(epoch)
+            }
             Err(NotDone::Refused(_)) => Answer::Refused,
             Err(NotDone::Unknown) => Answer::Unknown,
             // Certainly nothing: it is asked again while there is time.
@@ -398,6 +401,11 @@ impl World {
                 for record in entry.payload.iter().flat_map(|entry| &entry.records) {
                     if !matches!(record, Record::TopicHeld { .. }) {
                         self.say(format_args!("committed: {record:?}"));
+                    }
+                    if let Record::BrokerRegistered(broker) = record
+                        && let Some(process) = super::super::broker::process_number(broker.incarnation)
+                    {
+                        self.invariants.registered(broker.id, process)?;
                     }
                 }
             }
