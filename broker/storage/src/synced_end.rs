@@ -38,8 +38,12 @@ pub(crate) fn noted(names: &[String]) -> Option<Offset> {
 /// Removes every note, durably. A note is true until the log is cut.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
-    let mut notes = names.iter().filter(|name| parse(name).is_some());
+    let mut notes = names.iter().filter(|name| is_note(name));
     notes.try_for_each(|name| small_file::remove(disk, dir, name).map(drop))
+}
+
+pub(crate) fn is_note(name: &str) -> bool {
+    parse(name).is_some()
 }
 
 fn parse(name: &str) -> Option<Offset> {

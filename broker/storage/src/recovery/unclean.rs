@@ -374,6 +374,9 @@ impl Ending<'_> {
         self.opening.end_producers_at(tail.next_offset)?;
         let epochs = self.epochs(&tail)?;
         let is_stored = self.store_derived(&tail, &epochs)?;
+        if is_stored {
+            self.report.removed.extend(self.opening.remove_garbage(synced_end::is_note));
+        }
         let segments = self.segments(is_stored);
         let last = self.manifest.segments.last().filter(|last| last.sealed.is_none());
         let active = last.and(segments.last()).map(|segment| Active {
@@ -484,7 +487,7 @@ impl Ending<'_> {
     /// Removes garbage; returns its names.
     fn remove_unlisted(&self, manifest: &Manifest) -> Vec<String> {
         self.opening.remove_garbage(|name| {
-            small_file::is_temporary(name)
+            (small_file::is_temporary(name) && !synced_end::is_note(name))
                 || SegmentName::parse(name).is_some_and(|(segment, _)| !manifest.lists(segment))
         })
     }

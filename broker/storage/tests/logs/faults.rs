@@ -837,6 +837,17 @@ fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
 }
 
 #[test]
+fn the_note_of_a_close_without_room_stays_while_there_is_none() {
+    let (disk, active, position) = closed_without_room();
+    disk.set_capacity(Some(0));
+    drop(open(&disk, &options()).expect("it opens on a full disk"));
+    disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Everything });
+    disk.flip_bit(&active, position, 0);
+    let (_, report) = open(&disk, &options()).expect("damage is no error of opening");
+    assert_eq!(report.corruption.map(|damage| damage.offset), Some(Offset(5)));
+}
+
+#[test]
 fn the_note_of_a_close_without_room_goes_with_recovery_or_a_reset() {
     for is_damaged in [false, true] {
         let (disk, active, position) = closed_without_room();

@@ -228,6 +228,7 @@ impl World {
         if let Task::Open { readers: Some(_), .. } = &task {
             // A log that failed is recovered as after a crash. Its high watermark is its leader's, and can cover records that no
             // sync of this disk did, so that the log may come back shorter. That is safe only while its replica is suspect.
+            // That it keeps what was synced is checked by the simulation of one log (`failed_syncs.rs` of the storage).
             if !self
                 .running(id)
                 .is_some_and(|running| running.is_suspect(partition) || !running.holds(partition))
