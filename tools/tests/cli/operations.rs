@@ -244,7 +244,7 @@ fn a_topic_gets_more_replicas_and_fewer() {
     assert!(altered.starts_with("altered orders   3 partitions   1 replica   sync"), "{altered}");
     assert_eq!(home.stdout(&["consume", "orders", "--no-follow"]).lines().count(), 300);
     let too_many = home.failure(&["topic", "alter", "orders", "--replicas", "4"], 1);
-    assert!(too_many.contains("there are 3 brokers"), "{too_many}");
+    assert!(too_many.contains("need 4 brokers, and the cluster has 3"), "{too_many}");
 }
 
 #[test]
