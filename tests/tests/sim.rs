@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quire_engine::mutant::{self, Mutant};
+use quire_engine::mutant::Mutant;
 use quire_tests::chaos::{is_left_out, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
@@ -191,10 +191,7 @@ fn a_leader_that_was_put_back_needs_a_witness() {
     if is_left_out("a_leader_that_was_put_back_needs_a_witness") {
         return;
     }
-    mutant::set(Some(Mutant::WitnessFirst));
-    let lossy = (0..500).find(|seed| Options::of(*seed).may_hide_a_copy() && outcome(*seed).is_err());
-    mutant::set(None);
-    run(lossy.expect("without witnesses some run loses records"));
+    run(mutants::kill(Mutant::WitnessFirst, 500).expect("without witnesses some run loses records").seed);
 }
 
 /// The most that a broker may keep, however old the cluster is.

@@ -41,6 +41,8 @@ pub enum Violation {
     Unreported { broker: BrokerId, partition: TopicPartition },
     /// A change of the in-sync replicas was applied to another partition epoch than it was proposed for.
     StaleChange { partition: TopicPartition, proposed_for: u32, led_to: u32 },
+    /// A replica was taken as in sync for what an earlier process of its broker had.
+    StaleReplica { partition: TopicPartition, broker: BrokerId },
     /// The registration of a process replaced that of its successor.
     RegisteredLate { broker: BrokerId, process: u64, successor: u64 },
     /// A process that has just started may stamp records by a clock that is behind.
@@ -176,8 +178,6 @@ pub struct Invariants {
     pub longest_wait: Duration,
     /// How often a log was cut at its end.
     truncations: u64,
-    /// The last process of each broker that was registered.
-    registered: BTreeMap<BrokerId, u64>,
     /// Blocks of producer ids that brokers were given, by where they begin: where they end.
     blocks: BTreeMap<u64, u64>,
     /// Ids that producers were given.
@@ -298,16 +298,6 @@ impl Invariants {
         own.insert(value.0, offset);
         self.writes.insert(value, Write::Acknowledged(partition, offset));
         Ok(())
-    }
-
-    /// A process of a broker was registered, which none before it is from then on.
-    pub fn registered(&mut self, broker: BrokerId, process: u64) -> Result<(), Violation> {
-        match self.registered.insert(broker, process) {
-            Some(successor) if successor > process => {
-                Err(Violation::RegisteredLate { broker, process, successor })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// A broker was given a block of producer ids, which nobody else is ever given.

@@ -17,6 +17,7 @@ mod member;
 pub mod mutants;
 mod network;
 mod quorum;
+pub mod registrations;
 mod schedule;
 mod trace;
 pub mod world;

@@ -2,13 +2,15 @@
 
 use quire_engine::mutant::{self, Mutant};
 
-use super::world::outcome;
+use super::world::{Options, outcome};
 
 /// A rule's absence that was noticed.
 #[derive(Debug)]
 pub struct Killed {
     /// How many seeds that took.
     pub seeds: u64,
+    /// The last of them.
+    pub seed: u64,
     /// What was noticed: a violation, or an assertion of the machines.
     pub how: String,
 }
@@ -16,8 +18,11 @@ pub struct Killed {
 /// Leaves out a rule and runs seeds until that is noticed; `None` if it is not within so many.
 pub fn kill(mutant: Mutant, seeds_max: u64) -> Option<Killed> {
     leave_out(Some(mutant));
-    let killed =
-        (0..seeds_max).find_map(|seed| outcome(seed).err().map(|how| Killed { seeds: seed + 1, how }));
+    // Witnesses matter only where a disk may be put back unnoticed.
+    let seeds = (0..).filter(|seed| mutant != Mutant::WitnessFirst || Options::of(*seed).may_hide_a_copy());
+    let killed = (1..=seeds_max)
+        .zip(seeds)
+        .find_map(|(seeds, seed)| outcome(seed).err().map(|how| Killed { seeds, seed, how }));
     leave_out(None);
     killed
 }

@@ -43,6 +43,7 @@ use super::ledger::Ledger;
 use super::member::Member;
 use super::network::{End, Network, Node, StreamId};
 use super::quorum::{Index, Quorum};
+use super::registrations::Registrations;
 use super::schedule::Schedule;
 use super::trace::Trace;
 
@@ -489,6 +490,7 @@ pub struct World {
     sends_until: Time,
     is_healing: bool,
     clocks: WallClocks,
+    registrations: Registrations,
     coverage: Coverage,
     steps_max: u64,
     /// Only in scripted runs. In the others, controllers fail independently of brokers.
@@ -516,6 +518,7 @@ impl World {
         World {
             disks: Disks::new(seed, &options.troubles),
             clocks: WallClocks::new(&options),
+            registrations: Registrations::default(),
             network: Network::new(dice.split()),
             quorum: Quorum::new(dice.split()),
             metadata: (Proposals::new(), 0),

@@ -34,6 +34,8 @@ pub(super) struct WallClocks {
     were_right: BTreeSet<Process>,
     /// When each process had its first round.
     started: BTreeMap<Process, Time>,
+    /// Processes that were the only registered broker, and so had no time to wait for.
+    were_alone: BTreeSet<Process>,
 }
 
 impl WallClocks {
@@ -51,6 +53,7 @@ impl WallClocks {
             jumps_in_the_end,
             were_right: BTreeSet::new(),
             started: BTreeMap::new(),
+            were_alone: BTreeSet::new(),
         }
     }
 
@@ -96,7 +99,8 @@ impl World {
             return Err(Violation::StampedOld { broker, behind_ms });
         }
         let started = *self.clocks.started.entry(process).or_insert(now.time);
-        let must_wait = self.options.brokers > 1 && now.time.since(started) < limits::CLOCK_VERDICT_WAIT_MAX;
+        let must_wait = !self.clocks.were_alone.contains(&process)
+            && now.time.since(started) < limits::CLOCK_VERDICT_WAIT_MAX;
         if behind_ms > offset_ms_max && must_wait && !now.awaits_verdict {
             return Err(Violation::StampedUnjudged { broker, behind_ms });
         }
@@ -147,6 +151,9 @@ impl World {
     /// The controller's verdict on what a broker's clock showed arrives there.
     pub(super) fn clock_judged(&mut self, process: Process, looked_at: Time, verdict: ClockVerdict) {
         let known = self.running(process.0).map(|running| running.wall.verdict());
+        if verdict == ClockVerdict::Alone {
+            self.clocks.were_alone.insert(process);
+        }
         if known != Some(verdict) {
             self.say(format_args!("broker {}: the verdict on its clock is {verdict:?}", process.0));
         }

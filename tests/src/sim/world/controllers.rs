@@ -253,6 +253,7 @@ impl World {
             Attempted::Broker(process, number) => {
                 if let Some(call) = self.calls.get(&(process, number)) {
                     check_compared(&call.request, &answer)?;
+                    self.registrations.check_named(&call.request, &answer)?;
                 }
                 node(process.0)
             }
@@ -402,11 +403,7 @@ impl World {
                     if !matches!(record, Record::TopicHeld { .. }) {
                         self.say(format_args!("committed: {record:?}"));
                     }
-                    if let Record::BrokerRegistered(broker) = record
-                        && let Some(process) = super::super::broker::process_number(broker.incarnation)
-                    {
-                        self.invariants.registered(broker.id, process)?;
-                    }
+                    self.registrations.committed(record)?;
                 }
             }
             self.check_members()?;

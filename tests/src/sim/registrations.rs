@@ -1,0 +1,56 @@
+//! Checks that nothing which an ended process of a broker sent, or had, counts for the next one.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::records::Record;
+use quire_engine::controller::{Request, Response};
+use quire_protocol::{BrokerId, TopicPartition};
+
+use super::broker::process_number;
+use super::invariants::Violation;
+
+/// The registrations that were committed.
+#[derive(Debug, Default)]
+pub struct Registrations {
+    /// The number of each broker's last registered process.
+    processes: BTreeMap<BrokerId, u64>,
+    epochs: BTreeMap<BrokerId, u64>,
+    /// The broker epochs when a partition entered a partition epoch.
+    at_changes: BTreeMap<(TopicPartition, u32), BTreeMap<BrokerId, u64>>,
+}
+
+impl Registrations {
+    /// Takes the next record of the metadata log. No process is registered after its successor.
+    pub fn committed(&mut self, record: &Record) -> Result<(), Violation> {
+        match record {
+            Record::BrokerRegistered(broker) => {
+                self.epochs.insert(broker.id, broker.epoch);
+                if let Some(process) = process_number(broker.incarnation)
+                    && let Some(successor) = self.processes.insert(broker.id, process)
+                    && successor > process
+                {
+                    return Err(Violation::RegisteredLate { broker: broker.id, process, successor });
+                }
+            }
+            Record::PartitionsChanged { id, partitions } => {
+                for changed in partitions {
+                    let id = TopicPartition { topic: *id, partition: changed.index };
+                    self.at_changes.insert((id, changed.partition_epoch), self.epochs.clone());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A change of the in-sync replicas that was made named the current registration of each.
+    pub fn check_named<E>(&self, request: &Request, answer: &Result<Response, E>) -> Result<(), Violation> {
+        let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
+            return Ok(());
+        };
+        let partition = change.partition;
+        let Some(epochs) = self.at_changes.get(&(partition, state.partition_epoch)) else { return Ok(()) };
+        let stale = change.in_sync.iter().find(|(broker, epoch)| epochs.get(broker) != Some(epoch));
+        stale.map_or(Ok(()), |(broker, _)| Err(Violation::StaleReplica { partition, broker: *broker }))
+    }
+}
