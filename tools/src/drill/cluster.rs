@@ -521,6 +521,7 @@ impl ClusterSetup {
 /// The brokers of one drill.
 #[derive(Debug)]
 pub struct Cluster {
+    setup: ClusterSetup,
     nodes: Vec<Node>,
 }
 
@@ -531,23 +532,29 @@ impl Cluster {
     /// If one does not come up.
     pub async fn start(setup: ClusterSetup) -> Result<Cluster, ClusterError> {
         let brokers = setup.brokers;
-        let setup = |number: u32, first_start| setup.of(BrokerId(number), first_start);
-        let first_start = if brokers == 1 { FirstStart::Alone } else { FirstStart::Found };
-        let mut cluster = Cluster { nodes: Vec::new() };
-        cluster.add(setup(1, first_start)).await?;
-        for number in 2..=brokers {
-            let founder = &cluster.nodes[0];
-            let (at, profile) = (founder.address(), founder.profile()?);
-            let client = Client::connect_with(profile).await?;
-            let token = client.admin().create_join_token(limits::TOKEN_AGE_DEFAULT).await;
-            client.close().await;
-            cluster.add(setup(number, FirstStart::Join { at, token: token? })).await?;
+        let mut cluster = Cluster { setup, nodes: Vec::new() };
+        cluster.add(if brokers == 1 { FirstStart::Alone } else { FirstStart::Found }).await?;
+        for _ in 1..brokers {
+            cluster.grow(BrokerId(1)).await?;
         }
         Ok(cluster)
     }
 
-    async fn add(&mut self, setup: NodeSetup) -> Result<(), ClusterError> {
-        let mut node = Node::new(setup).await?;
+    /// Starts one more broker, which joins through this one, and waits until it serves.
+    ///
+    /// # Errors
+    /// If it does not come up.
+    pub async fn grow(&mut self, through: BrokerId) -> Result<(), ClusterError> {
+        let member = self.node(through).ok_or(ClusterError::NotRunning(through))?;
+        let (at, profile) = (member.address(), member.profile()?);
+        let client = Client::connect_with(profile).await?;
+        let token = client.admin().create_join_token(limits::TOKEN_AGE_DEFAULT).await;
+        client.close().await;
+        self.add(FirstStart::Join { at, token: token? }).await
+    }
+
+    async fn add(&mut self, first_start: FirstStart) -> Result<(), ClusterError> {
+        let mut node = Node::new(self.setup.of(BrokerId(self.brokers() + 1), first_start)).await?;
         node.start()?;
         node.ready().await?;
         self.nodes.push(node);

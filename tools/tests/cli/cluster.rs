@@ -1,102 +1,29 @@
-//! A cluster of real processes, from the ready example in `config/cluster`.
+//! The commands that make a cluster, with the example in `config/cluster`; and profiles that reach it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use serde_json::Value;
 
 use crate::support::{Home, Running, path, text};
+use crate::three::Three;
 
 /// Nothing here takes this long; a test that waits for it has failed.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub fn example(broker: u32) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../config/cluster/broker-{broker}.toml"))
-}
-
-pub fn data(home: &Home, broker: u32) -> PathBuf {
+fn data(home: &Home, broker: u32) -> PathBuf {
     home.path().join(format!("broker-{broker}"))
 }
 
 /// Starts a broker of the example on free ports.
 fn start(home: &Home, broker: u32, flags: &[&str]) -> Running {
-    start_with(home, broker, flags, &[])
-}
-
-fn start_with(home: &Home, broker: u32, flags: &[&str], environment: &[(&str, &Path)]) -> Running {
-    let (config, data) = (example(broker), data(home, broker));
+    let config =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../config/cluster/broker-{broker}.toml"));
+    let data = data(home, broker);
     let mut args = vec!["broker", "--config", path(&config), "--data", path(&data), "--no-admin"];
     args.extend(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
     args.extend(flags);
-    home.spawn_with(&args, environment)
-}
-
-/// Three brokers of the example, each in its own rack; the default profile reaches the first.
-pub struct Three {
-    pub home: Home,
-    pub brokers: Vec<Option<Running>>,
-}
-
-impl Three {
-    pub fn start() -> Three {
-        Three::start_with(&[])
-    }
-
-    pub fn start_with(environment: &[(&str, &str)]) -> Three {
-        let environment: Vec<_> = environment.iter().map(|(key, value)| (*key, Path::new(*value))).collect();
-        Three::start_by(|home, broker, flags| start_with(home, broker, flags, &environment))
-    }
-
-    /// Types the commands that make a cluster; `start` runs one broker with these flags.
-    pub fn start_by(start: impl Fn(&Home, u32, &[&str]) -> Running) -> Three {
-        let home = Home::new();
-        let mut brokers = vec![Some(start(&home, 1, &["--init"]))];
-        let founder = address(&home, 1);
-        home.stdout(&["cluster", "profile", "--data", path(&data(&home, 1))]);
-        for broker in [2, 3] {
-            let token = home.stdout(&["cluster", "token"]);
-            let join = ["--join", &founder, "--token", token.trim()];
-            brokers.push(Some(start(&home, broker, &join)));
-            address(&home, broker);
-            // For requests to this broker first.
-            let name = format!("broker-{broker}");
-            home.stdout(&["--profile", &name, "cluster", "profile", "--data", path(&data(&home, broker))]);
-        }
-        home.stdout(&["--profile", "broker-1", "cluster", "profile", "--data", path(&data(&home, 1))]);
-        Three { home, brokers }
-    }
-
-    /// As if its machine lost power; what it had synced is still there.
-    pub fn kill(&mut self, broker: u32) {
-        let killed = self.brokers[broker as usize - 1].take().expect("it runs");
-        killed.signal(Signal::KILL);
-        killed.end();
-    }
-
-    /// Starts a broker again that was killed.
-    pub fn restart(&mut self, broker: u32, environment: &[(&str, &str)]) {
-        let environment: Vec<_> = environment.iter().map(|(key, value)| (*key, Path::new(*value))).collect();
-        self.brokers[broker as usize - 1] = Some(start_with(&self.home, broker, &[], &environment));
-    }
-
-    /// What `quire cluster status` says through this broker.
-    pub fn status(&self, broker: u32) -> Value {
-        self.home.status(&["--profile", &format!("broker-{broker}")])
-    }
-
-    /// Waits for a status, asked through this broker.
-    pub fn wait_for_status(&self, broker: u32, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let began = Instant::now();
-        loop {
-            let status = self.status(broker);
-            if is_so(&status) {
-                return status;
-            }
-            assert!(began.elapsed() < PATIENCE, "{what}: {status}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
+    home.spawn(&args)
 }
 
 fn wait_for(file: &Path) {
@@ -108,7 +35,7 @@ fn wait_for(file: &Path) {
 }
 
 /// Where clients reach a broker, once it serves.
-pub fn address(home: &Home, broker: u32) -> String {
+fn address(home: &Home, broker: u32) -> String {
     let profile = data(home, broker).join("client-profile.toml");
     wait_for(&profile);
     let text = std::fs::read_to_string(profile).expect("it is whole");

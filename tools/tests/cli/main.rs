@@ -21,6 +21,7 @@ mod replay_terminal;
 mod signals;
 mod support;
 mod terminal;
+mod three;
 mod topics;
 mod typed;
 mod users;

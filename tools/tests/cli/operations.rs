@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::cluster::Three;
 use crate::support::{Dev, Home, is_left_out, path};
+use crate::three::Three;
 
 #[test]
 fn an_operator_sees_the_cluster_and_who_may_do_what() {
@@ -174,15 +174,14 @@ fn a_broker_that_came_back_leads_again_by_itself() {
     if is_left_out() {
         return;
     }
-    let soon = [("QUIRE_CLUSTER_LEADER_RETURN_MS", "500")];
-    let mut three = Three::start_with(&soon);
+    let mut three = Three::start_with(&["QUIRE_CLUSTER_LEADER_RETURN_MS=500"]);
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     three.wait_for_status(1, "leaderships are even", |status| leads(status) == [2, 2, 2]);
     three.kill(3);
     three.wait_for_status(1, "the dead broker leads nothing", |status| {
         leads(status)[2] == 0 && status["offline"] == 0
     });
-    three.restart(3, &soon);
+    three.restart(3);
     let status = three.wait_for_status(1, "it leads what it did", |status| leads(status) == [2, 2, 2]);
     assert_eq!((&status["not_on_preferred_leader"], &status["under_replicated"]), (&0.into(), &0.into()));
 }
@@ -217,10 +216,7 @@ fn a_rebalancing_is_shown_first_and_moves_everything_off_a_broker_that_is_to_lea
     assert!(home.stdout(&["cluster", "remove", "3"]).contains("its number is not given again"));
     // It is told so, now and when it is started again.
     three.kill(3);
-    three.restart(3, &[]);
-    let ended = three.brokers[2].take().expect("it was started").end();
-    let why = crate::support::text(&ended.stderr);
-    assert!(!ended.status.success(), "{why}");
+    let [why] = three.restart_in_vain([3]);
     assert!(why.contains("was removed from the cluster") && why.contains("quire cluster token"), "{why}");
 }
 

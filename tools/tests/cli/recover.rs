@@ -1,43 +1,11 @@
 //! `quire cluster recover`: two of three machines are gone for good.
 
-use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-
-use crate::cluster::{Three, address, data, example};
-use crate::support::{Home, Running, is_left_out, path, text};
+use crate::support::{Home, is_left_out, path, text};
+use crate::three::Three;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A broker that is found where it was when it comes back.
-struct Place {
-    broker: u32,
-    listen: String,
-    peer_listen: String,
-}
-
-impl Place {
-    fn new(broker: u32) -> Place {
-        let sockets = [(); 2].map(|()| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port"));
-        let [listen, peer_listen] =
-            sockets.map(|socket| socket.local_addr().expect("it is bound").to_string());
-        Place { broker, listen, peer_listen }
-    }
-
-    fn start(&self, home: &Home, flags: &[&str]) -> Running {
-        let (config, data) = (example(self.broker.min(3)), data(home, self.broker));
-        let mut args = vec!["broker", "--config", path(&config), "--data", path(&data), "--no-admin"];
-        args.extend(["--listen", &self.listen, "--peer-listen", &self.peer_listen]);
-        args.extend(flags);
-        home.spawn(&args)
-    }
-}
-
-fn kill(broker: Running) {
-    broker.signal(Signal::KILL);
-    broker.end();
-}
 
 fn lines(count: u32) -> String {
     (0..count).map(|number| format!("{number}\n")).collect()
@@ -48,10 +16,8 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     if is_left_out() {
         return;
     }
-    let places = [1, 2, 3, 4].map(Place::new);
-    let Three { home, mut brokers } =
-        Three::start_by(|home, broker, flags| places[broker as usize - 1].start(home, flags));
-    let [one, two, three] = [0, 1, 2].map(|at| brokers[at].take().expect("it runs"));
+    let mut three = Three::start();
+    let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);
     home.stdout(&["topic", "create", "thin", "--partitions", "6", "--replicas", "1"]);
     home.pipe(&["produce", "orders"], lines(2_000));
@@ -60,22 +26,23 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     assert_eq!(read.lines().count(), 500);
     home.stdout(&["acl", "add", "billing-service", "consume", "--prefix", "orders"]);
     let partitions_of_thin = home.stdout(&["consume", "thin", "--no-follow", "--format", "%p "]);
-    wait(&home, "all of them vote", |home| home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
+    wait(home, "all of them vote", |home| home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
     let cluster = home.status(&[])["cluster_id"].clone();
     let consumed = home.consume_each("orders", 4);
 
     // Not while others are there, nor where one runs.
-    kill(three);
-    let dir = data(&home, 3);
+    three.kill(3);
+    let (home, dir) = (&three.home, three.data(3));
     let recover = ["cluster", "recover", path(&dir)];
     let lost = home.failure(&[&recover[..], &["--yes"]].concat(), 1);
     assert!(lost.contains("answers at") && lost.contains("the cluster is not lost"), "{lost}");
-    let used = home.failure(&["cluster", "recover", path(&data(&home, 1)), "--yes"], 1);
+    let used = home.failure(&["cluster", "recover", path(&three.data(1)), "--yes"], 1);
     assert!(used.contains("a broker runs in"), "{used}");
-    kill(two);
-    let told = home.quire(&["cluster", "status"]).assert().code(1).get_output().stdout.clone();
+    three.kill(2);
+    let told = three.home.quire(&["cluster", "status"]).assert().code(1).get_output().stdout.clone();
     assert!(text(&told).starts_with("no quorum: 1 of 3 controllers answers, "), "{}", text(&told));
-    kill(one);
+    three.kill(1);
+    let home = &three.home;
     let exported = home.stdout(&["log", "export", path(&dir), "orders"]);
     assert!(exported == consumed, "a broker's files hold what the cluster served");
 
@@ -100,9 +67,10 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     assert_eq!(of("orders").expect("it is named")["lost"].as_array().map(Vec::len), Some(0));
     assert!(home.failure(&[&recover[..], &["--yes"]].concat(), 1).contains("nothing to recover"));
 
-    let three = places[2].start(&home, &[]);
+    three.restart(3);
+    let home = &three.home;
     home.stdout(&["cluster", "profile", "--data", path(&dir)]);
-    wait(&home, "it leads everything", |home| {
+    wait(home, "it leads everything", |home| {
         let status: Option<serde_json::Value> =
             serde_json::from_str(&home.answer(&["cluster", "status", "--json"])).ok();
         status.is_some_and(|status| {
@@ -121,20 +89,14 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     assert_eq!(rest.lines().count(), 1_600, "the group goes on where it was");
 
     // The lost brokers would be a quorum of the old cluster: both are refused. A new broker joins.
-    for back in [places[0].start(&home, &[]), places[1].start(&home, &[])] {
-        let refused = back.end();
-        let why = text(&refused.stderr);
-        assert!(
-            !refused.status.success() && why.contains("join with a new data directory and a new token"),
-            "{why}"
-        );
+    for why in three.restart_in_vain([1, 2]) {
+        assert!(why.contains("join with a new data directory and a new token"), "{why}");
     }
-    let token = home.stdout(&["cluster", "token"]);
-    let four = places[3].start(&home, &["--join", &places[2].listen, "--token", token.trim()]);
-    address(&home, 4);
+    three.grow(3);
+    let home = &three.home;
     let new = home.status(&[])["brokers"][1]["broker"].clone();
     home.stdout(&["topic", "reassign", "orders", "0", "--replicas", &format!("3,{new}")]);
-    wait(&home, "the new broker has it too", |home| {
+    wait(home, "the new broker has it too", |home| {
         home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["in_sync_replicas"]
             .as_array()
             .is_some_and(|in_sync| in_sync.len() == 2)
@@ -142,8 +104,6 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
     home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
     home.pipe(&["produce", "orders"], lines(100));
-    kill(four);
-    kill(three);
 }
 
 fn wait(home: &Home, what: &str, is_so: impl Fn(&Home) -> bool) {

@@ -1,0 +1,114 @@
+//! The drill's cluster of three processes in a user's home, with a profile for each broker.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
+use quire_client::BrokerId;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::support::{Home, path};
+
+/// Nothing here takes this long; a test that waits for it has failed.
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Brokers 1 to 3 in the racks `rack-1` to `rack-3`. The profile `broker-N` asks that broker first.
+pub struct Three {
+    // The brokers end before their home is removed.
+    cluster: Cluster,
+    runtime: Runtime,
+    pub home: Home,
+}
+
+impl Three {
+    pub fn start() -> Three {
+        Three::start_with(&[])
+    }
+
+    /// With these environment variables, each as `NAME=value`.
+    pub fn start_with(environment: &[&str]) -> Three {
+        let home = Home::new();
+        let wrapper = |broker: u32| {
+            let rack = format!("QUIRE_BROKER_RACK=rack-{broker}");
+            (
+                BrokerId(broker),
+                ["env", &rack].iter().chain(environment).map(|word| word.to_string()).collect(),
+            )
+        };
+        let setup = ClusterSetup {
+            wrappers: (1..=3).map(wrapper).collect(),
+            ..ClusterSetup::new(Path::new(env!("CARGO_BIN_EXE_quire")), home.path(), 3)
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let cluster = runtime.block_on(Cluster::start(setup)).expect("they start");
+        let three = Three { cluster, runtime, home };
+        three.home.stdout(&["cluster", "profile", "--data", path(&three.data(1))]);
+        for broker in 1..=3 {
+            let (name, data) = (format!("broker-{broker}"), three.data(broker));
+            three.home.stdout(&["--profile", &name, "cluster", "profile", "--data", path(&data)]);
+        }
+        three
+    }
+
+    pub fn data(&self, broker: u32) -> PathBuf {
+        self.cluster.nodes()[broker as usize - 1].data()
+    }
+
+    pub fn kill(&mut self, broker: u32) {
+        self.node(broker).kill().expect("it runs");
+    }
+
+    /// Starts a broker again, and does not wait for it.
+    pub fn restart(&mut self, broker: u32) {
+        self.node(broker).start().expect("it starts");
+    }
+
+    /// Starts these brokers again, together. Each must fail; returns the end of what each wrote.
+    pub fn restart_in_vain<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
+        for broker in brokers {
+            std::fs::remove_file(self.node(broker).log()).expect("it has run before");
+            self.restart(broker);
+        }
+        let began = Instant::now();
+        brokers.map(|broker| {
+            let node = self.node(broker);
+            loop {
+                match node.still_runs() {
+                    Ok(()) => assert!(began.elapsed() < PATIENCE, "it goes on: {}", node.log_tail()),
+                    Err(ClusterError::Ended { status, log, .. }) if !status.success() => return log,
+                    Err(other) => panic!("{other}"),
+                }
+                std::thread::sleep(LOOK_EVERY);
+            }
+        })
+    }
+
+    /// One more broker joins through this one.
+    pub fn grow(&mut self, through: u32) {
+        self.runtime.block_on(self.cluster.grow(BrokerId(through))).expect("it joins");
+    }
+
+    /// What `quire cluster status` says through this broker.
+    pub fn status(&self, broker: u32) -> Value {
+        self.home.status(&["--profile", &format!("broker-{broker}")])
+    }
+
+    /// Waits for a status, asked through this broker.
+    pub fn wait_for_status(&self, broker: u32, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+        let began = Instant::now();
+        loop {
+            let status = self.status(broker);
+            if is_so(&status) {
+                return status;
+            }
+            assert!(began.elapsed() < PATIENCE, "{what}: {status}");
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
+    fn node(&mut self, broker: u32) -> &mut Node {
+        self.cluster.node(BrokerId(broker)).expect("it is one of them")
+    }
+}
