@@ -24,6 +24,7 @@ use crate::sockets::Sockets;
 pub(crate) struct Transport {
     /// Both are replaced when the certificate is renewed.
     settings: ArcSwap<(Profile, quinn::ClientConfig)>,
+    idle_timeout: Duration,
     server_name: Option<String>,
     sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
@@ -34,6 +35,7 @@ impl Transport {
     pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Transport, Error> {
         Ok(Transport {
             settings: ArcSwap::from_pointee((profile.clone(), settings(profile, config)?)),
+            idle_timeout: config.idle_timeout,
             server_name: profile.expected_server_name().map(str::to_owned),
             sockets: config.sockets.clone(),
             v4: Mutex::new(None),
@@ -60,8 +62,10 @@ impl Transport {
     ) -> Result<quinn::Connection, ConnectError> {
         let endpoint = self.endpoint(remote).map_err(ConnectError::Socket)?;
         let name = self.server_name.clone().unwrap_or_else(|| default_server_name(address));
+        let mut settings = self.settings.load().1.clone();
+        settings.transport_config(Arc::new(transport_config(remote, self.idle_timeout)));
         let connecting = endpoint
-            .connect_with(self.settings.load().1.clone(), remote, &name)
+            .connect_with(settings, remote, &name)
             .map_err(|error| ConnectError::Invalid(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
@@ -167,14 +171,12 @@ fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
 }
 
 fn settings(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientConfig, Error> {
-    let mut settings = quinn::ClientConfig::new(Arc::new(quic_config(tls_config(profile, config.cipher)?)?));
-    settings.transport_config(Arc::new(transport_config(config.idle_timeout)));
-    Ok(settings)
+    Ok(quinn::ClientConfig::new(Arc::new(quic_config(tls_config(profile, config.cipher)?)?)))
 }
 
-fn transport_config(idle_timeout: Duration) -> TransportConfig {
+fn transport_config(remote: SocketAddr, idle_timeout: Duration) -> TransportConfig {
     let idle_timeout = idle_timeout.clamp(Duration::from_millis(100), limits::IDLE_TIME_MAX);
-    let mut transport = quire_quic::transport();
+    let mut transport = quire_quic::transport(remote.ip());
     transport
         .max_idle_timeout(Some(IdleTimeout::try_from(idle_timeout).expect("a few seconds fit")))
         .keep_alive_interval(Some((idle_timeout * 3 / 5).min(limits::KEEP_ALIVE_INTERVAL)));

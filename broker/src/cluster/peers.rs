@@ -194,9 +194,9 @@ impl Peers {
         let (endpoint, held, control_calls) = {
             let _on_control = options.control.enter();
             // What is accepted gets the transport of its lane then.
-            let server = endpoint::server_config(Arc::clone(&tls.server), Lane::Control.transport(1));
+            let server = endpoint::server_config(Arc::clone(&tls.server));
             let (endpoint, held) =
-                endpoint::open_for_peers(options.listen, server, options.reset_key.clone(), &options.sockets)
+                endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
                     .map_err(listening)?;
             let calls =
                 endpoint::open_to_connect(options.listen.ip(), options.reset_key.clone(), &options.sockets);

@@ -6,7 +6,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt};
+use quinn::{
+    AsyncUdpSocket, Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime,
+    TransportConfig, VarInt,
+};
 use quire_protocol::limits;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -14,18 +17,8 @@ use super::reset::{AnyIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
 
-/// Opens the endpoint that clients connect to.
+/// Opens an endpoint that others connect to. Each connection gets its transport from [`accept`].
 pub(crate) fn open(
-    listen: SocketAddr,
-    tls: Arc<QuicServerConfig>,
-    reset_key: ResetKey,
-    sockets: &Sockets,
-) -> io::Result<(Endpoint, HeldSocket)> {
-    open_on(bind(listen, sockets)?, tls, reset_key)
-}
-
-/// Opens an endpoint that other brokers connect to; how each connection is to be carried is said when it is accepted.
-pub(crate) fn open_for_peers(
     listen: SocketAddr,
     server: ServerConfig,
     reset_key: ResetKey,
@@ -40,19 +33,21 @@ pub(crate) fn open_to_connect(from: IpAddr, reset_key: ResetKey, sockets: &Socke
     open_with(socket, None, reset_key).map(|(endpoint, _)| endpoint)
 }
 
-fn open_on(
-    socket: Arc<dyn AsyncUdpSocket>,
-    tls: Arc<QuicServerConfig>,
-    reset_key: ResetKey,
-) -> io::Result<(Endpoint, HeldSocket)> {
-    open_with(socket, Some(server_config(tls, transport())), reset_key)
+/// Begins the handshake of a connection with this transport.
+pub(crate) fn accept(
+    incoming: Incoming,
+    server: &ServerConfig,
+    transport: TransportConfig,
+) -> Option<Connecting> {
+    let mut server = server.clone();
+    server.transport_config(Arc::new(transport));
+    incoming.accept_with(Arc::new(server)).ok()
 }
 
 /// How connections are accepted: few handshakes at once, each with little memory.
-pub(crate) fn server_config(tls: Arc<QuicServerConfig>, transport: TransportConfig) -> ServerConfig {
+pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(tls);
     server
-        .transport_config(Arc::new(transport))
         .max_incoming(limits::HANDSHAKES_MAX)
         // Without early data a handshake sends no more than a few datagrams before it is accepted.
         .incoming_buffer_size(64 * 1024)
@@ -130,8 +125,8 @@ fn enlarge_buffers(socket: &Socket) {
 }
 
 /// The transport of client connections.
-pub(crate) fn transport() -> TransportConfig {
-    let mut transport = quire_quic::transport();
+pub(crate) fn transport(peer: SocketAddr) -> TransportConfig {
+    let mut transport = quire_quic::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
 }
@@ -160,10 +155,16 @@ mod tests {
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
         let socket = quire_quic::socket(socket.into()).expect("a socket");
-        open_on(socket, tls, made.reset_key.clone()).expect("a socket").0
+        open_with(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
     }
 
     fn client(made: &Member) -> Endpoint {
+        let mut endpoint = Endpoint::client("127.0.0.1:0".parse().expect("an address")).expect("a port");
+        endpoint.set_default_client_config(client_config(made));
+        endpoint
+    }
+
+    fn client_config(made: &Member) -> quinn::ClientConfig {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(made.authority_pem.as_bytes()).expect("PEM");
         roots.add(authority).expect("an authority");
@@ -172,16 +173,45 @@ mod tests {
             .expect("the provider has them");
         let mut tls = tls.with_root_certificates(roots).with_no_client_auth();
         tls.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
-        let tls = QuicClientConfig::try_from(tls).expect("TLS 1.3");
-        let mut endpoint = Endpoint::client("127.0.0.1:0".parse().expect("an address")).expect("a port");
-        endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(tls)));
-        endpoint
+        quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("TLS 1.3")))
     }
 
     /// What the broker has whose folder it is, at each of its starts.
     fn read(dir: &std::path::Path) -> Member {
         member::found(dir, BrokerId(1), &["localhost".to_owned()], Before::Served).expect("made");
         member::open(dir, None).expect("it is there")
+    }
+
+    /// Each connection on loopback began with eleven probes of 30 kB, and each on Ethernet lost probes that no network carries.
+    #[tokio::test]
+    async fn the_largest_datagram_is_found_with_few_probes() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let made = read(dir.path());
+        let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
+        let broker = open_broker(socket(loopback).expect("a port"), &made);
+        let address = broker.local_addr().expect("it is bound");
+        // The settings for another machine are tried on loopback too, which would carry more.
+        let elsewhere = SocketAddr::from(([192, 0, 2, 1], 0));
+        for (peer, found, probes_max) in [(loopback, 32_000..=32_000, 3), (elsewhere, 8_900..=8_972, 10)] {
+            let mut config = client_config(&made);
+            config.transport_config(Arc::new(transport(peer)));
+            let client = Endpoint::client(loopback).expect("a port");
+            let connecting = client.connect_with(config, address, "localhost").expect("a valid name");
+            let (connection, _accepted) =
+                tokio::join!(connecting, async { broker.accept().await.expect("a client").await });
+            let connection = connection.expect("it connects");
+            let search = async {
+                while !found.contains(&connection.stats().path.current_mtu) {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(20), search).await.expect("it is found");
+            assert!(
+                connection.stats().path.sent_plpmtud_probes <= probes_max,
+                "{:?}",
+                connection.stats().path
+            );
+        }
     }
 
     /// Only one packet in 20 ms was answered.

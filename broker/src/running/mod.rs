@@ -97,10 +97,11 @@ impl Running {
         }
         let tls = set_up_tls(&config, &member).await?;
         let server = clients::server_config(Arc::clone(&tls.trust), Arc::clone(&tls.certificate))?;
+        let server = endpoint::server_config(server);
         let listen = config.network.listen;
         let listening = |source| StartError::Listen { address: listen, source };
         let (endpoint, socket) =
-            endpoint::open(listen, server, member.reset_key.clone(), &config.additions().sockets)
+            endpoint::open(listen, server.clone(), member.reset_key.clone(), &config.additions().sockets)
                 .map_err(listening)?;
         let address = endpoint.local_addr().map_err(listening)?;
         let admin = bind_admin(config.admin_listen).await?;
@@ -143,7 +144,7 @@ impl Running {
             admin.attach(Arc::clone(&context));
         }
         tokio::spawn(maintenance::run(Arc::clone(&context)));
-        threads::spawn_task("accept", connection::accept_all(endpoint.clone(), Arc::clone(&context)));
+        threads::spawn_task("accept", connection::accept_all(endpoint.clone(), server, Arc::clone(&context)));
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
         // From here on dropping it closes the logs, also if the caller stops waiting.

@@ -1,5 +1,6 @@
 //! Windows, datagram sizes and acknowledgements, chosen for bulk transfer on a LAN.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,13 @@ use quire_protocol::{limits, window};
 /// peer's timer, which argues for few; each acknowledgement of a lone record is a packet more, which argues for many.
 const ACK_ELICITING_THRESHOLD: u32 = 4;
 
-/// The settings of a connection on which the other side may open no streams.
-pub fn transport() -> TransportConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX);
+/// The UDP payload of an Ethernet jumbo frame over IPv4 (bytes).
+const JUMBO_PAYLOAD_BYTES: u16 = 8_972;
+/// On loopback, the search for the largest datagram ends at steps below this (bytes): after three probes, and not eleven.
+const LOOPBACK_STEP_BYTES_MIN: u16 = 4_000;
+
+/// The settings of a connection to this address, on which the other side may open no streams.
+pub fn transport(peer: IpAddr) -> TransportConfig {
     let mut congestion = CubicConfig::default();
     congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
     let mut acknowledgements = AckFrequencyConfig::default();
@@ -30,13 +34,24 @@ pub fn transport() -> TransportConfig {
         .receive_window(VarInt::from_u32(limits::CONNECTION_WINDOW_BYTES))
         .send_window(limits::SEND_WINDOW_BYTES_MIN)
         .initial_rtt(limits::RTT_INITIAL)
-        .mtu_discovery_config(Some(discovery))
+        .mtu_discovery_config(Some(discovery(peer)))
         .congestion_controller_factory(Arc::new(congestion))
         .ack_frequency_config(Some(acknowledgements))
         .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(IdleTimeout::try_from(limits::IDLE_TIME_MAX).expect("a few seconds fit")))
         .keep_alive_interval(Some(limits::KEEP_ALIVE_INTERVAL));
     transport
+}
+
+/// How the largest datagram is found. A probe is padding, which the receiver parses byte by byte; one that is too large is lost three
+/// times.
+fn discovery(peer: IpAddr) -> MtuDiscoveryConfig {
+    let mut discovery = MtuDiscoveryConfig::default();
+    match peer.to_canonical().is_loopback() {
+        true => discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX).minimum_change(LOOPBACK_STEP_BYTES_MIN),
+        false => discovery.upper_bound(JUMBO_PAYLOAD_BYTES),
+    };
+    discovery
 }
 
 /// Sizes the send window for the connection's path. The shortest round trip counts, because those of a handshake include the time

@@ -123,7 +123,7 @@ async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> 
         expected: ask.token.fingerprint,
         found: Mutex::default(),
     });
-    let config = client_config(&pinned).map_err(JoinError::Answer)?;
+    let config = client_config(&pinned, address).map_err(JoinError::Answer)?;
     let connecting =
         endpoint.connect_with(config, address, "quire").map_err(|e| unreachable(e.to_string()))?;
     let connection = match timeout(CONNECT_TIME_MAX, connecting).await {
@@ -177,7 +177,7 @@ fn check(ask: &Ask, admission: Admission) -> Result<Admission, String> {
     }
 }
 
-fn client_config(pinned: &Arc<Pinned>) -> Result<ClientConfig, String> {
+fn client_config(pinned: &Arc<Pinned>, address: SocketAddr) -> Result<ClientConfig, String> {
     let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&pinned.provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| error.to_string())?
@@ -189,7 +189,7 @@ fn client_config(pinned: &Arc<Pinned>) -> Result<ClientConfig, String> {
     tls.resumption = rustls::client::Resumption::disabled();
     let tls = QuicClientConfig::try_from(tls).map_err(|error| error.to_string())?;
     let mut config = ClientConfig::new(Arc::new(tls));
-    config.transport_config(Arc::new(endpoint::transport()));
+    config.transport_config(Arc::new(endpoint::transport(address)));
     Ok(config)
 }
 

@@ -85,8 +85,13 @@ impl Cluster {
             clients::server_config(Arc::new(Trust::new(&authority.pem).expect("usable")), Arc::new(shown))
                 .expect("usable");
         let listen = "127.0.0.1:0".parse().expect("an address");
-        let (endpoint, _) =
-            endpoint::open(listen, tls, ResetKey([7; ResetKey::LEN]), &Default::default()).expect("a port");
+        let (endpoint, _) = endpoint::open(
+            listen,
+            endpoint::server_config(tls),
+            ResetKey([7; ResetKey::LEN]),
+            &Default::default(),
+        )
+        .expect("a port");
         let fingerprint = Fingerprint::of_pem(&authority.pem).expect("a certificate");
         let gate = Gate::new(CLUSTER.to_owned(), Some(held), Arc::clone(&book) as _);
         let gate = Arc::new(gate);

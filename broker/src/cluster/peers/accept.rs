@@ -70,19 +70,9 @@ impl Drop for Entry<'_> {
     }
 }
 
-/// How each lane's connections are carried: one stream, for hello, at first.
-struct Carriage {
-    control: Arc<ServerConfig>,
-    data: Arc<ServerConfig>,
-}
-
 /// Accepts until the endpoint is closed. Runs on the control runtime.
 pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService>) {
-    let config = |lane: Lane| {
-        let tls = Arc::clone(&shared.tls.server);
-        Arc::new(super::endpoint::server_config(tls, lane.transport(1)))
-    };
-    let carriage = Carriage { control: config(Lane::Control), data: config(Lane::Data) };
+    let server = Arc::new(super::endpoint::server_config(Arc::clone(&shared.tls.server)));
     let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES_MAX));
     while let Some(incoming) = shared.listening.accept().await {
         let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
@@ -94,22 +84,29 @@ pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService
             let _ = incoming.retry();
             continue;
         }
-        let (lane, runtime, config) = match Lane::of(&incoming.orig_dst_cid()) {
-            Lane::Control => (Lane::Control, &shared.control, &carriage.control),
-            Lane::Data => (Lane::Data, &shared.data, &carriage.data),
+        let lane = Lane::of(&incoming.orig_dst_cid());
+        let runtime = match lane {
+            Lane::Control => &shared.control,
+            Lane::Data => &shared.data,
         };
-        let (shared, service, config) = (Arc::clone(&shared), Arc::clone(&service), Arc::clone(config));
+        let (shared, service, server) = (Arc::clone(&shared), Arc::clone(&service), Arc::clone(&server));
         runtime.spawn(async move {
-            let Some(connection) = shake_hands(&shared, incoming, config).await else { return };
+            let Some(connection) = shake_hands(&shared, incoming, &server, lane).await else { return };
             drop(handshake);
             serve(&shared, service, lane, connection).await;
         });
     }
 }
 
-async fn shake_hands(shared: &Shared, incoming: Incoming, config: Arc<ServerConfig>) -> Option<Connection> {
+async fn shake_hands(
+    shared: &Shared,
+    incoming: Incoming,
+    server: &ServerConfig,
+    lane: Lane,
+) -> Option<Connection> {
     let address = incoming.remote_address();
-    let connecting = incoming.accept_with(config).ok()?;
+    // One stream at first, for hello.
+    let connecting = super::endpoint::accept(incoming, server, lane.transport(address, 1))?;
     let why = match timeout(limits::PEER_MESSAGE_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
         Ok(Err(error)) => error.to_string(),

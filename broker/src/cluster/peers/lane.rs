@@ -4,6 +4,7 @@
 //! listening side must know before the handshake where it is to be driven: the caller says so in the first byte of the
 //! connection id it draws. Whoever lies there gains nothing, and is told off by the hello exchange.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::crypto::rustls::QuicClientConfig;
@@ -46,8 +47,8 @@ impl Lane {
     }
 
     /// How a connection is carried, with this many streams for the other side to open.
-    pub(super) fn transport(self, streams: u32) -> TransportConfig {
-        let mut transport = endpoint::transport();
+    pub(super) fn transport(self, peer: SocketAddr, streams: u32) -> TransportConfig {
+        let mut transport = endpoint::transport(peer);
         let idle_time = match self {
             Lane::Control => limits::PEER_CONTROL_IDLE_TIME_MAX,
             Lane::Data => limits::PEER_DATA_IDLE_TIME_MAX,
@@ -68,9 +69,9 @@ impl Lane {
     }
 
     /// How a connection is made.
-    pub(super) fn client_config(self, tls: Arc<QuicClientConfig>) -> ClientConfig {
+    pub(super) fn client_config(self, peer: SocketAddr, tls: Arc<QuicClientConfig>) -> ClientConfig {
         let mut config = ClientConfig::new(tls);
-        config.transport_config(Arc::new(self.transport(0)));
+        config.transport_config(Arc::new(self.transport(peer, 0)));
         config.initial_dst_cid_provider(Arc::new(move || self.connection_id()));
         config
     }

@@ -129,7 +129,7 @@ impl Link {
             Lane::Control => &shared.control_calls,
             Lane::Data => &shared.data_calls,
         };
-        let config = self.lane.client_config(Arc::clone(&shared.tls.client));
+        let config = self.lane.client_config(address, Arc::clone(&shared.tls.client));
         let connecting = endpoint.connect_with(config, address, &broker_name(self.broker));
         let connection =
             connecting.map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;

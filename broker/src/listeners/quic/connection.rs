@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{
-    Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, TransportErrorCode, VarInt,
+    Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, ServerConfig,
+    TransportErrorCode, VarInt,
 };
 use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
@@ -26,7 +27,7 @@ use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, REVOKED};
-use crate::net::endpoint::close_code;
+use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
 
 /// A revoked client can begin nothing new, and has this long to receive answers: it may have revoked itself.
@@ -35,7 +36,8 @@ const LAST_ANSWERS_TIME: Duration = Duration::from_millis(500);
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept_all(endpoint: Endpoint, context: Arc<Context>) {
+pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context: Arc<Context>) {
+    let server = Arc::new(server);
     let connections = Arc::new(Semaphore::new(context.config.network.connections_max));
     let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES_MAX));
     while let Some(incoming) = endpoint.accept().await {
@@ -51,7 +53,8 @@ pub(crate) async fn accept_all(endpoint: Endpoint, context: Arc<Context>) {
         }
         match Arc::clone(&connections).try_acquire_owned() {
             Ok(slot) if !context.stopping.is_requested() => {
-                tokio::spawn(serve(incoming, Arc::clone(&context), Slots { _connection: slot, handshake }));
+                let slots = Slots { _connection: slot, handshake };
+                tokio::spawn(serve(incoming, Arc::clone(&server), Arc::clone(&context), slots));
             }
             _ => {
                 context.metrics.connections_refused.increment(1);
@@ -67,9 +70,9 @@ struct Slots {
     handshake: OwnedSemaphorePermit,
 }
 
-async fn serve(incoming: Incoming, context: Arc<Context>, slots: Slots) {
+async fn serve(incoming: Incoming, server: Arc<ServerConfig>, context: Arc<Context>, slots: Slots) {
     let address = incoming.remote_address();
-    let Some(connection) = shake_hands(incoming, &context).await else { return };
+    let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
     let Slots { _connection, handshake } = slots;
     drop(handshake);
     if context.cluster.is_removed() {
@@ -127,9 +130,9 @@ async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'st
     }
 }
 
-async fn shake_hands(incoming: Incoming, context: &Context) -> Option<Connection> {
+async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Context) -> Option<Connection> {
     let address = incoming.remote_address();
-    let connecting = incoming.accept().ok()?;
+    let connecting = endpoint::accept(incoming, server, endpoint::transport(address))?;
     let why = match timeout(limits::HELLO_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
         // Clients try several addresses side by side, and give up the slower ones.
