@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{Access, Advice, AtFlags, FallocateFlags};
 use rustix::io::Errno;
@@ -55,7 +56,7 @@ impl Disk for OsDisk {
         let file = options.open(path)?;
         let extent = Extent::new(file.metadata()?.len());
         let extent = Arc::new(extent.hiding_residency(mode == OpenMode::Read && !is_writable(path)));
-        Ok(Arc::new(OsFile { file, extent }))
+        Ok(Arc::new(OsFile { file, extent, allocated_to: AtomicU64::new(0) }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -103,6 +104,8 @@ fn is_writable(path: &Path) -> bool {
 struct OsFile {
     file: File,
     extent: Arc<Extent>,
+    /// The file has no hole before this position.
+    allocated_to: AtomicU64,
 }
 
 impl DiskFile for OsFile {
@@ -131,10 +134,11 @@ impl DiskFile for OsFile {
         if end <= len {
             return Ok(());
         }
-        // From the start, so that holes that a crash left below the end are filled too.
-        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, end);
+        // The first call begins at 0, and fills the holes that a crash left. Later ones do not: writes wait while the kernel walks the range.
+        let from = self.allocated_to.load(Ordering::Relaxed).min(len);
+        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), from, end - from);
         match rustix::io::retry_on_intr(allocate) {
-            Ok(()) => {}
+            Ok(()) => self.allocated_to.store(end, Ordering::Relaxed),
             Err(Errno::OPNOTSUPP) => write_zeros(&self.file, len..end)?,
             Err(errno) => return Err(no_space(errno)),
         }
