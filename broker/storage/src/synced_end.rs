@@ -1,8 +1,8 @@
 //! The note of a close that synced everything and could not write its checkpoint.
 //!
 //! Without it the next recovery treats damage in the last frames as an interrupted write, and cuts acknowledged records unnoticed.
-//! The offset is in the name of an empty file, because a full disk still takes that. The name is a temporary one, so that every
-//! version removes the file once the log is recovered. Drawn in `FORMAT.md`.
+//! The offset is in the name of an empty file, because a full disk still takes that. The file goes once a recovery or a close has
+//! written a checkpoint. Its name is a temporary one, so that earlier versions remove it too. Drawn in `FORMAT.md`.
 
 use std::io;
 use std::path::Path;

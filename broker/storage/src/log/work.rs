@@ -19,7 +19,7 @@ use crate::jobs::{
     CheckpointWork, CutTo, Failure, FailureKind, GrowWork, IndexToStore, Job, JobDone, OpenWork, Outcome,
     Place, RetainWork, RollWork, SyncWork, UpkeepDone, UpkeepWork, Verdict,
 };
-use crate::manifest::{Compacted, Manifest, Sealed, SegmentName};
+use crate::manifest::{Compacted, Manifest, Sealed, SegmentEntry, SegmentName};
 use crate::poison::PoisonReason;
 use crate::retention::{Retained, RetentionReason};
 use crate::segment::Segment;
@@ -328,8 +328,11 @@ impl Log {
         }
         let stored = self.store_end();
         let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
-        stored
-            .inspect_err(|_| synced_end::note(disk, dir, self.durable.next_offset))?
+        let checkpoint = stored.inspect_err(|_| synced_end::note(disk, dir, self.durable.next_offset))?;
+        // A clean start removes nothing, and an earlier version would keep the note when it cuts the log.
+        synced_end::remove(disk, dir)
+            .map_err(|source| CloseError::Io { operation: "removing the note of the synced end", source })?;
+        checkpoint
             .mark_clean(disk, dir)
             .map_err(|source| CloseError::Io { operation: "marking the log clean", source })
     }
@@ -405,7 +408,7 @@ impl Log {
         // Without room for a checkpoint recovery reads more, and deletion is what makes room. What is being compacted stays
         // until that is over.
         let may_retain = |from| {
-            (from <= self.upkeep.checkpoint || self.upkeep.is_checkpoint_refused)
+            (from <= self.upkeep.checkpoint || self.upkeep.is_checkpoint_refused && self.survives_to(from))
                 && !self.compacting.is_busy()
         };
         if self.upkeep.retain_from.is_some_and(may_retain) {
@@ -418,6 +421,14 @@ impl Log {
             return Some(UpkeepWork::Checkpoint(self.checkpoint_work(false)));
         }
         None
+    }
+
+    /// Whether the log reaches this offset after a power loss, once the segments before it are deleted.
+    fn survives_to(&self, offset: Offset) -> bool {
+        let is_boundary = |entry: &SegmentEntry| {
+            entry.name.base_offset == offset || entry.sealed.is_some_and(|sealed| sealed.end_offset == offset)
+        };
+        offset <= self.durable.next_offset || self.manifest.segments.iter().any(is_boundary)
     }
 
     /// Whether a cut there would only seal a segment: one for every change of leader would be many for a log that is

@@ -23,7 +23,8 @@ use crate::manifest::{Manifest, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::PoisonReason;
 use crate::segment::{Extent, Segment};
 use crate::small_file::{self, LoadError, ReplaceError};
-use crate::{suspicion, synced_end};
+use crate::suspicion::{self, Suspicion};
+use crate::synced_end;
 
 /// Where the scan begins.
 pub(super) struct Start {
@@ -68,6 +69,10 @@ pub(super) fn open(opening: &Opening<'_>, manifest: Manifest) -> Result<Recovere
     report.bytes_scanned = scan.totals.bytes;
     let ending = Ending { opening, manifest, start, pieces, scan, report };
     match (scanned, anew) {
+        (Ok(_), anew) if ending.is_before_log_start() => {
+            anew.into_iter().for_each(Anew::discard);
+            ending.start_empty()
+        }
         (Ok(cut), None) if ending.report.corruption.is_none() => ending.settle(cut),
         (Ok(cut), Some(anew)) if ending.report.corruption.is_none() => ending.settle_anew(cut, anew),
         (scanned, anew) => {
@@ -274,6 +279,26 @@ struct Ending<'a> {
 }
 
 impl Ending<'_> {
+    /// Whether a power loss took everything from the log start on. Release 0.1.0 moves the start past unsynced records on a full disk.
+    fn is_before_log_start(&self) -> bool {
+        self.report.corruption.is_none() && self.scan.expected < self.manifest.log_start
+    }
+
+    /// Opens the log as an empty one at its log start. All records that are left were deleted already.
+    fn start_empty(self) -> Result<Recovered, OpenError> {
+        let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
+        self.report
+            .suspicion
+            .and(Suspicion::UNCLEAN)
+            .add(disk, dir)
+            .map_err(OpenError::io("noting a loss in", dir))?;
+        let manifest = Manifest { segments: Vec::new(), compacted: None, ..self.manifest };
+        manifest.store(disk, dir).map_err(OpenError::io("replacing the manifest in", dir))?;
+        let mut recovered = open(self.opening, manifest)?;
+        recovered.report.suspicion.is_unclean = true;
+        Ok(recovered)
+    }
+
     /// Leaves a corrupt log exactly as it is, so that the next open finds the same.
     fn keep(mut self) -> Result<Recovered, OpenError> {
         let tail = self.tail();

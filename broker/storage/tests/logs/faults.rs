@@ -848,6 +848,17 @@ fn the_note_of_a_close_without_room_stays_while_there_is_none() {
 }
 
 #[test]
+fn the_note_of_a_close_without_room_goes_with_the_next_clean_close() {
+    let (disk, ..) = closed_without_room();
+    disk.set_capacity(Some(0));
+    let (log, _) = open(&disk, &options()).expect("it opens on a full disk");
+    disk.set_capacity(None);
+    log.close().expect("there is room");
+    let notes = files(&disk, "tmp").into_iter().filter(|file| file.to_string_lossy().contains("synced-"));
+    assert_eq!(notes.count(), 0);
+}
+
+#[test]
 fn the_note_of_a_close_without_room_goes_with_recovery_or_a_reset() {
     for is_damaged in [false, true] {
         let (disk, active, position) = closed_without_room();

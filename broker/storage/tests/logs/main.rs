@@ -8,6 +8,7 @@ mod failed_syncs;
 mod faults;
 mod harness;
 mod keyed;
+mod log_start;
 mod merging;
 mod os_disk;
 mod replica;
