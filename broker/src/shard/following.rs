@@ -387,6 +387,10 @@ impl Following {
             }
             AppendFramesErrorKind::Append(AppendErrorKind::Poisoned(_)) => self.fail(core, now),
             AppendFramesErrorKind::Append(AppendErrorKind::Corrupt) => self.damaged(core, now),
+            AppendFramesErrorKind::Unfitting { .. } if self.follower.may_meet_new_chain() => {
+                self.leave(core);
+                self.tell(core, now, FollowerInput::Unfitting);
+            }
             AppendFramesErrorKind::Append(AppendErrorKind::OffsetsExhausted)
             | AppendFramesErrorKind::Frame(_)
             | AppendFramesErrorKind::Unfitting { .. } => {

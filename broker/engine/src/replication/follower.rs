@@ -71,6 +71,10 @@ pub struct Follower {
     /// Asks again then.
     retry_at: Option<Time>,
     has_failed: bool,
+    /// Where the leader's log started when it last accepted this replica.
+    leader_start: Option<Offset>,
+    /// Where the log was last reset.
+    reset_at: Option<Offset>,
     void_before: LeaderEpoch,
 }
 
@@ -111,6 +115,8 @@ impl Follower {
             reported: None,
             retry_at: None,
             has_failed: false,
+            leader_start: None,
+            reset_at: None,
             void_before: start.void_before,
         };
         follower.check();
@@ -143,6 +149,13 @@ impl Follower {
     /// Whether the log is being cut or dropped: nothing else may be done to it.
     pub fn is_cutting(&self) -> bool {
         matches!(self.phase, Phase::Truncating | Phase::Restarting)
+    }
+
+    /// Whether the leader's frames may have another chain although the logs have not diverged: all of this log lies before the
+    /// leader's. A leader that copied an empty log has never seen the chain, and starts a new one.
+    pub fn may_meet_new_chain(&self) -> bool {
+        let end = Some(self.ends.log_end);
+        self.leader_start == end && self.reset_at != end
     }
 
     fn ask(&mut self, actions: &mut Vec<FollowerAction>) {
@@ -225,6 +238,7 @@ impl Follower {
             return;
         }
         self.phase = Phase::Fetching;
+        self.leader_start = Some(log_start);
         self.reported = None;
         self.report(actions);
         self.publish(high_watermark, log_start, actions);
@@ -358,11 +372,9 @@ impl Reactive for Follower {
                 self.last_epoch = Some(last_epoch);
                 self.report(actions);
             }
-            FollowerInput::Unfitting => {
-                if self.is_fetching() {
-                    self.begin_anew(actions);
-                }
-            }
+            FollowerInput::Unfitting if !self.is_fetching() => {}
+            FollowerInput::Unfitting if self.may_meet_new_chain() => self.restart(self.ends.log_end, actions),
+            FollowerInput::Unfitting => self.begin_anew(actions),
             FollowerInput::LocalDurable { end } => {
                 self.ends.durable_end = self.ends.durable_end.max(end.min(self.ends.log_end));
                 self.report(actions);
@@ -370,6 +382,7 @@ impl Reactive for Follower {
             FollowerInput::Truncated { ends, last_epoch } => self.cut(ends, last_epoch, actions),
             FollowerInput::Restarted { at } => {
                 self.begins_anew = false;
+                self.reset_at = Some(at);
                 self.log_start = at;
                 self.high_watermark = at;
                 self.cut(Progress { log_end: at, durable_end: at }, None, actions);

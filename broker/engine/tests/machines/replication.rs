@@ -375,6 +375,23 @@ fn a_follower_that_lost_its_link_asks_with_the_leadership_that_wrote_its_last_re
     assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(5), 12)]);
 }
 
+/// Retention had emptied a partition. A new replica copied nothing, was elected, and began a new chain. The others reported
+/// diverged logs and left the in-sync replicas as suspects.
+#[test]
+fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() {
+    let accepted =
+        || FollowerInput::Accepted { from: Offset(10), high_watermark: Offset(10), log_start: Offset(10) };
+    let mut follower = follower(10, 10, true);
+    hear(&mut follower, FollowerInput::LinkUp);
+    hear(&mut follower, accepted());
+    let reset = FollowerAction::Restart { at: Offset(10), is_committed: false };
+    assert_eq!(hear(&mut follower, FollowerInput::Unfitting), [reset]);
+    assert_eq!(hear(&mut follower, FollowerInput::Restarted { at: Offset(10) }), [asks(None, 10)]);
+    hear(&mut follower, accepted());
+    let again = hear(&mut follower, FollowerInput::Unfitting);
+    assert_eq!(again, [FollowerAction::Distrust, asks(None, 0)], "a log that was reset takes any chain");
+}
+
 #[test]
 fn what_is_counted_on_is_not_dropped_before_the_controller_knows() {
     let mut follower = follower(10, 10, true);
