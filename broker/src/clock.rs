@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::wall_clock::{Lead, WallClock};
-use quire_protocol::Timestamp;
+use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 
 /// One look at both clocks, taken once a round.
@@ -105,6 +105,13 @@ impl SystemClock {
         self.note_trust(&wall, shown.time);
     }
 
+    /// Waits until records may be stamped by this clock: see [`Now::awaits_verdict`].
+    pub(crate) async fn first_verdict(&self) {
+        while self.now().awaits_verdict {
+            tokio::time::sleep(limits::CLOCK_VERDICT_LOOK_INTERVAL).await;
+        }
+    }
+
     /// Takes the controller's answer whether every broker of the cluster sends its wall clock. A broker may go back to a version
     /// that does not.
     pub(crate) fn compared_by_all(&self, is_compared_by_all: bool) {
@@ -120,7 +127,9 @@ impl SystemClock {
     pub(crate) fn wrong_by_ms(&self) -> Option<i64> {
         match self.wall().verdict() {
             ClockVerdict::Wrong { ahead_ms } => Some(ahead_ms),
-            ClockVerdict::Pending | ClockVerdict::Alone | ClockVerdict::Right => None,
+            ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Alone | ClockVerdict::Right => {
+                None
+            }
         }
     }
 
@@ -221,6 +230,8 @@ impl Clock for SystemClock {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     /// All shards waited for each other in each round while the clock was not trusted.
@@ -236,6 +247,18 @@ mod tests {
         let is_trusted = answer.recv_timeout(std::time::Duration::from_secs(20));
         drop(held);
         assert_eq!(is_trusted, Ok(false));
+    }
+
+    #[tokio::test]
+    async fn a_member_waits_for_a_verdict_and_then_stamps_by_the_time_of_the_others() {
+        const DAY_MS: i64 = 24 * 3600 * 1000;
+        let clock = SystemClock::of_member();
+        clock.judged(clock.now(), ClockVerdict::Pending);
+        assert!(clock.now().awaits_verdict && clock.first_verdict().now_or_never().is_none());
+        clock.judged(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
+        let now = clock.now();
+        assert!(!now.awaits_verdict && clock.first_verdict().now_or_never().is_some());
+        assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= SAME_MS_MAX, "{now:?}");
     }
 
     #[test]

@@ -110,8 +110,8 @@ pub const COLD_READS_PER_CONNECTION: usize = 4;
 /// How long a consumer may leave frames that it gave credit for in the broker's hands.
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it between processes of one
-/// machine, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten.
+/// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it on
+/// loopback, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten.
 pub const UDP_PAYLOAD_BYTES_MAX: u16 = 32_000;
 /// Socket buffers asked of the kernel, each way (bytes).
 pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
@@ -245,8 +245,8 @@ pub const BROKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 pub const CLOCK_OFFSET_MAX_DEFAULT: Duration = Duration::from_secs(30);
 /// A wall clock that went on by so much more or less than the time that has passed has jumped.
 pub const CLOCK_JUMP_MIN: Duration = Duration::from_secs(10);
-/// A broker that has started appends records without a verdict on its wall clock once the controller has had none for so long.
-pub const CLOCK_VERDICT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How often a broker looks whether the first verdict on its wall clock has arrived, while records wait for it.
+pub const CLOCK_VERDICT_LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// A standalone broker that starts later than this after its last start doubts its wall clock.
 pub const CLOCK_UNSEEN_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A standalone broker deletes nothing for its age for so long after its wall clock jumped, or was doubted.

@@ -44,9 +44,7 @@ pub struct WallClock {
     /// When a jump was noticed, if no verdict since then says that the clock is right.
     jumped_at: Option<Time>,
     /// Whether records wait for the first verdict.
-    is_awaited: bool,
-    /// When the controller first had no verdict.
-    pending_since: Option<Time>,
+    awaits_verdict: bool,
 }
 
 impl WallClock {
@@ -58,8 +56,7 @@ impl WallClock {
             trusted_ahead_ms: None,
             was_trusted: false,
             jumped_at: None,
-            is_awaited: verdict == ClockVerdict::Pending,
-            pending_since: None,
+            awaits_verdict: verdict == ClockVerdict::Pending,
         }
     }
 
@@ -93,16 +90,15 @@ impl WallClock {
 
     /// Takes the controller's verdict on the time that this clock showed at a moment.
     pub fn judged(&mut self, looked_at: Time, verdict: ClockVerdict) {
-        if verdict == ClockVerdict::Pending {
-            // No other broker may be there to compare with.
-            let since = *self.pending_since.get_or_insert(looked_at);
-            self.is_awaited &= looked_at.since(since) < limits::CLOCK_VERDICT_WAIT_MAX;
+        if matches!(verdict, ClockVerdict::Pending | ClockVerdict::Uncompared) {
+            // Without another clock no better time will be known.
+            self.awaits_verdict &= verdict == ClockVerdict::Pending;
             return;
         }
         self.verdict = verdict;
         // The difference to the others is of no use if the clock has jumped since.
         let is_current = self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at);
-        self.is_awaited &= matches!(verdict, ClockVerdict::Wrong { .. }) && !is_current;
+        self.awaits_verdict &= matches!(verdict, ClockVerdict::Wrong { .. }) && !is_current;
         if verdict == ClockVerdict::Right {
             self.jumped_at.take_if(|jumped_at| *jumped_at <= looked_at);
         }
@@ -124,7 +120,7 @@ impl WallClock {
 
     /// Whether records wait for the first verdict. By a clock that is behind they would be stamped as old, and deleted early.
     pub fn awaits_verdict(&self) -> bool {
-        self.is_awaited && !mutant::is_on(Mutant::VerdictBeforeAppend)
+        self.awaits_verdict && !mutant::is_on(Mutant::VerdictBeforeAppend)
     }
 
     /// The last verdict.
@@ -135,7 +131,7 @@ impl WallClock {
     /// Whether records that are old by this clock may be deleted.
     pub fn is_trusted(&self, now: Time) -> bool {
         match self.verdict {
-            ClockVerdict::Pending | ClockVerdict::Wrong { .. } => false,
+            ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Wrong { .. } => false,
             ClockVerdict::Right => self.jumped_at.is_none(),
             ClockVerdict::Alone => self.jumped_at.is_none_or(|at| now.since(at) >= limits::CLOCK_JUMP_REST),
         }

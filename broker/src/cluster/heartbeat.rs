@@ -197,6 +197,7 @@ impl Heartbeats {
         // An older controller compares no clocks.
         let verdict = answer.map_or(ClockVerdict::Alone, |answer| match answer.state() {
             ClockState::Pending => ClockVerdict::Pending,
+            ClockState::Uncompared => ClockVerdict::Uncompared,
             ClockState::Alone => ClockVerdict::Alone,
             ClockState::Right => ClockVerdict::Right,
             ClockState::Wrong => ClockVerdict::Wrong { ahead_ms: answer.ahead_ms },

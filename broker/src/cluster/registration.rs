@@ -283,6 +283,20 @@ mod tests {
         assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![broker(0, 0).broker]));
     }
 
+    /// The request of an ended process arrived after its successor had served, and made intact replicas suspect.
+    #[tokio::test]
+    async fn a_request_that_arrives_again_after_the_next_registration_is_refused() {
+        let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
+        for incarnation in [1, 2] {
+            registration(&metadata, &disk).register(broker(0, incarnation), PATIENCE).await.expect("taken");
+        }
+        let late = metadata.ask(metadata.proposed().remove(0));
+        assert!(
+            matches!(late, Err(ProposeError::Refused(Refusal::OtherRegistration { epoch: 2, .. }))),
+            "{late:?}"
+        );
+    }
+
     #[tokio::test]
     async fn a_broker_that_was_removed_asks_no_more() {
         let metadata = SharedMetadata::new();

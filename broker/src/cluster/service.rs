@@ -130,6 +130,7 @@ async fn hear(metadata: &RaftMetadata, from: BrokerId, request: HeartbeatRequest
 fn write_verdict(clock: ClockVerdict, is_sent_by_all: bool) -> peer::ClockVerdict {
     let (state, ahead_ms) = match clock {
         ClockVerdict::Pending => (ClockState::Pending, 0),
+        ClockVerdict::Uncompared => (ClockState::Uncompared, 0),
         ClockVerdict::Alone => (ClockState::Alone, 0),
         ClockVerdict::Right => (ClockState::Right, 0),
         ClockVerdict::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),

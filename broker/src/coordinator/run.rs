@@ -89,9 +89,14 @@ impl Runner {
         self.report(&handle, Event::Partition(None)).await;
     }
 
-    /// The partition, once its log is open. Whoever asks meanwhile is told so.
+    /// The partition, once its log is open and the wall clock was compared: offsets expire by the time of their commit. Requests are
+    /// refused meanwhile.
     async fn opened(&mut self, partitions: &Partitions) -> Option<PartitionHandle> {
-        let opened = partitions.opened_replica(self.id);
+        let (id, clock) = (self.id, self.clock.clone());
+        let opened = async {
+            clock.first_verdict().await;
+            partitions.opened_replica(id).await
+        };
         tokio::pin!(opened);
         loop {
             tokio::select! {

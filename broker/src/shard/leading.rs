@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::machine::Reactive;
@@ -23,7 +22,7 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::replicate::{self, LeaderMessage};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::{MessageTimestampType, Sync};
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, limits};
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, Completed, NewBatch};
 use tokio::sync::mpsc;
 
@@ -38,9 +37,6 @@ use super::task::Task;
 use super::waiters::{Answer, Safe, Waiters};
 use crate::clock::Now;
 use crate::error::RequestError;
-
-/// How often batches that wait for the first verdict on the wall clock are looked at. No event announces it.
-const VERDICT_LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A partition that this broker leads.
 #[derive(Debug)]
@@ -324,8 +320,8 @@ impl Leading {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.tell(core, now, LeaderInput::TimePassed);
         }
-        self.held_until =
-            (now.awaits_verdict && !self.queued.is_empty()).then(|| now.time + VERDICT_LOOK_INTERVAL);
+        self.held_until = (now.awaits_verdict && !self.queued.is_empty())
+            .then(|| now.time + limits::CLOCK_VERDICT_LOOK_INTERVAL);
         while !self.queued.is_empty() && !self.awaits_space && self.held_until.is_none() {
             self.append_group(core, now);
         }

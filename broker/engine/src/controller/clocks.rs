@@ -18,9 +18,10 @@ use crate::Time;
 /// What is known about a broker's wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockVerdict {
-    /// Not enough: some brokers have not sent their clocks yet, or no other has, or this clock has differed for less than a
-    /// session.
+    /// A verdict follows within two sessions: some brokers have not sent their clocks yet, or this clock has only just differed.
     Pending,
+    /// The cluster has other brokers, but none has sent its clock.
+    Uncompared,
     /// The cluster has no other broker.
     Alone,
     /// It shows the time that most clocks do.
@@ -49,7 +50,7 @@ struct Known {
     offset_ms: i64,
     /// From when on it counts as wrong, if it differs from the others.
     wrong_from: Option<Time>,
-    /// It has not been right since its broker was last fenced.
+    /// It has not been right since its broker was last fenced, or since this controller became active.
     is_starting: bool,
 }
 
@@ -66,7 +67,7 @@ impl Clocks {
         self.brokers.retain(|id, _| image.broker(*id).is_some());
         let offset_ms = wall.0.saturating_sub(elapsed_ms);
         let known =
-            self.brokers.entry(broker).or_insert(Known { offset_ms, wrong_from: None, is_starting: false });
+            self.brokers.entry(broker).or_insert(Known { offset_ms, wrong_from: None, is_starting: true });
         known.offset_ms = offset_ms;
         known.is_starting |= !image.is_active(broker);
         let is_known = |id: BrokerId| self.brokers.contains_key(&id);
@@ -83,7 +84,7 @@ impl Clocks {
         }
         // Where all machines slept, or the controller's did, every clock seems to jump, and the first one to arrive differs.
         let wrong_from = known.wrong_from.get_or_insert(now + self.session);
-        // A broker that starts has no leadership to lose, and needs the time before it gets one.
+        // A broker whose clock may have been behind from its start needs the time before it appends.
         if known.is_starting && matches!(verdict, ClockVerdict::Wrong { ahead_ms: ..0 }) {
             *wrong_from = now;
         }
@@ -105,7 +106,7 @@ impl Clocks {
         if self.brokers.len() == 1 {
             // After a loss of power the first broker that is back may have a wrong clock, and the others come later.
             let is_only_broker = image.brokers().count() == 1;
-            return if is_only_broker { ClockVerdict::Alone } else { ClockVerdict::Pending };
+            return if is_only_broker { ClockVerdict::Alone } else { ClockVerdict::Uncompared };
         }
         let offsets = self.brokers.values().map(|known| known.offset_ms);
         let agree = offsets.filter(|other| other.abs_diff(offset_ms) <= self.offset_max_ms);

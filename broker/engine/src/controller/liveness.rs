@@ -180,7 +180,7 @@ impl Liveness {
 fn is_unfit(heartbeat: &Heartbeat, state: BrokerState) -> bool {
     let is_clock_wrong = match heartbeat.clock {
         ClockVerdict::Wrong { .. } => true,
-        ClockVerdict::Pending => state == BrokerState::Relieved,
+        ClockVerdict::Pending | ClockVerdict::Uncompared => state == BrokerState::Relieved,
         ClockVerdict::Alone | ClockVerdict::Right => false,
     };
     heartbeat.can_be_relieved && (heartbeat.cannot_write || is_clock_wrong)

@@ -105,7 +105,7 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
         clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
     };
     for ms in [10, 1001, 3_600_000] {
-        assert_eq!(shows(ms, 1, DAY_MS), ClockVerdict::Pending);
+        assert_eq!(shows(ms, 1, DAY_MS), ClockVerdict::Uncompared);
     }
     assert_eq!(shows(3_600_010, 2, DAY_MS), ClockVerdict::Right);
 }
@@ -256,7 +256,7 @@ fn records_wait_for_the_first_verdict_that_tells_the_time() {
         clock
     };
     assert!(!WallClock::new(ClockVerdict::Alone).awaits_verdict());
-    for verdict in [ClockVerdict::Alone, ClockVerdict::Right, behind] {
+    for verdict in [ClockVerdict::Alone, ClockVerdict::Uncompared, ClockVerdict::Right, behind] {
         let mut clock = started();
         clock.judged(at(0), verdict);
         clock.judged(at(100), ClockVerdict::Pending);
@@ -268,9 +268,24 @@ fn records_wait_for_the_first_verdict_that_tells_the_time() {
     jumped.judged(at(0), behind);
     assert!(jumped.awaits_verdict(), "the verdict is about a time that the clock no longer shows");
 
-    let (mut uncompared, wait_ms) = (started(), limits::CLOCK_VERDICT_WAIT_MAX.as_millis() as u64);
-    for (ms, awaits) in [(5000, true), (4999 + wait_ms, true), (5000 + wait_ms, false)] {
-        uncompared.judged(at(ms), ClockVerdict::Pending);
-        assert_eq!(uncompared.awaits_verdict(), awaits, "the wait begins with the first answer: {ms}");
+    let mut pending = started();
+    for ms in [0, 5_000, 3_600_000] {
+        pending.judged(at(ms), ClockVerdict::Pending);
+        assert!(
+            pending.awaits_verdict(),
+            "controllers may change many times, and sessions may be long: {ms}"
+        );
     }
+}
+
+/// A broker with a clock behind was elected, and the controller changed before its verdict. The new one took it for a broker whose
+/// clock had just jumped, and waited for another session.
+#[test]
+fn a_new_controller_reports_a_clock_that_is_behind_as_soon_as_it_has_the_others() {
+    let image = image(3);
+    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
+    let mut shows =
+        |id: u32, ahead: i64| clocks.compare(at(10), &image, BrokerId(id), Timestamp(NOON + ahead));
+    assert_eq!([shows(1, 0), shows(2, 0)], [ClockVerdict::Pending; 2]);
+    assert_eq!(shows(3, -DAY_MS), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
 }

@@ -47,13 +47,23 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct SharedMetadata {
     decider: Mutex<(Controller, SplitMix64)>,
     image: watch::Sender<Arc<Image>>,
+    proposed: Mutex<Vec<Request>>,
 }
 
 impl SharedMetadata {
     pub(crate) fn new() -> Arc<SharedMetadata> {
         let controller = Controller::new();
         let image = watch::Sender::new(Arc::clone(controller.image()));
-        Arc::new(SharedMetadata { decider: Mutex::new((controller, SplitMix64::new(7))), image })
+        Arc::new(SharedMetadata {
+            decider: Mutex::new((controller, SplitMix64::new(7))),
+            image,
+            proposed: Mutex::default(),
+        })
+    }
+
+    /// What brokers have proposed, in order.
+    pub(crate) fn proposed(&self) -> Vec<Request> {
+        self.proposed.lock().expect("nobody panics").clone()
     }
 
     /// Registers a broker that the controller hears.
@@ -79,6 +89,7 @@ impl SharedMetadata {
 
 impl Metadata for SharedMetadata {
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
+        self.proposed.lock().expect("nobody panics").push(request.clone());
         let answer = self.ask(request);
         Box::pin(async move { answer })
     }
