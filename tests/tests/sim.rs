@@ -125,6 +125,20 @@ fn seeds_that_failed_once_are_clean() {
         0x3210_1971,
         // A registration arrived after the next process of its broker had served (`cluster/copies.rs` of the engine).
         0x3200_15c0,
+        // A broker learned the time from heartbeats that were 3.7 s late. The check allowed less than the network's longest delay.
+        0x3500_00c3,
+        // A leader with an empty log began a new chain, and intact replicas became suspect (`machines/replication.rs` of the engine).
+        0x3520_00e2,
+        // All brokers were asked to stop, and drained forever: the simulator lacked the product's time limit.
+        0x3540_0077,
+        // A broker that was stopping committed a record after its topic was deleted. The checks no longer watched that log.
+        0x3560_02a0,
+        // Frames of a failed write appeared with the next start. The check of retention counted their age from then.
+        0x3590_0239,
+        // A log start passed the synced end on a full disk, and recovery panicked (`logs/faults.rs` of the storage).
+        0x3580_046e,
+        // A replica wanted to be reported again while its report was under way. The product repeats it, and the simulator did not.
+        0x3590_05eb,
     ];
     for seed in seeds {
         run(seed);

@@ -88,6 +88,8 @@ pub enum Effect {
     Scrub(ScrubStep),
     /// Ask the controller.
     Call(Purpose, Request),
+    /// Its shard wants a replica reported as suspect.
+    ReportsItself(TopicPartition),
     /// Events wait to be applied.
     Round,
     /// Something happened that coordinators are to be told.
@@ -154,8 +156,14 @@ pub struct Broker {
     pub left: BTreeMap<TopicPartition, Progress>,
     /// After an orderly stop: up to where its logs were committed and synced.
     pub closed: BTreeMap<TopicPartition, Offset>,
-    /// Whether its disk was replaced, or a write or sync of it failed.
+    /// Whether its disk was replaced or put back, or a write or sync of it failed.
     has_lost_data: bool,
+    /// Whether a process of it ever ended without closing its logs.
+    pub has_crashed: bool,
+    /// The partitions whose log it ever began to truncate or reset, or reported while no record in it was committed.
+    pub may_have_reset: BTreeSet<TopicPartition>,
+    /// The partitions of which it was a suspect while it could not be elected.
+    pub was_suspect: BTreeSet<TopicPartition>,
     /// Up to where its disk has the metadata log.
     pub stored: Index,
     /// The last registration that its disk keeps.
@@ -267,6 +275,8 @@ pub struct Running {
     producing: BTreeMap<StreamId, Producing>,
     pub events: Vec<Event>,
     distrusted: BTreeSet<TopicPartition>,
+    /// Those of them that were wanted again while their report was under way.
+    distrusted_again: BTreeSet<TopicPartition>,
     /// [`Broker::closed`], of the logs that this process has not opened yet.
     pub closed: BTreeMap<TopicPartition, Offset>,
     /// Followers whose progress has reached its shard.
@@ -324,6 +334,9 @@ impl Broker {
             left: BTreeMap::new(),
             closed: BTreeMap::new(),
             has_lost_data: false,
+            has_crashed: false,
+            may_have_reset: BTreeSet::new(),
+            was_suspect: BTreeSet::new(),
             stored: 0,
             remembered: 0,
             unnoticed: BTreeMap::new(),
@@ -352,6 +365,7 @@ impl Broker {
     pub fn put_back(&mut self, copy: Copy) {
         assert!(self.running.is_none(), "a disk is put back while nothing runs");
         (self.disk, self.stored, self.remembered) = (copy.disk, copy.stored, copy.remembered);
+        self.has_lost_data = true;
         self.left.clear();
         self.closed.clear();
     }
@@ -389,6 +403,7 @@ impl Broker {
             producing: BTreeMap::new(),
             events: Vec::new(),
             distrusted: BTreeSet::new(),
+            distrusted_again: BTreeSet::new(),
             closed: std::mem::take(&mut self.closed),
             reported: BTreeSet::new(),
             taken: Vec::new(),
@@ -736,7 +751,8 @@ impl Running {
                 effects.push(Effect::Round);
             }
             (Purpose::Distrust(partition), Answer::Made(_) | Answer::Refused) => {
-                self.distrusted.remove(&partition);
+                let is_wanted_again = self.distrusted_again.remove(&partition);
+                self.distrusted.retain(|other| *other != partition || is_wanted_again);
             }
             (Purpose::Hold(topic, count), Answer::Made(_)) => {
                 self.held_kept.insert((topic, count));
@@ -840,6 +856,10 @@ impl Running {
                 self.ask(purpose, Request::ChangeInSync(request), effects);
             }
             Outgoing::Distrust { partition } => {
+                effects.push(Effect::ReportsItself(partition));
+                if self.is_asking.contains(&Purpose::Distrust(partition)) {
+                    self.distrusted_again.insert(partition);
+                }
                 self.distrusted.insert(partition);
             }
             Outgoing::DistrustLeader { partition, leader, leader_epoch } => {

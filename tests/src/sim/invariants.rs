@@ -59,6 +59,8 @@ pub enum Violation {
     Shrunk { broker: BrokerId, partition: TopicPartition, had: Offset, has: Offset },
     /// A log was opened again after a failure, and its replica is not suspect.
     TrustedAfterFailure { broker: BrokerId, partition: TopicPartition },
+    /// A replica became suspect although nothing had happened to its data.
+    SuspectWithoutCause { broker: BrokerId, partition: TopicPartition },
     /// A consumer was given something else than what is committed where it was.
     FalseRead { consumer: u32, partition: TopicPartition, from: Offset, end: Offset },
     /// What a consumer has read is not there any more.
@@ -346,6 +348,8 @@ impl Invariants {
         truth.retention = truth.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
+        // A log that has just been opened may show frames for the first time that were written long ago.
+        let written_at = if truth.logs.contains_key(&broker) { now } else { Time::ZERO };
         let log = truth.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
         // A log that was cut asks its leader before it grows again, so the same ends mean the same frames.
@@ -405,7 +409,7 @@ impl Invariants {
                     values(&batch).map_err(|what| Violation::Unreadable { broker, partition, what })?;
                 truth.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
             }
-            truth.seen_at.entry(frame.end.0).or_insert(now);
+            truth.seen_at.entry(frame.end.0).or_insert(written_at);
             log.frames.push(frame);
         }
         log.high_watermark = high_watermark;

@@ -20,6 +20,7 @@ pub mod membership;
 mod operators;
 mod readers;
 mod script;
+mod suspects;
 mod troubles;
 pub mod years;
 
@@ -58,6 +59,8 @@ use troubles::Trouble;
 const FAULTS_LAST: Duration = Duration::from_secs(6);
 /// Clients go on for so long after the last fault.
 const SENDS_ON: Duration = Duration::from_secs(3);
+/// Brokers that were asked to stop hand over their leaderships for at most so long after the last fault.
+const DRAINS_LAST: Duration = Duration::from_secs(2);
 /// Within this the cluster is to be whole again after the last fault.
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
 /// How often it is looked at whether it is.
@@ -234,6 +237,10 @@ pub struct Coverage {
     pub truncations: u64,
     /// Runs with a partition that ended without anybody who could be trusted to lead: offline rather than lossy.
     pub ended_offline: u64,
+    /// Partitions at the end of the run.
+    pub partitions: u64,
+    /// Those of them that were offline.
+    pub partitions_offline: u64,
 }
 
 macro_rules! sum_fields {
@@ -247,7 +254,7 @@ impl Coverage {
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            clock_jumps, tombstone_releases, truncations, ended_offline);
+            clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
     }
 }
 
@@ -628,6 +635,9 @@ impl World {
             let look = self.schedule.now() + HEALING_LOOK;
             self.run_until(look)?;
             self.restart_failed();
+            if look >= Time::ZERO + FAULTS_LAST + DRAINS_LAST {
+                self.end_drains()?;
+            }
             // A follower that copies at a pace takes the time that this takes. So does a member that reads large records.
             let moved = self.copied_at_a_pace() + self.read_to();
             if moved > moved_most {

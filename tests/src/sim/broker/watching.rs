@@ -30,7 +30,7 @@ impl Broker {
             failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
     }
 
-    /// Whether its disk was ever replaced, or failed to write or sync.
+    /// Whether its disk was ever replaced or put back, or failed to write or sync.
     pub fn has_lost_data(&mut self) -> bool {
         self.watch_disk();
         self.has_lost_data

@@ -64,6 +64,7 @@ impl World {
             Effect::Disconnect(stream, end) => self.disconnect(stream, end),
             Effect::Send(stream, to, wire) => self.send(stream, to, wire),
             Effect::Run(partition, task) => {
+                self.note_task(id, partition, &task);
                 let longest = if !self.is_healing && self.dice.happens(10) { 600 } else { 15 };
                 let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(longest));
                 let (now, delay) = (self.schedule.now(), delay + self.hangs_for(id));
@@ -76,6 +77,7 @@ impl World {
                 let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(5));
                 self.schedule.after(delay, Happening::Scrubbed { process, step });
             }
+            Effect::ReportsItself(partition) => self.note_report(id, partition),
             Effect::Call(purpose, request) => {
                 let number = self.next_call;
                 self.next_call += 1;

@@ -187,7 +187,12 @@ impl World {
                         let (offset, epoch): (Offset, LeaderEpoch) = (ack.base_offset, ack.leader_epoch);
                         self.coverage.acknowledged += 1;
                         self.say(format_args!("client {client}: {tag} is at {partition} {offset}"));
-                        self.invariants.acknowledged(client, value, partition, offset, epoch)?;
+                        // The logs of a deleted topic are not watched, and one that is being closed may still commit.
+                        if self.metadata.0.image().partition(partition).is_some() {
+                            self.invariants.acknowledged(client, value, partition, offset, epoch)?;
+                        } else {
+                            self.invariants.given_up(value);
+                        }
                     }
                     Err(why) => {
                         self.coverage.unknown += 1;

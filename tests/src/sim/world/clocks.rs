@@ -1,21 +1,23 @@
 //! Wall clocks: each runs a little too fast or too slowly, and one broker's jumps, for a moment or for long.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_broker::simulation::Now;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::wall_clock::Lead;
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_protocol::{BrokerId, Timestamp};
 
 use super::super::dice::Dice;
 use super::super::invariants::Violation;
-use super::troubles::Trouble;
+use super::troubles::{LATE_MAX, Trouble};
 use super::{Happening, Options, Process, World};
 
-/// Wall clocks that differ by no more show the same time: as much as a heartbeat is late at worst, and drift.
+/// Wall clocks that differ by no more show the same time. The latest heartbeats exceed it, so that right clocks are judged wrong too.
 pub(super) const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(3);
+/// The error of a time that a broker learns from the others' heartbeats: their delay, and the drift of their clocks.
+const LEARNED_TIME_ERROR_MAX: Duration = LATE_MAX.saturating_add(Duration::from_millis(500));
 /// When everything else works, other brokers lead in the place of one whose clock is wrong within this.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
 const BEGINNING: i64 = 1_700_000_000_000;
@@ -32,9 +34,7 @@ pub(super) struct WallClocks {
     jumps_in_the_end: Option<BrokerId>,
     /// Processes that have trusted their clock while it was right.
     were_right: BTreeSet<Process>,
-    /// When each process had its first round.
-    started: BTreeMap<Process, Time>,
-    /// Processes that were the only registered broker, and so had no time to wait for.
+    /// Processes that had no other clock to compare theirs with.
     were_alone: BTreeSet<Process>,
 }
 
@@ -52,7 +52,6 @@ impl WallClocks {
             wrong: None,
             jumps_in_the_end,
             were_right: BTreeSet::new(),
-            started: BTreeMap::new(),
             were_alone: BTreeSet::new(),
         }
     }
@@ -90,18 +89,16 @@ impl World {
         }
     }
 
-    /// A process that once had the right time never gives its shard an old one for records. Nor does one that has not yet waited for the
-    /// time of other brokers.
+    /// A process that once had the right time never gives its shard an old one for records. Nor does one that could compare its
+    /// clock with others.
     pub(super) fn check_stamp(&mut self, broker: BrokerId, now: Now) -> Result<(), Violation> {
         let behind_ms = BEGINNING + now.time.since(Time::ZERO).as_millis() as i64 - now.timestamp.0;
         let (process, offset_ms_max) = (self.process(broker), CLOCK_OFFSET_MAX.as_millis() as i64);
         if behind_ms > offset_ms_max && self.clocks.were_right.contains(&process) {
             return Err(Violation::StampedOld { broker, behind_ms });
         }
-        let started = *self.clocks.started.entry(process).or_insert(now.time);
-        let must_wait = !self.clocks.were_alone.contains(&process)
-            && now.time.since(started) < limits::CLOCK_VERDICT_WAIT_MAX;
-        if behind_ms > offset_ms_max && must_wait && !now.awaits_verdict {
+        let must_wait = !self.clocks.were_alone.contains(&process);
+        if behind_ms > LEARNED_TIME_ERROR_MAX.as_millis() as i64 && must_wait && !now.awaits_verdict {
             return Err(Violation::StampedUnjudged { broker, behind_ms });
         }
         if now.is_trusted && behind_ms.abs() <= offset_ms_max {
@@ -151,7 +148,7 @@ impl World {
     /// The controller's verdict on what a broker's clock showed arrives there.
     pub(super) fn clock_judged(&mut self, process: Process, looked_at: Time, verdict: ClockVerdict) {
         let known = self.running(process.0).map(|running| running.wall.verdict());
-        if verdict == ClockVerdict::Alone {
+        if matches!(verdict, ClockVerdict::Alone | ClockVerdict::Uncompared) {
             self.clocks.were_alone.insert(process);
         }
         if known != Some(verdict) {

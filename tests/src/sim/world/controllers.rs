@@ -384,6 +384,7 @@ impl World {
         }
         if self.schedule.now() >= self.commits_from && self.quorum.commit() {
             let (metadata, applied) = &mut self.metadata;
+            let before = Arc::clone(metadata.image());
             let entries = self.quorum.committed_from(*applied).to_vec();
             let mut random = Dice::new(0);
             for entry in &entries {
@@ -406,6 +407,7 @@ impl World {
                     self.registrations.committed(record)?;
                 }
             }
+            self.check_new_suspects(&before)?;
             self.check_members()?;
             self.control_within(Duration::ZERO, Duration::from_millis(8));
         }

@@ -158,6 +158,7 @@ impl World {
             _ => Survival::Random,
         };
         let broker = self.brokers.get_mut(&id).expect("it exists");
+        broker.has_crashed = true;
         match crash {
             Crash::Kill => broker.disk.kill(),
             Crash::PowerLoss => {
@@ -295,6 +296,13 @@ impl World {
         for id in ids {
             self.crash(id, Crash::Kill);
         }
+    }
+
+    /// A broker whose leaderships no other takes stops all the same, as after `broker.drain_ms`.
+    pub(super) fn end_drains(&mut self) -> Result<(), Violation> {
+        let drains = |broker: &&Broker| broker.running.as_ref().is_some_and(|running| running.wants_drain);
+        let ids: Vec<BrokerId> = self.brokers.values().filter(drains).map(|broker| broker.id).collect();
+        ids.into_iter().try_for_each(|id| self.tell(id, Running::close))
     }
 }
 

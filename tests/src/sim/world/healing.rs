@@ -154,6 +154,8 @@ impl World {
             logs.push(own);
         }
         self.coverage.ended_offline = u64::from(!offline.is_empty());
+        self.coverage.partitions = (logs.len() + offline.len()) as u64;
+        self.coverage.partitions_offline = offline.len() as u64;
         self.coverage.truncations = self.invariants.truncations();
         self.invariants.check_final(&logs)?;
         self.coverage.with_coordinator_move = u64::from(self.coverage.coordinator_moves > 0);

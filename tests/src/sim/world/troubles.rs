@@ -10,7 +10,7 @@ use super::disks::DiskTrouble;
 use super::{Happening, World};
 
 /// How late requests arrive at most where many are late.
-const LATE_MAX: Duration = Duration::from_secs(4);
+pub(super) const LATE_MAX: Duration = Duration::from_secs(4);
 
 /// One kind of trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
