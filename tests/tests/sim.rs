@@ -139,6 +139,10 @@ fn seeds_that_failed_once_are_clean() {
         0x3580_046e,
         // A replica wanted to be reported again while its report was under way. The product repeats it, and the simulator did not.
         0x3590_05eb,
+        // A replica lost power just after it had caught up, and its log still said that it was suspect.
+        0x3610_0333,
+        // The only witness of a leader that was put back had been reset before, and was suspect. No promise covers that.
+        0x3610_14c4,
     ];
     for seed in seeds {
         run(seed);
