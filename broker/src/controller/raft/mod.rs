@@ -454,7 +454,9 @@ fn config(timing: Timing) -> Result<Config, RaftOpenError> {
         replication_lag_threshold: timing.snapshot_entries * 2,
         api_channel_size: Some(limits::METADATA_QUEUE_REQUESTS as u64),
         enable_pre_vote: Some(true),
-        allow_log_reversion: Some(false),
+        // A node from an older copy joins as a new one only if the active controller answered its question at the start. Otherwise it
+        // must be sent again what it had acknowledged, or it would never catch up.
+        allow_log_reversion: Some(true),
         // The machine is in memory: a restarted leader has to learn first what was committed.
         enable_leader_restore: Some(false),
         ..Config::default()

@@ -137,6 +137,27 @@ async fn a_node_that_was_away_catches_up_by_the_log() {
     assert_eq!(cluster.names(2).len(), 20);
 }
 
+/// A broker was restored from a backup, and its question at the start timed out. The leader relied on what the node had
+/// acknowledged before, and never sent it those entries again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_comes_back_from_an_older_copy_unnoticed_catches_up() {
+    let mut cluster = Cluster::start(18, timing()).await;
+    cluster.agree().await;
+    let follower = (cluster.active(&[0, 1, 2]).await + 1) % 3;
+    let copy = cluster.hosts[follower].disk.fork(1);
+    for number in 0..5 {
+        create_surely(&cluster.nodes[0], &format!("t-{number}")).await;
+    }
+    cluster.agree().await;
+    cluster.hosts[follower].kill(&cluster.mesh).await;
+    copy.kill();
+    cluster.hosts[follower].disk = copy;
+    cluster.reopen(follower).await;
+    create_surely(&cluster.nodes[(follower + 1) % 3], "after").await;
+    cluster.agree().await;
+    assert_eq!(cluster.names(follower).len(), 6);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_long_catches_up_by_a_snapshot() {
     let timing = Timing { snapshot_entries: 8, ..timing() };
