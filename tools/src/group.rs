@@ -306,8 +306,13 @@ fn total_lag(look: &Look, compacted: &BTreeSet<String>) -> String {
     let logs = || look.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
     let lag: u64 = logs().map(|log| log.lag).sum();
     let is_exact = look.progress.iter().all(|progress| !compacted.contains(&progress.topic));
-    let at_most = if is_exact || lag == 0 { "" } else { "at most " };
-    let mut text = format!("lag {at_most}{}", counted(lag, "record"));
+    let bound = match look.progress.len() - logs().count() {
+        0 if is_exact || lag == 0 => "",
+        0 => "at most ",
+        _ if is_exact && lag > 0 => "at least ",
+        silent => return format!("lag unknown: no answer for {}", counted(silent as u64, "partition")),
+    };
+    let mut text = format!("lag {bound}{}", counted(lag, "record"));
     if let Some(behind) = logs().filter_map(|log| log.behind).max() {
         text.push_str(&format!(", {}", time::show_took(behind)));
     }

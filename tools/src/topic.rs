@@ -487,18 +487,28 @@ fn records(topic: &TopicDescription) -> u64 {
     topic.partitions.iter().map(|partition| partition.high_watermark.since(partition.log_start)).sum()
 }
 
-/// `78,504 records`, or that there are at most so many.
+/// Whether every partition has a leader, which alone can count its records.
+fn is_counted(topic: &TopicDescription) -> bool {
+    topic.partitions.iter().all(|partition| partition.leader.is_some())
+}
+
+/// `78,504 records`, or that there are at most or at least so many.
 fn told_records(topic: &TopicDescription) -> String {
     let records = records(topic);
-    let at_most = if is_compacted(topic) && records > 0 { "at most " } else { "" };
-    format!("{at_most}{}", counted(records, "record"))
+    let bound = match (is_counted(topic), is_compacted(topic) && records > 0) {
+        (true, false) => "",
+        (true, true) => "at most ",
+        (false, false) if records > 0 => "at least ",
+        (false, _) => return "unknown number of records".to_owned(),
+    };
+    format!("{bound}{}", counted(records, "record"))
 }
 
 /// The same for a table.
 fn told_records_short(topic: &TopicDescription) -> String {
     let records = records(topic);
     let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
-    format!("{at_most}{}", thousands(records))
+    format!("{at_most}{}{}", thousands(records), if is_counted(topic) { "" } else { "+" })
 }
 
 #[derive(Serialize)]
@@ -652,17 +662,27 @@ pub(crate) mod tests {
              PART  LEADER  ISR    ELR  EPOCH  PART EPOCH  LOG START  HIGH WATERMARK     SIZE\n    \
              0       1  1,2,3  -        4           5         10          39,262  8.1 MiB\n    \
              1       -  -      -        4           5         10          39,262  8.1 MiB  ! no leader\n \
-             78,504 records   1 under-replicated   1 offline\n"
+             at least 78,504 records   1 under-replicated   1 offline\n"
         );
         let brief = page(&topic(), false, Palette::PLAIN);
         let headings = brief.lines().nth(1);
         assert_eq!(headings, Some(" PART  LEADER  ISR    LOG START  HIGH WATERMARK     SIZE"), "{brief}");
     }
 
+    /// A topic without leaders showed 0 records, also in the question before it is deleted.
+    #[test]
+    fn records_of_partitions_without_a_leader_are_not_counted_as_none() {
+        let mut topic = topic();
+        assert_eq!(told_records_short(&topic), "78,504+");
+        topic.partitions = vec![PartitionDescription { high_watermark: Offset(10), ..partition(0, None) }];
+        assert_eq!(told_records(&topic), "unknown number of records");
+    }
+
     #[test]
     fn what_is_compacted_has_at_most_so_many_records() {
         let with = |policy: &str| {
             let mut topic = topic();
+            topic.partitions[1].leader = Some(BrokerId(2));
             topic.overrides = BTreeMap::from([(CLEANUP.to_owned(), policy.to_owned())]);
             topic.config.insert(CLEANUP.to_owned(), policy.to_owned());
             (headline(&topic, Palette::PLAIN), told_records(&topic))

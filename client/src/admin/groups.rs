@@ -395,7 +395,9 @@ impl Admin {
                 let answer = timeout(EACH_BROKER_TIME, self.ask_logs(&known, &asked, retention)).await;
                 match answer.unwrap_or_else(|_| Err(no_log())) {
                     Ok(logs) => logs,
-                    Err(error) => asked.iter().map(|(id, _)| (*id, Err(error.clone()))).collect(),
+                    Err(error) => {
+                        asked.iter().map(|(id, _)| (*id, Err(naming(&error, id.partition)))).collect()
+                    }
                 }
             })
             .collect();
@@ -481,6 +483,14 @@ fn unknown(topic: &str, id: TopicPartition) -> GroupProgress {
         committed: None,
         committed_at: None,
         log: Err(no_log()),
+    }
+}
+
+/// The error of a request about several partitions, as that of one of them.
+fn naming(error: &Error, partition: PartitionIndex) -> Error {
+    match error.clone() {
+        Error::NoLeader { topic, leader, .. } => Error::NoLeader { topic, partition, leader },
+        other => other,
     }
 }
 

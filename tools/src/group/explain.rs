@@ -168,6 +168,7 @@ fn nobody(now: &Look, findings: &mut Vec<Finding>) {
     let (weight, waiting, todo) = match lag(now) {
         _ if now.progress.is_empty() => (Weight::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known => (Weight::Note, "it has processed all records".to_owned(), continues(now)),
+        0 => (Weight::Stuck, "it is not known whether records wait".to_owned(), start()),
         lag => {
             let waiting = counted(lag, "waiting record");
             (Weight::Stuck, format!("no member processes its {waiting}"), start())

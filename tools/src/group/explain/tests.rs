@@ -206,6 +206,20 @@ fn a_record_that_has_just_come_is_nothing_to_be_explained() {
 }
 
 #[test]
+fn lag_behind_a_partition_without_a_leader_is_unknown_and_not_zero() {
+    let mut offline = progress(5, 10, 5, 1, None);
+    offline.log =
+        Err(Error::NoLeader { topic: "flights".into(), partition: PartitionIndex(5), leader: None });
+    let lag = |look: &Look| crate::group::total_lag(look, &Default::default());
+    let mut alone = look(Vec::new(), vec![offline.clone()]);
+    alone.group.summary.state = GroupState::Empty;
+    assert_eq!(lag(&alone), "lag unknown: no answer for 1 partition");
+    assert!(told(&alone).iter().any(|what| what.ends_with("it is not known whether records wait")));
+    let beside = look(Vec::new(), vec![offline, progress(6, 10, 5, 1, None)]);
+    assert!(lag(&beside).starts_with("lag at least "), "{}", lag(&beside));
+}
+
+#[test]
 fn a_partition_without_a_leader_is_told() {
     let mut progress = progress(5, 10, 5, 1, Some(0));
     let error = Error::NoLeader { topic: "flights".into(), partition: PartitionIndex(5), leader: None };
