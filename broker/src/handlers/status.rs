@@ -110,7 +110,7 @@ fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
             }
             None => format!(
                 "it lacks acknowledged records, and no replica that has them can lead; start the brokers that are down, or give \
-                 these records up: quire topic elect {} --unclean {}",
+                 these records up: quire topic elect {} --unclean {} (after a restore, for all partitions: quire cluster elect)",
                 topic.name, id.partition
             ),
         };

@@ -52,7 +52,10 @@ fn partitions(image: &Image, summary: &str, is_affected: fn(&Topic, &Partition) 
     }
     (!names.is_empty()).then(|| Finding {
         summary: summary.to_owned(),
-        detail: format!("{}; 'quire topic describe' shows the brokers that they need", names.join(", ")),
+        detail: format!(
+            "{}; 'quire cluster status' shows the brokers that are down and the replicas that are suspect",
+            names.join(", ")
+        ),
         needs_action: true,
     })
 }

@@ -35,13 +35,13 @@ pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<Shared>>) {
     }
 }
 
-/// `3 partitions (orders 2, payments 1)`; `None` for none. `topics` has the topic of each partition.
+/// `3 partitions (2 of orders, 1 of payments)`; `None` for none. `topics` has the topic of each partition.
 fn summary<'a>(topics: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     topics.for_each(|topic| *counts.entry(topic).or_default() += 1);
     let partitions: usize = counts.values().sum();
     let mut named: Vec<_> =
-        counts.iter().take(NAMED_MAX).map(|(topic, count)| format!("{topic} {count}")).collect();
+        counts.iter().take(NAMED_MAX).map(|(topic, count)| format!("{count} of {topic}")).collect();
     if counts.len() > NAMED_MAX {
         named.push(format!("and {} more topics", counts.len() - NAMED_MAX));
     }
@@ -57,9 +57,9 @@ mod tests {
     fn missing_logs_are_counted_by_topic() {
         let told = |topics: &[&str]| summary(topics.iter().copied());
         assert_eq!(told(&[]), None);
-        assert_eq!(told(&["orders"]).as_deref(), Some("1 partition (orders 1)"));
-        assert_eq!(told(&["b", "a", "b"]).as_deref(), Some("3 partitions (a 1, b 2)"));
+        assert_eq!(told(&["orders"]).as_deref(), Some("1 partition (1 of orders)"));
+        assert_eq!(told(&["b", "a", "b"]).as_deref(), Some("3 partitions (1 of a, 2 of b)"));
         let many = told(&["a", "b", "c", "d", "e", "f", "g"]).expect("there are some");
-        assert_eq!(many, "7 partitions (a 1, b 1, c 1, d 1, e 1, and 2 more topics)");
+        assert_eq!(many, "7 partitions (1 of a, 1 of b, 1 of c, 1 of d, 1 of e, and 2 more topics)");
     }
 }
