@@ -18,9 +18,9 @@ use crate::Time;
 /// What is known about a broker's wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockVerdict {
-    /// A verdict follows within two sessions: some brokers have not sent their clocks yet, or this clock has only just differed.
+    /// A verdict follows within three sessions: some brokers have not sent their clocks yet, or this clock has only just differed.
     Pending,
-    /// The cluster has other brokers, but none has sent its clock.
+    /// The cluster has other brokers, but none has sent its clock in the two sessions since this one did.
     Uncompared,
     /// The cluster has no other broker.
     Alone,
@@ -48,6 +48,8 @@ pub struct Clocks {
 struct Known {
     /// By how much it is ahead of this controller's clock that never jumps (ms).
     offset_ms: i64,
+    /// When it first arrived.
+    since: Time,
     /// From when on it counts as wrong, if it differs from the others.
     wrong_from: Option<Time>,
     /// It has not been right since its broker was last fenced, or since this controller became active.
@@ -66,8 +68,12 @@ impl Clocks {
         let elapsed_ms = i64::try_from(now.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX);
         self.brokers.retain(|id, _| image.broker(*id).is_some());
         let offset_ms = wall.0.saturating_sub(elapsed_ms);
-        let known =
-            self.brokers.entry(broker).or_insert(Known { offset_ms, wrong_from: None, is_starting: true });
+        let known = self.brokers.entry(broker).or_insert(Known {
+            offset_ms,
+            since: now,
+            wrong_from: None,
+            is_starting: true,
+        });
         known.offset_ms = offset_ms;
         known.is_starting |= !image.is_active(broker);
         let is_known = |id: BrokerId| self.brokers.contains_key(&id);
@@ -77,6 +83,10 @@ impl Clocks {
         }
         let verdict = self.judge(image, broker, offset_ms);
         let known = self.brokers.get_mut(&broker).expect("it was just inserted");
+        // After a restart of all brokers the others are fenced, and about to send their clocks.
+        if verdict == ClockVerdict::Uncompared && now < known.since + 2 * self.session {
+            return ClockVerdict::Pending;
+        }
         if !matches!(verdict, ClockVerdict::Wrong { .. }) {
             known.wrong_from = None;
             known.is_starting &= verdict != ClockVerdict::Right;

@@ -104,7 +104,10 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     let mut shows = |ms: u64, id: u32, ahead: i64| {
         clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
     };
-    for ms in [10, 1001, 3_600_000] {
+    for ms in [1500, 3499] {
+        assert_eq!(shows(ms, 1, DAY_MS), ClockVerdict::Pending, "the others may be starting too");
+    }
+    for ms in [3500, 3_600_000] {
         assert_eq!(shows(ms, 1, DAY_MS), ClockVerdict::Uncompared);
     }
     assert_eq!(shows(3_600_010, 2, DAY_MS), ClockVerdict::Right);
@@ -278,7 +281,7 @@ fn records_wait_for_the_first_verdict_that_tells_the_time() {
     }
 }
 
-/// A broker with a clock behind was elected, and the controller changed before its verdict. The new one took it for a broker whose
+/// A broker with a clock behind was elected, and the controller changed before its verdict. The new one treated it as a broker whose
 /// clock had just jumped, and waited for another session.
 #[test]
 fn a_new_controller_reports_a_clock_that_is_behind_as_soon_as_it_has_the_others() {
