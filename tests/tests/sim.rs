@@ -135,7 +135,7 @@ fn seeds_that_failed_once_are_clean() {
         0x3560_02a0,
         // Frames of a failed write appeared with the next start. The check of retention counted their age from then.
         0x3590_0239,
-        // A log start passed the synced end on a full disk, and recovery panicked (`logs/faults.rs` of the storage).
+        // A log start passed the synced end on a full disk, and recovery panicked (`logs/log_start.rs` of the storage).
         0x3580_046e,
         // A replica wanted to be reported again while its report was under way. The product repeats it, and the simulator did not.
         0x3590_05eb,

@@ -46,6 +46,8 @@ pub enum Mutant {
     RegistrationCompared,
     /// A follower does not cut what it knows to be committed for a leader that lacks it.
     KeepCommitted,
+    /// A follower whose whole log lies before the leader's takes a new chain without becoming suspect.
+    ResetForNewChain,
     /// A leader that may have restarted from an older copy is confirmed by a replica with a log of its own.
     WitnessFirst,
     /// A broker that cannot write records hands its leaderships to other brokers.
@@ -127,6 +129,7 @@ impl Mutant {
         Mutant::OneProcess,
         Mutant::RegistrationCompared,
         Mutant::KeepCommitted,
+        Mutant::ResetForNewChain,
         Mutant::WitnessFirst,
         Mutant::RelievedOfLeading,
         Mutant::TrustedClock,

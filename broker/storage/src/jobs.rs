@@ -271,6 +271,11 @@ impl Job {
         }
     }
 
+    /// Whether it removes the whole log.
+    pub fn is_reset(&self) -> bool {
+        matches!(&self.task, Task::Upkeep(_, UpkeepWork::Cut(CutWork { to: CutTo::Anew(_), .. })))
+    }
+
     /// Frames that it syncs (bytes); 0 if it does something else.
     pub fn synced_bytes(&self) -> u64 {
         match &self.task {

@@ -88,6 +88,8 @@ pub enum Effect {
     Scrub(ScrubStep),
     /// Ask the controller.
     Call(Purpose, Request),
+    /// A leader answers that its log differs from this one.
+    Diverges(TopicPartition),
     /// Its shard wants a replica reported as suspect.
     ReportsItself(TopicPartition),
     /// Events wait to be applied.
@@ -160,10 +162,6 @@ pub struct Broker {
     has_lost_data: bool,
     /// Whether a process of it ever ended without closing its logs.
     pub has_crashed: bool,
-    /// The partitions whose log it ever began to truncate or reset, or reported while no record in it was committed.
-    pub may_have_reset: BTreeSet<TopicPartition>,
-    /// The partitions of which it was a suspect while it could not be elected.
-    pub was_suspect: BTreeSet<TopicPartition>,
     /// Up to where its disk has the metadata log.
     pub stored: Index,
     /// The last registration that its disk keeps.
@@ -335,8 +333,6 @@ impl Broker {
             closed: BTreeMap::new(),
             has_lost_data: false,
             has_crashed: false,
-            may_have_reset: BTreeSet::new(),
-            was_suspect: BTreeSet::new(),
             stored: 0,
             remembered: 0,
             unnoticed: BTreeMap::new(),

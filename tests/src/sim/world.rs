@@ -59,7 +59,7 @@ use troubles::Trouble;
 const FAULTS_LAST: Duration = Duration::from_secs(6);
 /// Clients go on for so long after the last fault.
 const SENDS_ON: Duration = Duration::from_secs(3);
-/// Brokers that were asked to stop hand over their leaderships for at most so long after the last fault.
+/// After the last fault, a broker that was asked to stop waits so long for another that can lead in its place.
 const DRAINS_LAST: Duration = Duration::from_secs(2);
 /// Within this the cluster is to be whole again after the last fault.
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
@@ -498,6 +498,7 @@ pub struct World {
     is_healing: bool,
     clocks: WallClocks,
     registrations: Registrations,
+    suspicions: suspects::Suspicions,
     coverage: Coverage,
     steps_max: u64,
     /// Only in scripted runs. In the others, controllers fail independently of brokers.
@@ -526,6 +527,7 @@ impl World {
             disks: Disks::new(seed, &options.troubles),
             clocks: WallClocks::new(&options),
             registrations: Registrations::default(),
+            suspicions: suspects::Suspicions::default(),
             network: Network::new(dice.split()),
             quorum: Quorum::new(dice.split()),
             metadata: (Proposals::new(), 0),

@@ -34,7 +34,11 @@ impl Three {
             let rack = format!("QUIRE_BROKER_RACK=rack-{broker}");
             (
                 BrokerId(broker),
-                ["env", &rack].iter().chain(environment).map(|word| word.to_string()).collect(),
+                ["env", "-u", "RUST_LOG", "-u", "NOTIFY_SOCKET", &rack]
+                    .iter()
+                    .chain(environment)
+                    .map(|word| word.to_string())
+                    .collect(),
             )
         };
         let setup = ClusterSetup {

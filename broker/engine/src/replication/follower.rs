@@ -155,7 +155,7 @@ impl Follower {
     /// leader's. A leader that copied an empty log has never seen the chain, and starts a new one.
     pub fn may_meet_new_chain(&self) -> bool {
         let end = Some(self.ends.log_end);
-        self.leader_start == end && self.reset_at != end
+        self.leader_start == end && self.reset_at != end && !mutant::is_on(Mutant::ResetForNewChain)
     }
 
     fn ask(&mut self, actions: &mut Vec<FollowerAction>) {

@@ -284,7 +284,7 @@ impl Ending<'_> {
         self.report.corruption.is_none() && self.scan.expected < self.manifest.log_start
     }
 
-    /// Opens the log as an empty one at its log start. All records that are left were deleted already.
+    /// Opens the log as an empty one at its log start. On a disk without room for a manifest it stays closed: it has no record to serve.
     fn start_empty(self) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         self.report
@@ -294,9 +294,11 @@ impl Ending<'_> {
             .map_err(OpenError::io("noting a loss in", dir))?;
         let manifest = Manifest { segments: Vec::new(), compacted: None, ..self.manifest };
         manifest.store(disk, dir).map_err(OpenError::io("replacing the manifest in", dir))?;
-        let mut recovered = open(self.opening, manifest)?;
-        recovered.report.suspicion.is_unclean = true;
-        Ok(recovered)
+        tracing::warn!(
+            log = %dir.display(), start = %manifest.log_start, end = %self.scan.expected,
+            "the log ended before its start after a power loss: it continues empty at its start"
+        );
+        open(self.opening, manifest)
     }
 
     /// Leaves a corrupt log exactly as it is, so that the next open finds the same.

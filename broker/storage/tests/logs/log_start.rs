@@ -4,8 +4,8 @@ use std::io::IoSlice;
 use std::path::Path;
 
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use quire_storage::LogOptions;
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
+use quire_storage::{LogOptions, OpenError};
 
 use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options};
 
@@ -58,6 +58,9 @@ fn a_log_that_ends_before_its_start_opens_empty_and_suspect() {
     disk.remove(&path).expect("it is there");
     let file = disk.open(&path, OpenMode::CreateNew).expect("room");
     file.write_at(0, &[IoSlice::new(&manifest)]).expect("room");
+    disk.set_capacity(Some(0));
+    assert!(matches!(open(&disk, &options()), Err(OpenError::Io { .. })), "it is tried again later");
+    disk.set_capacity(None);
     for _ in 0..2 {
         disk.kill();
         let (log, report) = open(&disk, &options()).expect("it opens");

@@ -144,7 +144,10 @@ impl Running {
                 None => Default::default(),
             },
             LeaderMessage::Refused { slot, .. } | LeaderMessage::Diverging { slot, .. } => {
-                up.asked.remove(slot);
+                let seed =
+                    up.asked.remove(slot).filter(|_| matches!(message, LeaderMessage::Diverging { .. }));
+                let partition = self.held.keys().find(|id| Some(FrameSeed::new(**id)) == seed);
+                effects.extend(partition.copied().map(Effect::Diverges));
                 Default::default()
             }
             _ => Default::default(),

@@ -64,7 +64,6 @@ impl World {
             Effect::Disconnect(stream, end) => self.disconnect(stream, end),
             Effect::Send(stream, to, wire) => self.send(stream, to, wire),
             Effect::Run(partition, task) => {
-                self.note_task(id, partition, &task);
                 let longest = if !self.is_healing && self.dice.happens(10) { 600 } else { 15 };
                 let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(longest));
                 let (now, delay) = (self.schedule.now(), delay + self.hangs_for(id));
@@ -77,6 +76,7 @@ impl World {
                 let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(5));
                 self.schedule.after(delay, Happening::Scrubbed { process, step });
             }
+            Effect::Diverges(partition) => self.suspicions.diverged(id, partition),
             Effect::ReportsItself(partition) => self.note_report(id, partition),
             Effect::Call(purpose, request) => {
                 let number = self.next_call;
@@ -239,6 +239,7 @@ impl World {
             }
             self.invariants.forget_log(id, partition);
         }
+        self.note_task(id, partition, &task);
         let is_replaced = matches!(task, Task::Replace { .. });
         let done = task.run();
         self.tell(id, |running, effects| {

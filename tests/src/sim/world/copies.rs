@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_engine::controller::{RegisterBroker, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::super::broker::{Broker, Copy, Evidence};
+use super::super::broker::{Copy, Evidence};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Attempted;
@@ -79,12 +79,12 @@ impl World {
             return Ok(());
         }
         // The controller's list of suspects alone is no excuse: a defect could put an intact replica on it.
-        let causes =
-            |broker: &mut Broker| (broker.id, (broker.has_lost_data(), broker.may_have_reset.clone()));
-        let causes: BTreeMap<_, _> = self.brokers.values_mut().map(causes).collect();
-        let is_harmed = |id, partition| {
-            causes.get(&id).is_some_and(|(has_lost, reset)| *has_lost || reset.contains(&partition))
-        };
+        let harmed: Vec<_> = self
+            .brokers
+            .values_mut()
+            .filter_map(|broker| broker.has_lost_data().then_some(broker.id))
+            .collect();
+        let is_harmed = |id, partition| harmed.contains(&id) || self.suspicions.is_reset(id, partition);
         let image = self.metadata.0.image();
         let mut is_untraceable = false;
         for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {

@@ -1,5 +1,6 @@
 //! What goes wrong, and how it ends.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -298,10 +299,13 @@ impl World {
         }
     }
 
-    /// A broker whose leaderships no other takes stops all the same, as after `broker.drain_ms`.
+    /// A broker with a leadership that no other can take stops all the same, as after `broker.drain_ms`.
     pub(super) fn end_drains(&mut self) -> Result<(), Violation> {
-        let drains = |broker: &&Broker| broker.running.as_ref().is_some_and(|running| running.wants_drain);
-        let ids: Vec<BrokerId> = self.brokers.values().filter(drains).map(|broker| broker.id).collect();
+        let image = self.metadata.0.image();
+        let drains = |id: &BrokerId| self.running(*id).is_some_and(|running| running.wants_drain);
+        let partitions = image.topics().flat_map(|topic| &topic.partitions);
+        let stuck = partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_unfenced(*id)));
+        let ids: BTreeSet<BrokerId> = stuck.filter_map(|partition| partition.leader).filter(drains).collect();
         ids.into_iter().try_for_each(|id| self.tell(id, Running::close))
     }
 }

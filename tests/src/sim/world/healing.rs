@@ -70,6 +70,9 @@ impl World {
             if epoch.is_none() || running.registration != epoch {
                 return Some(format!("broker {id} lives in {:?}, known is {epoch:?}", running.registration));
             }
+            if running.wants_drain {
+                return Some(format!("broker {id} has not stopped"));
+            }
             if running.applied != self.metadata.1 {
                 return Some(format!("broker {id} has {} of {} entries", running.applied, self.metadata.1));
             }

@@ -1,7 +1,9 @@
 //! Checks that no intact replica is made suspect.
 //!
-//! A partition may end a run offline when all its complete replicas are suspect. Without this check, a defect that distrusts
+//! A partition may end a run offline when all its complete replicas are suspect. Without this check, a defect that reports
 //! intact replicas would excuse itself.
+
+use std::collections::BTreeSet;
 
 use quire_broker::simulation::Task;
 use quire_engine::controller::Image;
@@ -10,6 +12,31 @@ use quire_storage::JobKind;
 
 use super::super::invariants::Violation;
 use super::World;
+
+type Replicas = BTreeSet<(BrokerId, TopicPartition)>;
+
+/// Causes for a replica to be suspect other than harm to its disk.
+#[derive(Debug, Default)]
+pub(super) struct Suspicions {
+    /// Its log was reset, and the note of that is still in it.
+    reset: Replicas,
+    /// It was a suspect while it could not be elected. The note in its log outlasts its catching up for a moment.
+    listed: Replicas,
+    /// A leader answered that their logs differ.
+    diverged: Replicas,
+    /// It reported itself with a cause. The report may arrive at any time later.
+    reported: Replicas,
+}
+
+impl Suspicions {
+    pub(super) fn diverged(&mut self, id: BrokerId, partition: TopicPartition) {
+        self.diverged.insert((id, partition));
+    }
+
+    pub(super) fn is_reset(&self, id: BrokerId, partition: TopicPartition) -> bool {
+        self.reset.contains(&(id, partition))
+    }
+}
 
 impl World {
     /// Each replica that could be elected before a change of the metadata, and is suspect after it, has a cause for that.
@@ -20,7 +47,7 @@ impl World {
             let was_complete = |id: &BrokerId| before.in_sync.contains(id) || before.eligible.contains(id);
             for broker in after.suspects.clone() {
                 if !was_complete(&broker) {
-                    self.brokers.get_mut(&broker).expect("it has a replica").was_suspect.insert(partition);
+                    self.suspicions.listed.insert((broker, partition));
                 } else if !self.may_be_suspect(broker, partition) {
                     return Err(Violation::SuspectWithoutCause { broker, partition });
                 }
@@ -29,29 +56,36 @@ impl World {
         Ok(())
     }
 
-    /// Notes a task that may make a replica suspect.
+    /// Notes a task that writes or removes the note of a reset.
     pub(super) fn note_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
-        if matches!(task, Task::Job(job) if job.kind() == JobKind::Cut) {
-            self.brokers.get_mut(&id).expect("it runs").may_have_reset.insert(partition);
+        let Task::Job(job) = task else { return };
+        let is_trusted = || self.running(id).is_some_and(|running| !running.is_suspect(partition));
+        if job.is_reset() {
+            self.suspicions.reset.insert((id, partition));
+        } else if job.kind() == JobKind::Judge && is_trusted() {
+            self.suspicions.reset.remove(&(id, partition));
         }
     }
 
     /// Notes that a replica reports itself. A follower that shares no record with its leader does so before it resets its log.
     pub(super) fn note_report(&mut self, id: BrokerId, partition: TopicPartition) {
-        if let Some(handle) = self.handle(id, partition)
-            && handle.reader().high_watermark() == handle.reader().log_start()
-        {
-            self.brokers.get_mut(&id).expect("it runs").may_have_reset.insert(partition);
+        let shares_nothing = self.suspicions.diverged.contains(&(id, partition))
+            && self
+                .handle(id, partition)
+                .is_some_and(|handle| handle.reader().high_watermark() == handle.reader().log_start());
+        if shares_nothing || self.suspicions.is_reset(id, partition) {
+            self.suspicions.reported.insert((id, partition));
         }
     }
 
     fn may_be_suspect(&mut self, id: BrokerId, partition: TopicPartition) -> bool {
-        let is_synced = self.invariants.is_synced(partition);
+        let (is_synced, replica) = (self.invariants.is_synced(partition), (id, partition));
+        let Suspicions { reset, listed, reported, .. } = &self.suspicions;
         let broker = self.brokers.get_mut(&id).expect("it has a replica");
-        // The note in a suspect log outlasts its catching up for a moment. Other checks see to it that a cut loses nothing.
         broker.has_lost_data()
             || self.options.damaged == Some(id)
-            || broker.has_crashed && (!is_synced || broker.was_suspect.contains(&partition))
-            || broker.may_have_reset.contains(&partition)
+            || broker.has_crashed && (!is_synced || listed.contains(&replica))
+            || reset.contains(&replica)
+            || reported.contains(&replica)
     }
 }
