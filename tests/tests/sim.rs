@@ -143,6 +143,8 @@ fn seeds_that_failed_once_are_clean() {
         0x3610_0333,
         // The only witness of a leader that was put back had been reset before, and was suspect. No promise covers that.
         0x3610_14c4,
+        // A broker started with metadata older than its log. The checks counted its high watermark for the earlier leadership.
+        0x3710_16cb,
     ];
     for seed in seeds {
         run(seed);

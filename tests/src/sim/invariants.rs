@@ -576,6 +576,8 @@ impl Truth {
         }
         log.compared_to = to;
         self.exposed = self.exposed.max(to.0);
+        // After a restart the metadata may be older than the log.
+        let leader_epoch = log.frames.last().map_or(leader_epoch, |last| last.leader_epoch.max(leader_epoch));
         let shown = self.exposed_by_epoch.entry(leader_epoch).or_default();
         *shown = to.0.max(*shown);
         Ok(())
