@@ -21,6 +21,9 @@ const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
 /// Records acknowledged at least, over all.
 const ACKNOWLEDGED_MIN: u64 = 5_000;
+/// Records acknowledged at most while a relieved leader recovers: 35 MiB, which fit on the small disk. It may take 10 s to look
+/// for space again, and a fast machine would produce more than that disk holds meanwhile.
+const RECOVERY_RECORDS_MAX: u64 = 100_000;
 /// How long something that has to happen may take.
 const TIME_MAX: Duration = Duration::from_secs(60);
 /// The broker that leads first.
@@ -116,12 +119,21 @@ impl Setting {
     /// Waits until all is well again, and reads everything.
     async fn end(mut self) -> Result<()> {
         let client = self.client.clone();
-        until("it is not in sync again", async || {
+        let (load, mut acknowledged) = (Arc::clone(&self.load), self.acknowledged.clone());
+        let enough = *acknowledged.borrow() + RECOVERY_RECORDS_MAX;
+        tokio::spawn(async move {
+            if acknowledged.wait_for(|count| *count >= enough).await.is_ok() {
+                load.stop.store(true, Ordering::Relaxed);
+            }
+        });
+        let recovered = until("it is not in sync again", async || {
             let report = client.admin().cluster_report().await?;
             let is_whole = partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
             Ok((why_unwritable(&report).is_none() && is_whole).then_some(()))
         })
-        .await?;
+        .await;
+        let log = self.cluster.node(LEADER).context("it is one of the three")?.log_tail();
+        recovered.with_context(|| format!("the log of broker {LEADER} ends with:\n{log}"))?;
         self.load.stop.store(true, Ordering::Relaxed);
         let mut all = 0;
         for (partition, producer) in (0..PARTITIONS).zip(self.producers) {
