@@ -99,8 +99,8 @@ pub trait DiskFile: Debug + Send + Sync {
     /// of them may have been written.
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
-    /// Reserves space up to `end` (bytes from the start) and makes it part of the file; it reads as zeros.
-    /// `StorageFull` if there is not enough.
+    /// Makes the file `end` bytes long if it is shorter, and reserves the new space; it reads as zeros. `StorageFull` if there is not
+    /// enough. A write there may still find none: not every file system keeps a reservation.
     fn allocate(&self, end: u64) -> io::Result<()>;
 
     /// Makes everything written so far durable, and the file's length. After an error nothing may be assumed and the

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{Access, Advice, AtFlags, FallocateFlags};
 use rustix::io::Errno;
@@ -25,6 +24,8 @@ const SLICES_MAX: usize = 1024;
 const ADVICE_STEP_BYTES: u64 = 128 * 1024;
 /// Zeros written at once where the file system can not allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
+/// A `tmpfs` with less room than this has its space reserved, as any disk (bytes).
+const MEMORY_PLENTY_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// The file system of this machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -56,7 +57,7 @@ impl Disk for OsDisk {
         let file = options.open(path)?;
         let extent = Extent::new(file.metadata()?.len());
         let extent = Arc::new(extent.hiding_residency(mode == OpenMode::Read && !is_writable(path)));
-        Ok(Arc::new(OsFile { file, extent, allocated_to: AtomicU64::new(0) }))
+        Ok(Arc::new(OsFile { file, extent }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -104,8 +105,6 @@ fn is_writable(path: &Path) -> bool {
 struct OsFile {
     file: File,
     extent: Arc<Extent>,
-    /// The file has no hole before this position.
-    allocated_to: AtomicU64,
 }
 
 impl DiskFile for OsFile {
@@ -134,11 +133,15 @@ impl DiskFile for OsFile {
         if end <= len {
             return Ok(());
         }
-        // The first call begins at 0, and fills the holes that a crash left. Later ones do not: writes wait while the kernel walks the range.
-        let from = self.allocated_to.load(Ordering::Relaxed).min(len);
-        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), from, end - from);
+        if has_plenty_of_memory(&self.file, end - len) {
+            self.file.set_len(end)?;
+            self.extent.reached(end);
+            return Ok(());
+        }
+        // Only what is new: writes wait while the kernel walks the range. A write into an earlier hole may find no space.
+        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), len, end - len);
         match rustix::io::retry_on_intr(allocate) {
-            Ok(()) => self.allocated_to.store(end, Ordering::Relaxed),
+            Ok(()) => {}
             Err(Errno::OPNOTSUPP) => write_zeros(&self.file, len..end)?,
             Err(errno) => return Err(no_space(errno)),
         }
@@ -167,6 +170,15 @@ impl DiskFile for OsFile {
     fn map(&self, len: u64) -> io::Result<Option<Mapping>> {
         Mapping::new(&self.file, len, Arc::clone(&self.extent))
     }
+}
+
+/// Whether the file is on a `tmpfs` with far more room than these bytes. To reserve space there is to take memory and clear it, which
+/// the write does for less and only when it is needed.
+fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|stat| {
+        let free_bytes = stat.f_bavail.saturating_mul(stat.f_bsize.unsigned_abs());
+        stat.f_type == libc::TMPFS_MAGIC && free_bytes > bytes + MEMORY_PLENTY_BYTES
+    })
 }
 
 /// Writes all of `slices`, however few bytes the kernel takes at a time; returns the position after the last byte.
@@ -211,7 +223,11 @@ fn no_space(errno: Errno) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
+
+    const MIB: u64 = 1024 * 1024;
 
     fn bytes_of(file: &dyn DiskFile) -> Vec<u8> {
         let mut bytes = vec![0; file.len().expect("a length") as usize];
@@ -246,6 +262,33 @@ mod tests {
         let error = file.write_at(2, &[IoSlice::new(b"x")]).expect_err("given out");
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
         file.write_at(3, &[IoSlice::new(b"x")]).expect("above what was given out");
+    }
+
+    /// A log grows its segment through a new descriptor each time, and every step walked the file from its beginning.
+    #[test]
+    fn only_what_is_behind_the_end_is_allocated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("f");
+        File::create(&path).and_then(|file| file.set_len(8 * MIB)).expect("a hole");
+        OsDisk.open(&path, OpenMode::ReadWrite).and_then(|file| file.allocate(9 * MIB)).expect("room");
+        let found = fs::metadata(&path).expect("there");
+        assert_eq!(found.len(), 9 * MIB);
+        assert!(found.blocks() * 512 < 2 * MIB, "the hole was filled");
+    }
+
+    #[test]
+    fn memory_is_reserved_only_when_it_is_short() {
+        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
+            return println!("skipped: memory_is_reserved_only_when_it_is_short (there is no /dev/shm)");
+        };
+        let path = dir.path().join("f");
+        let is_plenty = OsDisk.free_bytes(dir.path()).expect("told") > MEMORY_PLENTY_BYTES + MIB;
+        let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
+        file.allocate(MIB).expect("room");
+        let taken = fs::metadata(&path).expect("there").blocks() * 512;
+        assert_eq!((bytes_of(&*file), taken == 0), (vec![0; MIB as usize], is_plenty));
+        let all = OsDisk.total_bytes(dir.path()).expect("told");
+        assert!(!has_plenty_of_memory(&File::open(&path).expect("there"), all));
     }
 
     #[test]
