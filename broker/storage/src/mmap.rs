@@ -4,7 +4,7 @@
 //! - *A page behind the end of the file is SIGBUS.* A [`Mapping`] may be longer than its file, which grows under it;
 //!   [`Mapping::slice`] gives out only bytes below the length that the file is known to have reached ([`Extent`]), and
 //!   no file is ever cut short (`trait Disk` has no truncation). A page that the device can not read is SIGBUS too:
-//!   a slice is populated first, where that is an ordinary error.
+//!   a slice that is not in the page cache is populated first, where that is an ordinary error.
 //! - *A byte that changes while someone holds it as `&[u8]`* is undefined behaviour. Nothing stores through a map, and
 //!   the file behind it is written only above every byte given out: [`Extent::permits_write`], which `OsDisk` asks
 //!   before each write.
@@ -113,8 +113,8 @@ impl Mapping {
         self.len() == 0
     }
 
-    /// Whether every page of a range is in the page cache, so that [`Mapping::slice`] gives it without waiting for the
-    /// device. It may leave the moment after: a wait then, nothing worse. `false` where the kernel does not tell.
+    /// Whether every page of a range is in the page cache, so that it is read without waiting for the device. It may leave the
+    /// moment after, as a page that was populated may. `false` where the kernel does not tell.
     pub fn is_resident(&self, range: &Range<u64>) -> bool {
         if self.0.extent.hides_residency {
             return false;
@@ -129,6 +129,16 @@ impl Mapping {
     /// The caller asks only for bytes that were completely written before; they can not be written again. Blocks on the
     /// device if they have left the page cache.
     pub fn slice(&self, range: Range<u64>) -> Option<Bytes> {
+        self.give_out(range, Map::populate)
+    }
+
+    /// As [`Mapping::slice`], if every page of the range is in the page cache. The device has read those, so they are not populated:
+    /// that walks each page again, also if it is mapped.
+    pub fn resident_slice(&self, range: Range<u64>) -> Option<Bytes> {
+        self.is_resident(&range).then(|| self.give_out(range, |_, _| Ok(())))?
+    }
+
+    fn give_out(&self, range: Range<u64>, read: fn(&Map, &Range<usize>) -> io::Result<()>) -> Option<Bytes> {
         if range.is_empty() {
             return (range.start == range.end && range.end <= self.len()).then(Bytes::new);
         }
@@ -137,7 +147,7 @@ impl Mapping {
         }
         // Both fit: they are at most the map's length, which is a usize.
         let range = range.start as usize..range.end as usize;
-        self.0.populate(&range).ok()?;
+        read(&self.0, &range).ok()?;
         Some(Bytes::from_owner(Slice { map: Arc::clone(&self.0), range }))
     }
 }
@@ -161,7 +171,7 @@ impl Map {
     /// would be SIGBUS. (So it is on a kernel older than 5.14, which does not know how.)
     fn populate(&self, range: &Range<usize>) -> io::Result<()> {
         let start = range.start - range.start % rustix::param::page_size();
-        // SAFETY: `start` is below `raw.len()`, as `Mapping::slice` checked, so the pointer stays inside the map.
+        // SAFETY: `start` is below `raw.len()`, as `Mapping::give_out` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
         // SAFETY: the bytes lie inside a live map, and populating changes none of them.
         unsafe {
@@ -188,7 +198,7 @@ struct Slice {
 
 impl AsRef<[u8]> for Slice {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `Mapping::slice` is the only maker of a `Slice`. It held the range against the length of the map and
+        // SAFETY: `Mapping::give_out` is the only maker of a `Slice`. It held the range against the length of the map and
         // of the file, which never shrinks, so every byte can be read as long as the map lives, and `self.map` keeps it
         // alive. No byte below `Extent::given_out` is written any more, so nothing changes under the reference.
         unsafe { std::slice::from_raw_parts(self.map.raw.as_ptr().add(self.range.start), self.range.len()) }
@@ -267,6 +277,16 @@ mod tests {
         // As a device does that fails: the pages are promised, and are not there.
         extent.reached(1 << 20);
         assert_eq!(map.slice(0..1 << 20), None);
+        assert_eq!(map.resident_slice(0..1 << 20), None);
+    }
+
+    #[test]
+    fn a_resident_slice_is_given_out_as_any_other() {
+        let (_file, extent, map) = mapped(b"abcdef", 1 << 20);
+        assert_eq!(map.resident_slice(2..7), None, "the file ends before");
+        assert!(extent.permits_write(0));
+        assert_eq!(map.resident_slice(2..5).expect("it was just written"), "cde");
+        assert!(!extent.permits_write(4) && extent.permits_write(5));
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) struct Source<'a> {
     pub(super) residency: Residency,
     /// Bytes of whole frames in it when the read began.
     pub(super) end: u64,
-    /// Bytes from here on are taken to be in the page cache without asking.
+    /// Bytes from here on are taken to be in the page cache, whatever the kernel tells.
     pub(super) recent_from: u64,
     /// What serves them and whatever else is in memory, where files are mapped.
     pub(super) map: Option<Mapping>,
@@ -41,14 +41,16 @@ impl FrameBytes for Source<'_> {
     type Error = ReadError;
 
     fn bytes(&self, range: Range<u64>) -> Result<Bytes, ReadError> {
-        let is_recent = range.start >= self.recent_from;
-        let may_wait = is_recent || self.residency == Residency::Any;
-        let map = self.map.as_ref().filter(|map| may_wait || map.is_resident(&range));
-        if let Some(bytes) = map.and_then(|map| map.slice(range.clone())) {
+        let map = self.map.as_ref();
+        if let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
             return Ok(bytes);
         }
-        if !may_wait {
+        let is_recent = range.start >= self.recent_from;
+        if !is_recent && self.residency == Residency::Resident {
             return Err(ReadError::NotResident);
+        }
+        if let Some(bytes) = map.and_then(|map| map.slice(range.clone())) {
+            return Ok(bytes);
         }
         self.read(range).map_err(|error| self.io(error))
     }
