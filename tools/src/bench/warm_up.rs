@@ -4,17 +4,18 @@
 //!
 //! A process of the benchmark's own takes as much memory into use as the repetition may need, and lets go of it as free
 //! memory falls: what the brokers and the page cache take then was in use a moment before. It is a process of its own so
-//! that its work is nobody's processor time. It holds pages of a file that is in memory alone, punched out one chunk
-//! after another: the kernel has them back at once, which an allocator would not promise.
+//! that its work is nobody's processor time. It holds maps, and unmaps one after another: the kernel has them back at
+//! once, which an allocator would not promise. They are of huge pages where the kernel has them: to free small pages takes a tenth
+//! of a processor from the measurement, and leaves nothing for the page cache's large folios.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
+use memmap2::MmapMut;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
@@ -88,18 +89,17 @@ fn spawn(bytes: u64) -> io::Result<Child> {
 pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
     // The rest of the machine goes on.
     let bytes = args.bytes.min(machine::memory_available().map_or(u64::MAX, |available| available / 4 * 3));
-    let held = tokio::task::spawn_blocking(move || Held::take(bytes)).await;
+    let held = tokio::task::spawn_blocking(move || take(bytes)).await;
     let held = held.map_err(io::Error::other).flatten();
     let mut held = held.map_err(|error| Failure::failed(describe_io(&error)))?;
     let floor = memory_free().unwrap_or(0) + AHEAD_BYTES;
     output::print(READY)?;
     // Ends with the process.
     thread::spawn(move || {
-        while held.bytes > 0 {
+        while !held.is_empty() {
             match memory_free() {
                 Some(free) if free >= floor => thread::sleep(LOOK_EVERY),
-                _ if held.release().is_ok() => {}
-                _ => return,
+                _ => drop(held.pop()),
             }
         }
     });
@@ -107,35 +107,16 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Memory in use.
-#[derive(Debug)]
-struct Held {
-    memory: File,
-    /// All before this is held.
-    bytes: u64,
-}
-
-impl Held {
-    fn take(bytes: u64) -> io::Result<Held> {
-        let mut memory = File::from(memfd_create("quire-bench", MemfdFlags::CLOEXEC)?);
-        let chunk = vec![1; 1024 * 1024];
-        let mut held = 0;
-        while held < bytes {
-            let length = (bytes - held).min(chunk.len() as u64);
-            memory.write_all(&chunk[..length as usize])?;
-            held += length;
-        }
-        Ok(Held { memory, bytes })
-    }
-
-    /// Gives the last chunk back.
-    fn release(&mut self) -> io::Result<()> {
-        let start = self.bytes.saturating_sub(CHUNK_BYTES);
-        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&self.memory, punch, start, self.bytes - start)?;
-        self.bytes = start;
-        Ok(())
-    }
+/// Takes so many bytes of memory into use, in chunks.
+fn take(bytes: u64) -> io::Result<Vec<MmapMut>> {
+    let chunk = |start: u64| {
+        let mut map = MmapMut::map_anon((bytes - start).min(CHUNK_BYTES) as usize)?;
+        // A kernel without huge pages refuses, and gives small ones.
+        let _ = map.advise(memmap2::Advice::HugePage);
+        map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
+        Ok(map)
+    };
+    (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
 }
 
 fn memory_free() -> Option<u64> {
@@ -144,19 +125,15 @@ fn memory_free() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     #[test]
-    fn what_is_held_is_in_use_and_given_back_chunk_by_chunk() {
-        let mut held = Held::take(2 * CHUNK_BYTES + 4096).expect("there is memory");
-        let used = |held: &Held| held.memory.metadata().expect("it is open").blocks() * 512;
-        assert_eq!(used(&held), 2 * CHUNK_BYTES + 4096);
-        for left in [CHUNK_BYTES + 4096, 4096, 0] {
-            held.release().expect("it can be given back");
-            assert_eq!((held.bytes, used(&held)), (left, left));
-        }
+    fn what_is_held_is_in_use_and_in_chunks() {
+        let held = take(2 * CHUNK_BYTES + 4096).expect("there is memory");
+        let lengths: Vec<_> = held.iter().map(|map| map.len() as u64).collect();
+        assert_eq!(lengths, [CHUNK_BYTES, CHUNK_BYTES, 4096]);
+        let mut pages = held.iter().flat_map(|map| map.chunks(rustix::param::page_size()));
+        assert!(pages.all(|page| page[0] != 0), "a page that was not written takes no memory");
     }
 
     #[test]
