@@ -207,6 +207,12 @@ pub const CERTIFICATE_NAMES_MAX: usize = 64;
 pub const SHARD_QUEUE_EVENTS: usize = 4096;
 /// Events one shard applies before it flushes.
 pub const SHARD_ROUND_EVENTS: usize = 1024;
+/// A shard that takes so many requests at once is busy.
+pub const BUSY_ROUND_REQUESTS_MIN: usize = 4;
+/// It is no longer after so many smaller rounds in a row.
+pub const BUSY_ROUNDS: u8 = 4;
+/// How long a network thread polls for a busy shard's next request before it sleeps.
+pub const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 /// Requests waiting for the metadata log.
 pub const METADATA_QUEUE_REQUESTS: usize = 256;
 /// Largest snapshot of the cluster's metadata that is read (bytes): a partition takes some 50.
@@ -301,8 +307,10 @@ pub const OPENERS: usize = 16;
 pub const LONE_SYNC_BYTES_MAX: u64 = 128 * 1024;
 /// One that took longer than this shows a slow disk.
 pub const LONE_SYNC_TIME_MAX: Duration = Duration::from_millis(2);
-/// How long flushers do all syncs then.
-pub const LONE_SYNC_PAUSE: Duration = Duration::from_secs(1);
+/// Flushers then do all syncs for so many times as long as it took.
+pub const LONE_SYNC_PAUSE_FACTOR: u32 = 10;
+/// The longest such pause.
+pub const LONE_SYNC_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A sync that takes longer is logged.
 pub const SLOW_SYNC_TIME: Duration = Duration::from_secs(1);
 

@@ -5,7 +5,8 @@
 //! share a write and a sync without any timer, and nothing a shard owns needs a lock.
 //!
 //! - From outside: `partitions` finds a partition's `handle`, which sends a `request` and gets a `reply`.
-//! - The loop: `event` lists what can happen, `router` delivers events, `run` picks the next ones, [`Shard`] applies them.
+//! - The loop: `event` lists what can happen, `router` delivers events, `doorbell` wakes the thread, `run` picks the next ones,
+//!   [`Shard`] applies them.
 //! - One `partition`: `core` is its log, `leading` and `following` are its roles, `waiters` its unanswered batches.
 //! - Other brokers: `replication` is what goes to them and comes from them, `link` where it is left for them.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` is whether the broker can write.
@@ -15,6 +16,7 @@ mod assign;
 mod assignment;
 mod compacting;
 mod core;
+mod doorbell;
 mod event;
 mod flush;
 mod following;

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::assign::Assigner;
 use super::core::Limits;
+use super::doorbell::doorbell;
 use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
@@ -161,7 +162,8 @@ fn start_shard(
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
-    let inbox = Inbox { requests: requests_in, direct: direct_in };
+    let (doorbell, rings) = doorbell();
+    let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let (now, metrics) = (options.clock.now(), options.metrics.clone());
     let limits = Limits {
@@ -180,5 +182,7 @@ fn start_shard(
         run::run(shard, inbox, &exits, &*clock);
     })?;
     let direct = Direct { events: direct, shard: thread.thread().clone() };
+    let parked = thread.thread().clone();
+    threads::spawn_task("doorbell", rings.answer(move || parked.unpark()));
     Ok(ShardThread { way_in: WayIn { requests, direct }, thread })
 }

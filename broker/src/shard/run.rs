@@ -1,8 +1,7 @@
 //! The shard's thread: picks the next events, and sleeps when there are none. What they mean is the shard's business.
 
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Poll};
+use std::thread;
 
 use crossbeam_channel::Receiver;
 use quire_engine::time::Time;
@@ -10,6 +9,7 @@ use quire_protocol::{TopicPartition, limits};
 use tokio::sync::mpsc;
 
 use super::Shard;
+use super::doorbell::Doorbell;
 use super::event::{Event, Outgoing};
 use super::flush::FlusherQueue;
 use super::health::DiskHealth;
@@ -21,20 +21,26 @@ use crate::clock::{Clock, Now};
 /// The two ways in. Handlers wait for room in `requests`; `direct` is what must never wait.
 pub(super) struct Inbox {
     pub(super) requests: mpsc::Receiver<Request>,
+    /// Rung by a request that comes while none waits.
+    pub(super) doorbell: Doorbell,
     pub(super) direct: Receiver<Event>,
 }
 
 impl Inbox {
-    /// Moves every event that is ready into `events`, requests up to a round's worth.
-    fn gather(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
+    /// Moves every event that is ready into `events`, requests up to a round's worth. Returns how many requests they are.
+    fn gather(&mut self, events: &mut Vec<Event>) -> usize {
+        let mut context = Context::from_waker(&self.doorbell.waker);
+        let before = events.len();
         while events.len() < limits::SHARD_ROUND_EVENTS {
-            match self.requests.poll_recv(context) {
+            match self.requests.poll_recv(&mut context) {
                 Poll::Ready(Some(request)) => events.push(request.into()),
                 // Whoever sends next wakes this thread. All senders gone: only direct events can come.
                 Poll::Pending | Poll::Ready(None) => break,
             }
         }
+        let requests = events.len() - before;
         events.extend(self.direct.try_iter());
+        requests
     }
 
     fn is_empty(&self) -> bool {
@@ -66,8 +72,6 @@ impl Exits<'_> {
 
 /// Runs a shard on this thread until it has closed all it owned.
 pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: &dyn Clock) {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut context = Context::from_waker(&waker);
     let (mut events, mut tasks) = (Vec::new(), Vec::new());
     let mut lone = LoneSyncs::default();
     let mut trouble = None;
@@ -78,7 +82,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
         }
     };
     while !shard.is_closed() {
-        inbox.gather(&mut context, &mut events);
+        let mut requests = inbox.gather(&mut events);
         let mut now = clock.now();
         if events.is_empty() {
             match shard.deadline() {
@@ -86,7 +90,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
                 Some(deadline) => thread::park_timeout(deadline.since(now.time)),
                 None => thread::park(),
             }
-            inbox.gather(&mut context, &mut events);
+            requests = inbox.gather(&mut events);
             now = clock.now();
         }
         for event in events.drain(..) {
@@ -103,6 +107,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
         submit(&shard, &mut tasks, &mut lone);
         shard.answer(&mut tasks);
         submit(&shard, &mut tasks, &mut lone);
+        inbox.doorbell.round_ended(requests, lone.under_way);
         if let Some(step) = shard.take_scrub(now) {
             exits.flushers.scrub(step, exits.back);
         }
@@ -117,8 +122,8 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
 
 /// Which syncs the shard's thread does itself: a small one with nothing else under way and nothing waiting. That saves two
 /// changes of threads, worth a sixth of the throughput of many producers with one record in flight each; whoever comes
-/// meanwhile waits for its own sync anyway. A disk that is slow gets its syncs from flushers, so that it holds up no
-/// other partition twice.
+/// meanwhile waits for its own sync anyway. After a slow one, flushers do the syncs for many times as long, so that a slow
+/// disk seldom holds up other partitions, and one outlier of a fast disk costs little.
 #[derive(Debug, Default)]
 pub(super) struct LoneSyncs {
     /// Tasks whose result has not come back.
@@ -148,8 +153,10 @@ impl LoneSyncs {
 
     /// One was done between these times.
     pub(super) fn done(&mut self, began: Time, ended: Time) {
-        if ended.since(began) > limits::LONE_SYNC_TIME_MAX {
-            self.not_before = ended + limits::LONE_SYNC_PAUSE;
+        let took = ended.since(began);
+        if took > limits::LONE_SYNC_TIME_MAX {
+            self.not_before =
+                ended + (took * limits::LONE_SYNC_PAUSE_FACTOR).min(limits::LONE_SYNC_PAUSE_MAX);
         }
     }
 }
@@ -159,17 +166,5 @@ fn refuse_rest(mut shard: Shard, mut inbox: Inbox, now: Now) {
     inbox.requests.close();
     while let Ok(request) = inbox.requests.try_recv() {
         shard.apply(now, request.into(), &mut Vec::new());
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.unpark();
     }
 }

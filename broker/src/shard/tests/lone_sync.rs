@@ -55,15 +55,15 @@ fn syncs_that_can_share_the_device_or_take_long_go_to_flushers() {
 }
 
 #[test]
-fn a_slow_disk_holds_up_the_shard_once() {
-    let mut lone = LoneSyncs::default();
-    let began = Time::default();
-    let ended = began + limits::LONE_SYNC_TIME_MAX + Duration::from_millis(1);
-    lone.done(began, ended);
-    assert!(lone.take(ended, &mut vec![sync_of(10)]).is_none());
-    let later = ended + limits::LONE_SYNC_PAUSE;
-    assert!(lone.take(later, &mut vec![sync_of(10)]).is_some());
-    lone.under_way -= 1;
+fn the_slower_a_sync_was_the_longer_flushers_do_them() {
+    for (took_ms, pause_ms) in [(3, 30), (50, 500), (30_000, 1_000)] {
+        let mut lone = LoneSyncs::default();
+        let after = |ms| Time::default() + Duration::from_millis(ms);
+        lone.done(after(0), after(took_ms));
+        assert!(lone.take(after(took_ms + pause_ms - 1), &mut vec![sync_of(10)]).is_none(), "{took_ms}");
+        assert!(lone.take(after(took_ms + pause_ms), &mut vec![sync_of(10)]).is_some(), "{took_ms}");
+    }
+    let (mut lone, later) = (LoneSyncs::default(), Time::default());
     lone.done(later, later + limits::LONE_SYNC_TIME_MAX);
     assert!(lone.take(later, &mut vec![sync_of(10)]).is_some(), "as fast as it must be");
 }
