@@ -408,15 +408,18 @@ impl Place {
         end: u64,
         is_zeroed: bool,
     ) -> Result<u64, Failure> {
-        let end = match file.allocate(end) {
-            Err(error) if is_full(&error) && from < needed && needed < end => {
-                file.allocate(needed).map(|()| needed)
+        let make = |end| {
+            file.allocate(end).map_err(Failure::of("allocating space"))?;
+            if is_zeroed {
+                write_zeros(file, from, end).map_err(Failure::of("filling space with zeros"))?;
             }
-            allocated => allocated.map(|()| end),
+            Ok::<_, Failure>(end)
         };
-        let end = end.map_err(Failure::of("allocating space"))?;
+        let end = match make(end) {
+            Err(failure) if is_full(&failure.error) && from < needed && needed < end => make(needed),
+            made => made,
+        }?;
         if is_zeroed {
-            write_zeros(file, from, end).map_err(Failure::of("filling space with zeros"))?;
             file.sync_data().map_err(Failure::of_sync("syncing space filled with zeros"))?;
         }
         Ok(end)

@@ -175,10 +175,11 @@ impl DiskFile for OsFile {
 /// Whether the file is on a `tmpfs` with far more room than these bytes. To reserve space there is to take memory and clear it, which
 /// the write does for less and only when it is needed.
 fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
-    rustix::fs::fstatfs(file).is_ok_and(|stat| {
-        let free_bytes = stat.f_bavail.saturating_mul(stat.f_bsize.unsigned_abs());
-        stat.f_type == libc::TMPFS_MAGIC && free_bytes > bytes + MEMORY_PLENTY_BYTES
-    })
+    let is_tmpfs =
+        rustix::fs::fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) == libc::TMPFS_MAGIC.into());
+    let free_bytes =
+        || rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+    is_tmpfs && free_bytes() > bytes + MEMORY_PLENTY_BYTES
 }
 
 /// Writes all of `slices`, however few bytes the kernel takes at a time; returns the position after the last byte.
@@ -274,6 +275,8 @@ mod tests {
         let found = fs::metadata(&path).expect("there");
         assert_eq!(found.len(), 9 * MIB);
         assert!(found.blocks() * 512 < 2 * MIB, "the hole was filled");
+        let is_reserved = !has_plenty_of_memory(&File::open(&path).expect("there"), MIB);
+        assert_eq!(found.blocks() * 512 >= MIB, is_reserved);
     }
 
     #[test]
@@ -282,12 +285,12 @@ mod tests {
             return println!("skipped: memory_is_reserved_only_when_it_is_short (there is no /dev/shm)");
         };
         let path = dir.path().join("f");
-        let is_plenty = OsDisk.free_bytes(dir.path()).expect("told") > MEMORY_PLENTY_BYTES + MIB;
+        let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > MEMORY_PLENTY_BYTES + MIB;
         let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
         file.allocate(MIB).expect("room");
         let taken = fs::metadata(&path).expect("there").blocks() * 512;
         assert_eq!((bytes_of(&*file), taken == 0), (vec![0; MIB as usize], is_plenty));
-        let all = OsDisk.total_bytes(dir.path()).expect("told");
+        let all = OsDisk.total_bytes(dir.path()).expect("statvfs");
         assert!(!has_plenty_of_memory(&File::open(&path).expect("there"), all));
     }
 

@@ -596,7 +596,9 @@ impl Log {
             UpkeepDone::Opened { file, writable } => {
                 let active = self.active.as_mut().expect("the job opened it");
                 active.segment.set_file(&file);
-                active.writable = writable;
+                // The file's length says nothing of space that a write did not find.
+                active.writable =
+                    if self.upkeep.is_space_doubtful { active.segment.position() } else { writable };
                 active.file = Some(file);
                 self.upkeep.space = None;
                 completed.space = true;

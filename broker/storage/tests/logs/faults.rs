@@ -133,28 +133,6 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers_by_itself() {
     harness.restart(|disk| disk.crash(&CrashOptions::default()));
 }
 
-/// Some file systems allocate without reserving. A log there was taken to have room as soon as a write had been refused, and
-/// its broker to lead again.
-#[test]
-fn a_log_whose_allocated_space_was_refused_has_room_only_once_that_could_be_filled() {
-    let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..options() });
-    harness.append(vec![new_batch(1, 500, 1, Timestamp(5))]).expect("room");
-    harness.commit();
-    harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
-    let refused = harness.try_append(vec![new_batch(1, 500, 2, Timestamp(5))]).expect_err("no space");
-    assert_eq!(refused.kind, AppendErrorKind::DiskFull);
-    harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
-    harness.log.look_for_room();
-    let _ = harness.log.run_jobs(NO_SYNC);
-    assert!(!harness.log.has_room() && harness.log.is_refused_room(), "it still takes nothing");
-    harness.log.look_for_room();
-    let _ = harness.log.run_jobs(NO_SYNC);
-    assert!(harness.log.has_room());
-    harness.append(vec![new_batch(1, 500, 3, Timestamp(5))]).expect("room again");
-    harness.commit();
-    harness.restart(|disk| disk.crash(&CrashOptions::default()));
-}
-
 #[test]
 fn a_write_that_found_no_room_is_written_over() {
     let mut harness = filled(3);

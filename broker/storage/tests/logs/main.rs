@@ -13,4 +13,5 @@ mod merging;
 mod os_disk;
 mod replica;
 mod retention;
+mod unreserved;
 mod upkeep;

@@ -1,0 +1,54 @@
+//! File systems that allocate without reserving: those that copy what they change, and a `tmpfs` that had plenty of room.
+
+use quire_protocol::ids::Timestamp;
+use quire_storage::disk::{CrashOptions, Fault, SimDisk};
+use quire_storage::{AppendErrorKind, LogOptions};
+
+use crate::harness::{Harness, NO_SYNC, new_batch, options};
+
+/// A log whose last append found no space where some was allocated.
+fn refused() -> Harness {
+    let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..options() });
+    harness.append(vec![new_batch(1, 500, 1, Timestamp(5))]).expect("room");
+    harness.commit();
+    harness.log.look_for_room();
+    let _ = harness.log.run_jobs(NO_SYNC);
+    assert!(harness.log.has_room());
+    harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
+    let refused = harness.try_append(vec![new_batch(1, 500, 2, Timestamp(5))]).expect_err("no space");
+    assert_eq!(refused.kind, AppendErrorKind::DiskFull);
+    harness
+}
+
+fn finds_room(harness: &mut Harness) -> bool {
+    harness.log.look_for_room();
+    let _ = harness.log.run_jobs(NO_SYNC);
+    harness.log.has_room()
+}
+
+/// It had room as soon as a write had been refused, or its file was opened again; and its broker led again.
+#[test]
+fn a_log_whose_allocated_space_was_refused_has_room_only_once_that_could_be_filled() {
+    for rests in [false, true] {
+        let mut harness = refused();
+        if rests {
+            harness.log.rest();
+            assert!(!finds_room(&mut harness), "to open the file makes no room");
+        }
+        harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
+        assert!(!finds_room(&mut harness) && harness.log.is_refused_room(), "it still takes nothing");
+        assert!(finds_room(&mut harness));
+        harness.append(vec![new_batch(1, 500, 3, Timestamp(5))]).expect("room again");
+        harness.commit();
+        harness.restart(|disk| disk.crash(&CrashOptions::default()));
+    }
+}
+
+#[test]
+fn an_append_fits_although_a_whole_step_cannot_be_filled() {
+    let mut harness = refused();
+    harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
+    harness.append(vec![new_batch(1, 500, 3, Timestamp(5))]).expect("there is room for so little");
+    harness.commit();
+    harness.restart(|disk| disk.crash(&CrashOptions::default()));
+}
