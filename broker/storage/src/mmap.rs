@@ -2,7 +2,7 @@
 //!
 //! Two things can go wrong with a map, and this file is where both are ruled out:
 //! - *A page behind the end of the file is SIGBUS.* A [`Mapping`] may be longer than its file, which grows under it;
-//!   [`Mapping::slice`] gives out only bytes below the length that the file is known to have reached ([`Extent`]), and
+//!   it gives out only bytes below the length that the file is known to have reached ([`Extent`]), and
 //!   no file is ever cut short (`trait Disk` has no truncation). A page that the device can not read is SIGBUS too:
 //!   a slice that is not in the page cache is populated first, where that is an ordinary error.
 //! - *A byte that changes while someone holds it as `&[u8]`* is undefined behaviour. Nothing stores through a map, and
@@ -132,10 +132,11 @@ impl Mapping {
         self.give_out(range, Map::populate)
     }
 
-    /// As [`Mapping::slice`], if every page of the range is in the page cache. The device has read those, so they are not populated:
-    /// that walks each page again, also if it is mapped.
+    /// As [`Mapping::slice`], but `None` unless every page of the range is in the page cache. The device has read such pages, so only
+    /// the last is populated: that fails if somebody cut the file, and to populate all would walk each page again.
     pub fn resident_slice(&self, range: Range<u64>) -> Option<Bytes> {
-        self.is_resident(&range).then(|| self.give_out(range, |_, _| Ok(())))?
+        let populate_last = |map: &Map, range: &Range<usize>| map.populate(&(range.end - 1..range.end));
+        self.is_resident(&range).then(|| self.give_out(range, populate_last))?
     }
 
     fn give_out(&self, range: Range<u64>, read: fn(&Map, &Range<usize>) -> io::Result<()>) -> Option<Bytes> {

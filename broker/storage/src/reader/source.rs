@@ -31,7 +31,7 @@ pub(super) struct Source<'a> {
     pub(super) residency: Residency,
     /// Bytes of whole frames in it when the read began.
     pub(super) end: u64,
-    /// Bytes from here on are taken to be in the page cache, whatever the kernel tells.
+    /// Bytes from here on were written recently. They are read at once, also if the kernel does not report them in the page cache.
     pub(super) recent_from: u64,
     /// What serves them and whatever else is in memory, where files are mapped.
     pub(super) map: Option<Mapping>,
