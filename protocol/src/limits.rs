@@ -209,7 +209,7 @@ pub const SHARD_QUEUE_EVENTS: usize = 4096;
 pub const SHARD_ROUND_EVENTS: usize = 1024;
 /// A shard that takes so many requests at once is busy.
 pub const BUSY_ROUND_REQUESTS_MIN: usize = 4;
-/// It is no longer after so many smaller rounds in a row.
+/// A shard is no longer busy after so many smaller rounds in a row.
 pub const BUSY_ROUNDS: u8 = 4;
 /// How long a network thread polls for a busy shard's next request before it sleeps.
 pub const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
@@ -309,7 +309,7 @@ pub const LONE_SYNC_BYTES_MAX: u64 = 128 * 1024;
 pub const LONE_SYNC_TIME_MAX: Duration = Duration::from_millis(2);
 /// Flushers then do all syncs for so many times as long as it took.
 pub const LONE_SYNC_PAUSE_FACTOR: u32 = 10;
-/// The longest such pause.
+/// The longest such pause, and the one after two slow syncs in a row.
 pub const LONE_SYNC_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A sync that takes longer is logged.
 pub const SLOW_SYNC_TIME: Duration = Duration::from_secs(1);

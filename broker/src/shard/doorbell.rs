@@ -1,7 +1,7 @@
 //! Wakes a shard once for all the requests that a network thread has at hand, and not once for each.
 //!
 //! To wake a thread costs more than to append a small batch, and the woken thread often takes the processor of the one that woke
-//! it. So a request only rings. The shard is woken when the runtime has run the tasks that were ready, or after a few dozen of them
+//! it. So a request only rings. The shard is woken when the thread that rang has run the tasks that were ready, or after a few dozen of them
 //! if more keep coming.
 //!
 //! While a shard takes several requests at a time, the next ones are only microseconds away. The network thread then polls for them
@@ -32,11 +32,20 @@ pub(super) struct Doorbell {
     busy_rounds: Arc<AtomicU8>,
 }
 
+/// What a round of the shard was like.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Round {
+    /// How many requests it took.
+    pub(super) requests: usize,
+    /// How many tasks it left under way.
+    pub(super) tasks: usize,
+}
+
 impl Doorbell {
-    /// A round of the shard took so many requests, and left so many tasks under way.
-    pub(super) fn round_ended(&self, requests: usize, tasks: usize) {
-        let left = match requests {
-            _ if tasks > 1 => 0,
+    /// A round of the shard has ended.
+    pub(super) fn round_ended(&self, round: Round) {
+        let left = match round.requests {
+            _ if round.tasks > 1 => 0,
             0 => return,
             limits::BUSY_ROUND_REQUESTS_MIN.. => limits::BUSY_ROUNDS,
             _ => self.busy_rounds.load(Ordering::Relaxed).saturating_sub(1),
@@ -92,7 +101,9 @@ mod tests {
         let requests = Arc::new(AtomicUsize::new(0));
         let (woke, mut woken) = mpsc::unbounded_channel();
         let seen = Arc::clone(&requests);
-        tokio::spawn(rings.answer(move || woke.send(seen.load(Ordering::Relaxed)).expect("it is heard")));
+        tokio::spawn(
+            rings.answer(move || woke.send(seen.load(Ordering::Relaxed)).expect("the test listens")),
+        );
         let mut all = Vec::new();
         for round in 1..=2 {
             for _ in 0..tasks {
@@ -105,18 +116,22 @@ mod tests {
             while all.last() != Some(&(round * tasks)) {
                 all.push(woken.recv().await.expect("it answers as long as there is a waker"));
             }
-            bell.round_ended(tasks, 1);
+            bell.round_ended(Round { requests: tasks, tasks: 1 });
         }
         drop(bell);
         assert_eq!(woken.recv().await, None, "it stops polling, and ends with the waker");
         all
     }
 
-    /// With several threads tokio runs a task that was just woken before those that were ready.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn requests_that_come_together_wake_once() {
-        assert_eq!(tokio::spawn(wake_ups(1)).await.expect("no panic"), [1, 2]);
-        assert_eq!(tokio::spawn(wake_ups(8)).await.expect("no panic"), [8, 16]);
+    #[test]
+    fn requests_that_come_together_wake_once() {
+        // This kind of runtime runs a task that was just woken before those that were ready. It must not look for events meanwhile.
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(1).event_interval(u32::MAX).build().expect("a runtime");
+        for tasks in [1, 8, 100] {
+            let woken = runtime.block_on(runtime.spawn(wake_ups(tasks))).expect("no panic");
+            assert_eq!(woken, [tasks, 2 * tasks]);
+        }
     }
 
     #[test]
@@ -124,7 +139,7 @@ mod tests {
         let (bell, rings) = doorbell();
         let busy = limits::BUSY_ROUND_REQUESTS_MIN;
         let polls_after = |requests| {
-            bell.round_ended(requests, 1);
+            bell.round_ended(Round { requests, tasks: 1 });
             rings.must_poll()
         };
         assert!(!polls_after(0) && !polls_after(busy - 1));
@@ -135,7 +150,7 @@ mod tests {
         let small_rounds = (1..100).find(|_| !polls_after(busy - 1));
         assert_eq!(small_rounds, Some(limits::BUSY_ROUNDS));
         assert!(polls_after(busy));
-        bell.round_ended(busy, 2);
+        bell.round_ended(Round { requests: busy, tasks: 2 });
         assert!(!rings.must_poll(), "flushers need the processors");
         assert!(polls_after(busy));
         bell.waker.wake_by_ref();

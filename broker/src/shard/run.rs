@@ -9,7 +9,7 @@ use quire_protocol::{TopicPartition, limits};
 use tokio::sync::mpsc;
 
 use super::Shard;
-use super::doorbell::Doorbell;
+use super::doorbell::{Doorbell, Round};
 use super::event::{Event, Outgoing};
 use super::flush::FlusherQueue;
 use super::health::DiskHealth;
@@ -34,7 +34,7 @@ impl Inbox {
         while events.len() < limits::SHARD_ROUND_EVENTS {
             match self.requests.poll_recv(&mut context) {
                 Poll::Ready(Some(request)) => events.push(request.into()),
-                // Whoever sends next wakes this thread. All senders gone: only direct events can come.
+                // Whoever sends next rings. All senders gone: only direct events can come.
                 Poll::Pending | Poll::Ready(None) => break,
             }
         }
@@ -107,7 +107,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
         submit(&shard, &mut tasks, &mut lone);
         shard.answer(&mut tasks);
         submit(&shard, &mut tasks, &mut lone);
-        inbox.doorbell.round_ended(requests, lone.under_way);
+        inbox.doorbell.round_ended(Round { requests, tasks: lone.under_way });
         if let Some(step) = shard.take_scrub(now) {
             exits.flushers.scrub(step, exits.back);
         }
@@ -122,14 +122,16 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
 
 /// Which syncs the shard's thread does itself: a small one with nothing else under way and nothing waiting. That saves two
 /// changes of threads, worth a sixth of the throughput of many producers with one record in flight each; whoever comes
-/// meanwhile waits for its own sync anyway. After a slow one, flushers do the syncs for many times as long, so that a slow
-/// disk seldom holds up other partitions, and one outlier of a fast disk costs little.
+/// meanwhile waits for its own sync anyway. After a slow one, flushers do the syncs for a while: a short one after a
+/// single outlier, and a long one if the next is slow too, so that a slow disk hardly holds up other partitions.
 #[derive(Debug, Default)]
 pub(super) struct LoneSyncs {
     /// Tasks whose result has not come back.
     pub(super) under_way: usize,
     /// Not before this time again.
     not_before: Time,
+    /// Whether the last one was slow.
+    was_slow: bool,
 }
 
 impl LoneSyncs {
@@ -154,10 +156,13 @@ impl LoneSyncs {
     /// One was done between these times.
     pub(super) fn done(&mut self, began: Time, ended: Time) {
         let took = ended.since(began);
-        if took > limits::LONE_SYNC_TIME_MAX {
-            self.not_before =
-                ended + (took * limits::LONE_SYNC_PAUSE_FACTOR).min(limits::LONE_SYNC_PAUSE_MAX);
-        }
+        let is_slow = took > limits::LONE_SYNC_TIME_MAX;
+        let pause = match (std::mem::replace(&mut self.was_slow, is_slow), is_slow) {
+            (_, false) => return,
+            (false, true) => (took * limits::LONE_SYNC_PAUSE_FACTOR).min(limits::LONE_SYNC_PAUSE_MAX),
+            (true, true) => limits::LONE_SYNC_PAUSE_MAX,
+        };
+        self.not_before = ended + pause;
     }
 }
 

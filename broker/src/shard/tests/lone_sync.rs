@@ -55,15 +55,16 @@ fn syncs_that_can_share_the_device_or_take_long_go_to_flushers() {
 }
 
 #[test]
-fn the_slower_a_sync_was_the_longer_flushers_do_them() {
-    for (took_ms, pause_ms) in [(3, 30), (50, 500), (30_000, 1_000)] {
-        let mut lone = LoneSyncs::default();
-        let after = |ms| Time::default() + Duration::from_millis(ms);
-        lone.done(after(0), after(took_ms));
-        assert!(lone.take(after(took_ms + pause_ms - 1), &mut vec![sync_of(10)]).is_none(), "{took_ms}");
-        assert!(lone.take(after(took_ms + pause_ms), &mut vec![sync_of(10)]).is_some(), "{took_ms}");
+fn flushers_do_the_syncs_briefly_after_an_outlier_and_for_long_on_a_slow_disk() {
+    let (mut lone, mut now) = (LoneSyncs::default(), Time::default());
+    for (took_ms, pause_ms) in [(3, 30), (3, 1_000), (3, 1_000), (2, 0), (50, 500), (1, 0), (30_000, 1_000)] {
+        let after = |ms| now + Duration::from_millis(ms);
+        lone.done(now, after(took_ms));
+        if pause_ms > 0 {
+            assert!(lone.take(after(took_ms + pause_ms - 1), &mut vec![sync_of(10)]).is_none(), "{took_ms}");
+        }
+        now = after(took_ms + pause_ms);
+        assert!(lone.take(now, &mut vec![sync_of(10)]).is_some(), "{took_ms}");
+        lone.under_way -= 1;
     }
-    let (mut lone, later) = (LoneSyncs::default(), Time::default());
-    lone.done(later, later + limits::LONE_SYNC_TIME_MAX);
-    assert!(lone.take(later, &mut vec![sync_of(10)]).is_some(), "as fast as it must be");
 }
