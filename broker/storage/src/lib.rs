@@ -20,6 +20,7 @@ mod error;
 mod frames;
 #[cfg(test)]
 mod frozen;
+mod held_memory;
 mod index;
 pub mod inspect;
 mod jobs;
@@ -46,6 +47,7 @@ mod unwritten;
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
+pub use held_memory::HeldMemory;
 pub use jobs::{Job, JobDone, JobKind, lack_of};
 pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, MergeSettings, NewBatch, Want};
 pub use poison::{Lack, PoisonReason};

@@ -4,9 +4,8 @@
 //!
 //! A process of the benchmark's own takes as much memory into use as the repetition may need, and lets go of it as free
 //! memory falls: what the brokers and the page cache take then was in use a moment before. It is a process of its own so
-//! that its work is nobody's processor time. It holds maps, and unmaps one after another: the kernel has them back at
-//! once, which an allocator would not promise. They are of huge pages where the kernel has them: to free small pages takes a tenth
-//! of a processor from the measurement, and leaves nothing for the page cache's large folios.
+//! that its work is nobody's processor time. It holds chunks of huge pages, and frees one after another. To free small pages
+//! would take a tenth of a processor from the measurement, and leave nothing for the page cache's large folios.
 
 use std::fs;
 use std::io;
@@ -15,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use memmap2::MmapMut;
+use quire_storage::HeldMemory;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
@@ -108,14 +107,8 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
 }
 
 /// Takes so many bytes of memory into use, in chunks.
-fn take(bytes: u64) -> io::Result<Vec<MmapMut>> {
-    let chunk = |start: u64| {
-        let mut map = MmapMut::map_anon((bytes - start).min(CHUNK_BYTES) as usize)?;
-        // A kernel without huge pages refuses, and gives small ones.
-        let _ = map.advise(memmap2::Advice::HugePage);
-        map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
-        Ok(map)
-    };
+fn take(bytes: u64) -> io::Result<Vec<HeldMemory>> {
+    let chunk = |start: u64| HeldMemory::take((bytes - start).min(CHUNK_BYTES) as usize);
     (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
 }
 
@@ -130,9 +123,9 @@ mod tests {
     #[test]
     fn what_is_held_is_in_use_and_in_chunks() {
         let held = take(2 * CHUNK_BYTES + 4096).expect("there is memory");
-        let lengths: Vec<_> = held.iter().map(|map| map.len() as u64).collect();
+        let lengths: Vec<_> = held.iter().map(|chunk| chunk.as_ref().len() as u64).collect();
         assert_eq!(lengths, [CHUNK_BYTES, CHUNK_BYTES, 4096]);
-        let mut pages = held.iter().flat_map(|map| map.chunks(rustix::param::page_size()));
+        let mut pages = held.iter().flat_map(|chunk| chunk.as_ref().chunks(rustix::param::page_size()));
         assert!(pages.all(|page| page[0] != 0), "a page that was not written takes no memory");
     }
 
