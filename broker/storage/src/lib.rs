@@ -20,7 +20,6 @@ mod error;
 mod frames;
 #[cfg(test)]
 mod frozen;
-mod held_memory;
 mod index;
 pub mod inspect;
 mod jobs;
@@ -47,9 +46,9 @@ mod unwritten;
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
-pub use held_memory::HeldMemory;
 pub use jobs::{Job, JobDone, JobKind, lack_of};
 pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, MergeSettings, NewBatch, Want};
+pub use mmap::HeldMemory;
 pub use poison::{Lack, PoisonReason};
 pub use producers::ProducerSnapshot;
 pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice};

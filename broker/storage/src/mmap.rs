@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::{MmapMut, MmapOptions, MmapRaw};
 use quire_protocol::limits;
 use rustix::io::Errno;
 use rustix::mm::Advice;
@@ -203,6 +203,31 @@ impl AsRef<[u8]> for Slice {
         // of the file, which never shrinks, so every byte can be read as long as the map lives, and `self.map` keeps it
         // alive. No byte below `Extent::given_out` is written any more, so nothing changes under the reference.
         unsafe { std::slice::from_raw_parts(self.map.raw.as_ptr().add(self.range.start), self.range.len()) }
+    }
+}
+
+/// Anonymous memory of which every page was written, in huge pages where the kernel has them. The page cache can have it the moment
+/// it is dropped, which an allocator would not promise.
+#[derive(Debug)]
+pub struct HeldMemory(MmapMut);
+
+impl HeldMemory {
+    /// Takes so many bytes into use.
+    ///
+    /// # Errors
+    /// If the kernel has none.
+    pub fn take(bytes: usize) -> io::Result<HeldMemory> {
+        let mut map = MmapMut::map_anon(bytes)?;
+        // A kernel without huge pages refuses, and gives small ones.
+        let _ = map.advise(memmap2::Advice::HugePage);
+        map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
+        Ok(HeldMemory(map))
+    }
+}
+
+impl AsRef<[u8]> for HeldMemory {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
     }
 }
 
