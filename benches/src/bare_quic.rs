@@ -237,8 +237,7 @@ impl Tuning {
         socket.set_nonblocking(true)?;
         let mut config = quinn::EndpointConfig::default();
         config.max_udp_payload_size(self.datagram_bytes).context("a legal payload size")?;
-        let (socket, runtime) = (quire_quic::socket(socket.into())?, Arc::new(quinn::TokioRuntime));
-        Ok(quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?)
+        Ok(quire_quic::endpoint(config, server, quire_quic::socket(socket.into())?)?)
     }
 
     fn transport(&self) -> Result<quinn::TransportConfig> {

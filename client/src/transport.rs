@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Endpoint, EndpointConfig, IdleTimeout, TokioRuntime, TransportConfig, VarInt};
+use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, RootCertStore};
@@ -154,7 +154,7 @@ fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoi
     config
         .max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX)
         .map_err(|error| std::io::Error::other(error.to_string()))?;
-    Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(TokioRuntime))
+    quire_quic::endpoint(config, None, socket)
 }
 
 fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {

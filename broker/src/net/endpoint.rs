@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
-    AsyncUdpSocket, Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TokioRuntime,
-    TransportConfig, VarInt,
+    AsyncUdpSocket, Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TransportConfig, VarInt,
 };
 use quire_protocol::limits;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -66,7 +65,7 @@ fn open_with(
     endpoint.min_reset_interval(std::time::Duration::ZERO);
     endpoint.cid_generator(|| Box::new(AnyIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
-    let opened = Endpoint::new_with_abstract_socket(endpoint, server, socket, Arc::new(TokioRuntime))?;
+    let opened = quire_quic::endpoint(endpoint, server, socket)?;
     Ok((opened, held))
 }
 

@@ -17,7 +17,7 @@ use quire_protocol::limits;
 use tokio::io::Interest;
 
 /// Most that the kernel sends in one call (bytes): 64 KiB, less the headers of IP and UDP.
-const SEND_BYTES_MAX: usize = 65_487;
+pub(crate) const SEND_BYTES_MAX: usize = 65_487;
 /// Most that the kernel joins into one received message (bytes).
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
