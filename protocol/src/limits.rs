@@ -119,9 +119,9 @@ pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// What one connection may have received and not yet read (bytes).
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Least that one connection may have sent and not yet seen acknowledged (bytes): enough for a LAN, and so little that it
-/// stays in a processor's caches, where more costs a quarter of the throughput.
-pub const SEND_WINDOW_BYTES_MIN: u64 = 1024 * 1024;
+/// Least that one connection may have sent and not yet seen acknowledged (bytes): enough for a LAN and a receiver that
+/// pauses for a millisecond. Much more would leave the processor's caches.
+pub const SEND_WINDOW_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Most of it, on long paths (bytes).
 pub const SEND_WINDOW_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// What a sender may put on the path before it learnt anything about it (bytes); made for a LAN.

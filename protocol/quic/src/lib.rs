@@ -4,10 +4,14 @@
 mod burst;
 mod ciphers;
 mod endpoint;
+mod pieces;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod transport;
 
 pub use ciphers::provider;
 pub use endpoint::endpoint;
+pub use pieces::pieces;
 pub use socket::socket;
 pub use transport::{fit_send_window, transport};

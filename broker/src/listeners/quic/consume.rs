@@ -141,11 +141,12 @@ impl Consumption<'_> {
 }
 
 /// Writes an answer and its frames in time, or gives the stream up: its client granted credit and takes nothing.
-async fn write(send: &mut SendStream, answer: Answer, mut frames: Vec<Bytes>) -> Result<(), End> {
+async fn write(send: &mut SendStream, answer: Answer, frames: Vec<Bytes>) -> Result<(), End> {
     let mut head = Vec::with_capacity(64);
     answer.encode(&mut head);
-    frames.insert(0, head.into());
-    match timeout(limits::CONSUME_STALL_MAX, send.write_all_chunks(&mut frames)).await {
+    let mut chunks = vec![head.into()];
+    chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
+    match timeout(limits::CONSUME_STALL_MAX, send.write_all_chunks(&mut chunks)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(End::Gone),
         Err(_) => {
