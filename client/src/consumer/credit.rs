@@ -31,10 +31,11 @@ impl Credit {
         self.held -= bytes as i64;
     }
 
-    /// What to grant now, if it is worth a message: half of the share, or anything if nothing is left to use up.
+    /// What to grant now, if it is worth a message: half of the share. While nothing is held, less room than that means that the
+    /// broker still has credit.
     pub(super) fn grant(&mut self) -> Option<u64> {
         let room = self.share - self.held - self.at_broker;
-        if room > 0 && (room >= self.share / 2 || self.held == 0) {
+        if room > 0 && room >= self.share / 2 {
             self.at_broker += room;
             return Some(room as u64);
         }
@@ -68,6 +69,18 @@ mod tests {
         assert_eq!(credit.open(), 0);
         credit.released(110);
         assert_eq!(credit.grant(), Some(100));
+    }
+
+    #[test]
+    fn a_consumer_that_keeps_up_grants_once_for_half_of_its_share() {
+        let mut credit = Credit::new(1000);
+        credit.open();
+        let mut use_frame = |_| {
+            credit.received(10);
+            credit.released(10);
+            credit.grant()
+        };
+        assert_eq!((0..100).filter_map(&mut use_frame).collect::<Vec<_>>(), [500, 500]);
     }
 
     proptest! {

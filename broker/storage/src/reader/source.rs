@@ -209,8 +209,13 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Has the disk begin to read a range, without waiting for it.
+    /// Has the disk begin to read a range, without waiting for it. If its end is in memory, so is most likely the rest, and the kernel
+    /// would only look up each page.
     pub(super) fn will_need(&self, range: Range<u64>) -> Result<(), ReadError> {
+        let last = range.end.saturating_sub(1)..range.end;
+        if self.map.as_ref().is_some_and(|map| map.is_resident(&last)) {
+            return Ok(());
+        }
         let file = self.shared.open_old(self.segment).map_err(|error| self.io(error))?;
         file.will_need(range);
         Ok(())
