@@ -29,6 +29,13 @@ impl AnswerStream {
 
     /// Waits for more bytes; `false` at the stream's end. Can be cancelled without losing any.
     pub(crate) async fn fill(&mut self) -> Result<bool, ReadError> {
+        let Some(piece) = self.receive.read_chunk(usize::MAX, true).await? else { return Ok(false) };
+        self.inbox.extend(std::iter::once(piece.bytes));
+        Ok(true)
+    }
+
+    /// As [`AnswerStream::fill`], for a stream that carries frames: takes many pieces at once, in a future of a kilobyte.
+    pub(crate) async fn fill_with_frames(&mut self) -> Result<bool, ReadError> {
         let mut pieces = [const { Bytes::new() }; PIECES];
         let Some(count) = self.receive.read_chunks(&mut pieces).await? else { return Ok(false) };
         self.inbox.extend(pieces.into_iter().take(count));

@@ -661,7 +661,7 @@ impl ConsumeStream {
             }
         };
         tokio::select! {
-            received = answers.fill() => match received {
+            received = answers.fill_with_frames() => match received {
                 Ok(true) => Ok(Woken::Received),
                 Ok(false) => Err(connection.stream_lost("the broker ended the stream")),
                 Err(error) => Err(connection.stream_lost(error)),

@@ -128,17 +128,15 @@ impl Accumulator {
             self.seal();
             wake = true;
         }
-        let mut batch = match self.open.take() {
-            Some(batch) => batch,
-            None => {
-                wake = true;
-                self.new_batch(now())
-            }
-        };
+        if self.open.is_none() {
+            self.open = Some(self.new_batch(now()));
+            wake = true;
+        }
+        let batch = self.open.as_mut().expect("it was opened above");
         let index = batch.builder.len() as u32;
         if let Err(error) = batch.builder.push(record, timestamp) {
             // A batch that was made for this record alone goes with it.
-            self.open = (index > 0).then_some(batch);
+            self.open.take_if(|_| index == 0);
             return Err(error.into());
         }
         batch.memory += memory;
@@ -148,9 +146,7 @@ impl Accumulator {
             self.newest = Some(Arc::clone(batch.completer.completion()));
         }
         // Full when not even the smallest record would fit.
-        let is_full = batch.builder.encoded_len() + 16 > self.policy.full_bytes;
-        self.open = Some(batch);
-        if is_full {
+        if batch.builder.encoded_len() + 16 > self.policy.full_bytes {
             self.seal();
             wake = true;
         }

@@ -44,5 +44,5 @@ fn forget(producer: &Shared, name: &str, why: &SendError) {
     topics.retain(|other| !Arc::ptr_eq(other, &topic));
     producer.topics.store(Arc::new(topics));
     accumulators.iter_mut().for_each(|accumulator| accumulator.refuse_with(why));
-    topic.queues.iter().for_each(|queue| queue.aborted.notify_one());
+    topic.queues.iter().for_each(|queue| queue.abort());
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod accumulator;
+mod alarm;
 mod deleted;
 mod delivery;
 mod error;
@@ -443,7 +444,7 @@ impl Shared {
         let mut queues: Vec<_> = known.map(|known| known.queues.clone()).unwrap_or_default();
         // A topic created again under the same name may have fewer partitions.
         let superfluous = queues.split_off(queues.len().min(metadata.leaders.len()));
-        superfluous.iter().for_each(|queue| queue.aborted.notify_one());
+        superfluous.iter().for_each(|queue| queue.abort());
         queues.iter().for_each(|queue| lock(&queue.accumulator).set_policy(policy));
         for partition in queues.len() as u32..metadata.partitions() {
             queues.push(self.start_partition(&metadata, PartitionIndex(partition), policy));
@@ -487,7 +488,7 @@ impl Shared {
         let queue = Arc::new(PartitionQueue {
             accumulator: Mutex::new(accumulator),
             changed: Notify::new(),
-            aborted: Notify::new(),
+            is_aborted: AtomicBool::new(false),
             obstacle: Mutex::default(),
             standing: Standing::default(),
         });
@@ -594,7 +595,7 @@ impl Shared {
             sweeper.abort();
         }
         let topics = self.topics.load();
-        topics.iter().flat_map(|topic| &topic.queues).for_each(|queue| queue.aborted.notify_one());
+        topics.iter().flat_map(|topic| &topic.queues).for_each(|queue| queue.abort());
     }
 }
 

@@ -3,17 +3,17 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quinn::SendStream;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::stream::{Acks, Answer, ProduceHeader};
 use quire_protocol::{ErrorCode, PartitionIndex};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::answers::{self, AnswerStream, Refused};
 use crate::client::Client;
@@ -25,6 +25,7 @@ use crate::streams::{Promise, StreamPermit};
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
+use super::alarm::Alarm;
 use super::delivery::{Completer, Outcome};
 use super::ids::ProducerIds;
 use super::numbers::Claim;
@@ -39,14 +40,21 @@ const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct PartitionQueue {
     pub accumulator: Mutex<Accumulator>,
-    /// Told when the accumulator has something new.
+    /// Told when the accumulator has something new, or the queue is aborted.
     pub changed: Notify,
-    /// Told once, when the producer or the topic goes away.
-    pub aborted: Notify,
+    pub is_aborted: AtomicBool,
     /// What keeps its records waiting.
     pub obstacle: Mutex<Option<Obstacle>>,
     /// Whether it accepts records, for those that may go to another partition.
     pub standing: Standing,
+}
+
+impl PartitionQueue {
+    /// Ends its worker, because the producer or the topic goes away.
+    pub(super) fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Release);
+        self.changed.notify_one();
+    }
 }
 
 /// What all of a producer's workers share.
@@ -73,7 +81,7 @@ struct ProduceStream {
     connection: Arc<Connection>,
     send: SendStream,
     answers: AnswerStream,
-    /// What is yet to be written; one piece a batch.
+    /// The batches that are yet to be written; of the first, what is left.
     outgoing: VecDeque<Bytes>,
     permit: StreamPermit,
     /// What it was opened by.
@@ -103,11 +111,12 @@ pub(super) struct Worker {
 /// What the worker waits for.
 enum Event {
     Changed,
-    Aborted,
     Deadline,
     Opened(Result<(ProduceStream, Established), Error>),
-    /// Whole batches written.
-    Written(usize),
+    /// A whole batch was written.
+    Written,
+    /// The broker reads no more batches.
+    Stopped,
     Received,
     /// Another partition waits for a stream.
     AskedFor(Promise),
@@ -137,27 +146,28 @@ struct Io {
     /// Looks for another leader while an answer is waited for.
     watch: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     progress: Arc<Progress>,
+    alarm: Alarm,
 }
 
 impl Worker {
     /// Runs until the producer or the topic goes away.
     pub(super) async fn run(mut self) {
         let mut io = Io::default();
-        loop {
+        while !self.queue.is_aborted.load(Ordering::Acquire) {
             self.take_batches(&mut io);
             self.show_standing();
-            let deadline = self.deadline();
+            if let Some(deadline) = self.deadline() {
+                io.alarm.ring_by(deadline);
+            }
             // A stream that was opened for records is not given up before it carried some.
             let may_give_up = self.pipeline.has_carried() || lock(&self.queue.accumulator).is_empty();
             self.watch(&mut io);
-            let event = io.next_event(&self.queue, deadline, may_give_up).await;
-            if matches!(event, Event::Aborted) {
-                let end = if self.pipeline.is_empty() { Action::Finish } else { Action::Abandon };
-                return self.perform(end, &mut io);
-            }
+            let event = io.next_event(&self.queue, may_give_up).await;
             self.apply(event, &mut io);
             self.show_obstacle();
         }
+        let end = if self.pipeline.is_empty() { Action::Finish } else { Action::Abandon };
+        self.perform(end, &mut io);
     }
 
     /// Shows whether records that may go to another partition should.
@@ -194,8 +204,7 @@ impl Worker {
 
     fn apply(&mut self, event: Event, io: &mut Io) {
         match event {
-            Event::Changed => {}
-            Event::Aborted => unreachable!("ends the loop"),
+            Event::Changed | Event::Stopped => {}
             Event::Deadline => self.tick(io),
             Event::Opened(Ok((stream, established))) => {
                 let known = Arc::clone(&stream.known);
@@ -209,7 +218,7 @@ impl Worker {
                 io.doubt = Doubt::Stale;
                 self.handle(Input::Refused(error), io);
             }
-            Event::Written(count) => (0..count).for_each(|_| self.handle(Input::Written, io)),
+            Event::Written => self.handle(Input::Written, io),
             Event::Received => {
                 io.progress.received.fetch_add(1, Ordering::Relaxed);
                 self.read_answers(io);
@@ -394,24 +403,13 @@ impl Drop for Worker {
 }
 
 impl Io {
-    async fn next_event(
-        &mut self,
-        queue: &PartitionQueue,
-        deadline: Option<Instant>,
-        may_give_up: bool,
-    ) -> Event {
-        let Io { stream, opening, watch, .. } = self;
+    async fn next_event(&mut self, queue: &PartitionQueue, may_give_up: bool) -> Event {
+        let Io { stream, opening, watch, alarm, .. } = self;
         let streams = stream.as_ref().filter(|stream| may_give_up && stream.promise.is_none());
         let streams = streams.map(|stream| Arc::clone(&stream.connection.streams));
         let asked_for = async {
             match &streams {
                 Some(streams) => streams.asked_for().await,
-                None => std::future::pending().await,
-            }
-        };
-        let deadline = async {
-            match deadline {
-                Some(deadline) => sleep_until(deadline.into()).await,
                 None => std::future::pending().await,
             }
         };
@@ -434,12 +432,13 @@ impl Io {
             }
         };
         let event = tokio::select! {
-            () = queue.aborted.notified() => Event::Aborted,
+            // What is cheap to ask comes first. Each of these is ready at most a few times a batch.
+            biased;
+            () = alarm.rung() => Event::Deadline,
+            () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,
             opened = opened => Event::Opened(opened),
             promise = asked_for => Event::AskedFor(promise),
-            () = queue.changed.notified() => Event::Changed,
-            () = deadline => Event::Deadline,
             has_moved = watched => Event::Watched(has_moved),
         };
         match event {
@@ -467,27 +466,29 @@ impl ProduceStream {
     async fn exchange(&mut self) -> Event {
         let ProduceStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
-            match outgoing.is_empty() {
-                true => std::future::pending().await,
-                false => send.write_chunks(outgoing.make_contiguous()).await,
+            let Some(batch) = outgoing.front_mut() else { return std::future::pending().await };
+            while let Some(piece) = quire_quic::pieces(batch.clone()).next() {
+                batch.advance(send.write_chunks(&mut [piece]).await?.bytes);
             }
+            Ok(())
         };
         tokio::select! {
-            received = answers.fill() => match received {
-                Ok(true) => Event::Received,
-                Ok(false) => Event::Lost(connection.stream_lost("the broker ended the stream")),
-                Err(error) => Event::Lost(connection.stream_lost(error)),
-            },
+            biased;
             written = write => match written {
-                Ok(written) => {
-                    outgoing.drain(..written.chunks);
-                    Event::Written(written.chunks)
+                Ok(()) => {
+                    outgoing.pop_front();
+                    Event::Written
                 }
                 // The broker stops what it does not read, and says why on its own side of the stream.
                 Err(quinn::WriteError::Stopped(_)) => {
                     outgoing.clear();
-                    Event::Written(0)
+                    Event::Stopped
                 }
+                Err(error) => Event::Lost(connection.stream_lost(error)),
+            },
+            received = answers.fill() => match received {
+                Ok(true) => Event::Received,
+                Ok(false) => Event::Lost(connection.stream_lost("the broker ended the stream")),
                 Err(error) => Event::Lost(connection.stream_lost(error)),
             },
         }

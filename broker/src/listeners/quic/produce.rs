@@ -8,6 +8,7 @@
 //! told only after everything before it was answered.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
@@ -143,11 +144,18 @@ struct Batches<'a> {
 impl Batches<'_> {
     /// Hands every batch to the shard, until the client ends its side. `reply` lives as long as answers may come.
     async fn receive_all(&self, recv: &mut RecvStream, reply: mpsc::Sender<ProduceReply>) -> Result<(), End> {
+        let mut stopping = self.context.stopping.clone();
+        let mut stop = pin!(stopping.requested());
         loop {
             if self.header.acks != Acks::None {
                 self.unanswered.admit().await;
             }
-            let Some(first) = self.next_batch(recv).await? else { return Ok(()) };
+            let first = tokio::select! {
+                biased;
+                () = &mut stop => return Err(RequestError::shutting_down().into()),
+                first = next_batch(recv) => first?,
+            };
+            let Some(first) = first else { return Ok(()) };
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::too_slow("a batch"))??;
             let trace = self.appender.trace(&batch);
@@ -155,25 +163,6 @@ impl Batches<'_> {
                 self.unanswered.received(trace);
             }
             self.appender.append(batch, reply.clone().into()).await?;
-        }
-    }
-
-    /// Waits for the first bytes of a batch, for as long as it takes; `None` at the stream's regular end.
-    async fn next_batch(&self, recv: &mut RecvStream) -> Result<Option<Prefix>, End> {
-        let mut prefix = Prefix { bytes: [0; PREFIX_LEN], filled: 0 };
-        let mut stopping = self.context.stopping.clone();
-        let read = tokio::select! {
-            biased;
-            () = stopping.requested() => return Err(RequestError::shutting_down().into()),
-            read = recv.read(&mut prefix.bytes) => read,
-        };
-        match read {
-            Ok(Some(count)) => {
-                prefix.filled = count;
-                Ok(Some(prefix))
-            }
-            Ok(None) => Ok(None),
-            Err(_) => Err(End::Gone),
         }
     }
 
@@ -194,6 +183,13 @@ impl Batches<'_> {
 struct Prefix {
     bytes: [u8; PREFIX_LEN],
     filled: usize,
+}
+
+/// Waits for the first bytes of a batch, for as long as it takes; `None` at the stream's regular end.
+async fn next_batch(recv: &mut RecvStream) -> Result<Option<Prefix>, End> {
+    let mut bytes = [0; PREFIX_LEN];
+    let filled = recv.read(&mut bytes).await.map_err(|_| End::Gone)?;
+    Ok(filled.map(|filled| Prefix { bytes, filled }))
 }
 
 /// The length of a batch that begins with `prefix`, if it may be received.

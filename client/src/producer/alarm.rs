@@ -1,0 +1,56 @@
+//! A timer for a deadline that moves with every batch.
+
+use std::pin::Pin;
+use std::time::Instant;
+
+use tokio::time::{Sleep, sleep_until};
+
+/// Rings at the earliest deadline that it was set to since it last rang, so it may ring when nothing is due. To move a deadline
+/// further away is free, whereas a new timer takes a lock of the runtime twice.
+#[derive(Debug, Default)]
+pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
+
+impl Alarm {
+    /// Makes it ring at this time or before.
+    pub(super) fn ring_by(&mut self, deadline: Instant) {
+        let deadline = deadline.into();
+        match &mut self.0 {
+            Some(sleep) if sleep.deadline() <= deadline => {}
+            Some(sleep) => sleep.as_mut().reset(deadline),
+            None => self.0 = Some(Box::pin(sleep_until(deadline))),
+        }
+    }
+
+    /// Waits until it rings, for ever if it is not set. Cancel-safe.
+    pub(super) async fn rung(&mut self) {
+        match &mut self.0 {
+            Some(sleep) => sleep.await,
+            None => std::future::pending().await,
+        }
+        self.0 = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn it_rings_once_at_the_earliest_deadline() {
+        let mut alarm = Alarm::default();
+        for (deadlines, rings_after) in [([5, 9, 7], 5), ([9, 3, 7], 3)] {
+            let began = tokio::time::Instant::now();
+            deadlines.into_iter().for_each(|seconds| alarm.ring_by(began.into_std() + seconds * SECOND));
+            assert!(timeout(SECOND, alarm.rung()).await.is_err(), "a wait that is given up leaves it set");
+            alarm.rung().await;
+            assert_eq!(began.elapsed().as_secs(), rings_after);
+            assert!(timeout(60 * SECOND, alarm.rung()).await.is_err(), "it is not set any more");
+        }
+    }
+}
