@@ -31,11 +31,11 @@ impl Credit {
         self.held -= bytes as i64;
     }
 
-    /// What to grant now, if it is worth a message: half of the share. While nothing is held, less room than that means that the
-    /// broker still has credit.
+    /// What to grant now, if it is worth a message: half of the share, or an eighth if the consumer waits for records.
     pub(super) fn grant(&mut self) -> Option<u64> {
         let room = self.share - self.held - self.at_broker;
-        if room > 0 && room >= self.share / 2 {
+        let worthwhile = if self.held == 0 { self.share / 8 } else { self.share / 2 };
+        if room > 0 && room >= worthwhile {
             self.at_broker += room;
             return Some(room as u64);
         }
@@ -72,15 +72,36 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_that_keeps_up_grants_once_for_half_of_its_share() {
-        let mut credit = Credit::new(1000);
+    fn a_consumer_that_keeps_up_grants_once_for_an_eighth_of_its_share() {
+        let mut credit = Credit::new(800);
         credit.open();
         let mut use_frame = |_| {
             credit.received(10);
             credit.released(10);
             credit.grant()
         };
-        assert_eq!((0..100).filter_map(&mut use_frame).collect::<Vec<_>>(), [500, 500]);
+        assert_eq!((0..80).filter_map(&mut use_frame).collect::<Vec<_>>(), [100; 8]);
+    }
+
+    /// The broker sends what its credit allows, and the grants arrive together.
+    #[test]
+    fn a_consumer_that_keeps_up_gets_most_of_its_share_in_each_round_trip() {
+        const SHARE: i64 = 1000;
+        for frame in 1..SHARE {
+            let mut credit = Credit::new(SHARE as u64);
+            let mut at_broker = credit.open() as i64;
+            for _ in 0..10 {
+                assert!(at_broker > SHARE * 7 / 8, "{at_broker} with frames of {frame}");
+                let mut granted = 0;
+                while at_broker > 0 {
+                    at_broker -= frame;
+                    credit.received(frame as usize);
+                    credit.released(frame as u64);
+                    granted += credit.grant().unwrap_or(0) as i64;
+                }
+                at_broker += granted;
+            }
+        }
     }
 
     proptest! {

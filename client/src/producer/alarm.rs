@@ -21,7 +21,7 @@ impl Alarm {
         }
     }
 
-    /// Waits until it rings, for ever if it is not set. Cancel-safe.
+    /// Waits until it rings, forever if it is not set. Cancel-safe.
     pub(super) async fn rung(&mut self) {
         match &mut self.0 {
             Some(sleep) => sleep.await,

@@ -40,7 +40,7 @@ const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct PartitionQueue {
     pub accumulator: Mutex<Accumulator>,
-    /// Told when the accumulator has something new, or the queue is aborted.
+    /// Notified when the accumulator has something new, or the queue is aborted.
     pub changed: Notify,
     pub is_aborted: AtomicBool,
     /// What keeps its records waiting.
@@ -432,13 +432,13 @@ impl Io {
             }
         };
         let event = tokio::select! {
-            // What is cheap to ask comes first. Each of these is ready at most a few times a batch.
+            // Each of these is ready at most a few times a batch. An answer that is here counts before a deadline.
             biased;
-            () = alarm.rung() => Event::Deadline,
             () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,
             opened = opened => Event::Opened(opened),
             promise = asked_for => Event::AskedFor(promise),
+            () = alarm.rung() => Event::Deadline,
             has_moved = watched => Event::Watched(has_moved),
         };
         match event {
@@ -473,7 +473,13 @@ impl ProduceStream {
             Ok(())
         };
         tokio::select! {
+            // After a close, writing fails at once, and answers that arrived before it can still be read.
             biased;
+            received = answers.fill() => match received {
+                Ok(true) => Event::Received,
+                Ok(false) => Event::Lost(connection.stream_lost("the broker ended the stream")),
+                Err(error) => Event::Lost(connection.stream_lost(error)),
+            },
             written = write => match written {
                 Ok(()) => {
                     outgoing.pop_front();
@@ -484,11 +490,6 @@ impl ProduceStream {
                     outgoing.clear();
                     Event::Stopped
                 }
-                Err(error) => Event::Lost(connection.stream_lost(error)),
-            },
-            received = answers.fill() => match received {
-                Ok(true) => Event::Received,
-                Ok(false) => Event::Lost(connection.stream_lost("the broker ended the stream")),
                 Err(error) => Event::Lost(connection.stream_lost(error)),
             },
         }

@@ -36,7 +36,7 @@ thread_local! {
     static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
-/// What a task has sent during one poll, and has not left yet.
+/// The datagrams that a task has sent during one poll, and that have not left yet.
 #[derive(Debug, Default)]
 struct Turn {
     held: Option<(Arc<dyn AsyncUdpSocket>, Burst)>,
@@ -73,6 +73,22 @@ impl Turn {
     }
 }
 
+/// Puts a turn into [`TURN`] until it is dropped, also by a panic.
+struct LentTurn<'a>(&'a mut Turn);
+
+impl LentTurn<'_> {
+    fn new(turn: &mut Turn) -> LentTurn<'_> {
+        TURN.set(Some(std::mem::take(turn)));
+        LentTurn(turn)
+    }
+}
+
+impl Drop for LentTurn<'_> {
+    fn drop(&mut self) {
+        *self.0 = TURN.take().unwrap_or_default();
+    }
+}
+
 /// One of quinn's tasks.
 struct Driver {
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -88,13 +104,11 @@ impl Driver {
     }
 
     fn poll_task(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        TURN.set(Some(std::mem::take(&mut self.turn)));
-        let polled = self.task.as_mut().poll(context);
-        self.turn = TURN.take().unwrap_or_default();
-        polled
+        let _lent = LentTurn::new(&mut self.turn);
+        self.task.as_mut().poll(context)
     }
 
-    /// A socket that fails loses the datagrams, as a network may.
+    /// Sends the burst, or waits for room. After any other error it is lost, as on a network.
     fn end_turn(&mut self, context: &mut Context<'_>) {
         while self.turn.flush().is_err()
             && let Some((socket, _)) = &self.turn.held

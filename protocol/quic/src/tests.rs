@@ -217,5 +217,5 @@ async fn a_sender_of_pieces_never_waits_for_a_delayed_acknowledgement() {
         link.carry(chunks).await
     };
     assert_eq!(waited(chunks().flat_map(crate::pieces).collect()).await, Duration::ZERO);
-    assert!(waited(chunks().collect()).await > Duration::ZERO, "without pieces it does not wait either");
+    assert!(waited(chunks().collect()).await > Duration::ZERO, "expected whole chunks to wait");
 }

@@ -209,11 +209,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Has the disk begin to read a range, without waiting for it. If its end is in memory, so is most likely the rest, and the kernel
+    /// Has the disk begin to read a range, without waiting for it. If both ends are in memory, so is most likely the rest, and the kernel
     /// would only look up each page.
     pub(super) fn will_need(&self, range: Range<u64>) -> Result<(), ReadError> {
-        let last = range.end.saturating_sub(1)..range.end;
-        if self.map.as_ref().is_some_and(|map| map.is_resident(&last)) {
+        let is_resident = |at: u64| self.map.as_ref().is_some_and(|map| map.is_resident(&(at..at + 1)));
+        if is_resident(range.start) && is_resident(range.end.saturating_sub(1)) {
             return Ok(());
         }
         let file = self.shared.open_old(self.segment).map_err(|error| self.io(error))?;
