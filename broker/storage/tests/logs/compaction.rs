@@ -155,6 +155,21 @@ proptest! {
     }
 }
 
+/// Among these seeds, the write that the stop interrupts gets all of its bytes out.
+#[test]
+fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {
+    let is_found = |seed| {
+        let mut log = Keyed::new(seed);
+        log.append(&plain(vec![value(1, 0)]));
+        log.disk.inject(Fault::StopsAfter { operations: 0 });
+        log.append(&plain(vec![value(2, 0)]));
+        log.append(&plain(vec![value(3, 0)]));
+        log.restart(SimDisk::kill);
+        log.log.end_offset() == Offset(2)
+    };
+    assert!((0..5000).any(is_found));
+}
+
 #[test]
 fn only_the_last_record_of_each_key_is_left_and_segments_become_one() {
     let mut log = filled(1, 6);

@@ -106,7 +106,11 @@ impl Keyed {
         Keyed::with(disk, log)
     }
 
+    /// Does nothing once the disk has stopped: the batch before may be found at the next offset.
     pub fn append(&mut self, sent: &Sent) {
+        if self.disk.is_stopped() {
+            return;
+        }
         let batch = self.build(sent);
         let context = AppendContext {
             leader_epoch: self.epoch,
