@@ -5,6 +5,7 @@
 //! how it shows that it is there; what the active controller makes of that is `controller/raft/active`. All of it runs on a
 //! runtime of its own, beside whatever the data plane does.
 
+pub(crate) mod announcing;
 pub(crate) mod certificates;
 mod converting;
 mod entry;
@@ -423,6 +424,8 @@ impl Cluster {
         };
         let kept = self.registration.clone().keep(broker, self.heartbeat.clone(), suspects);
         self.tasks.push(self.control.handle().spawn(kept));
+        let announced = announcing::announce_level(Arc::new(self.metadata.clone()), id);
+        self.tasks.push(self.control.handle().spawn(announced));
         Ok(epoch)
     }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::RegisterBroker;
 use quire_engine::controller::image::KafkaAddress;
+use quire_engine::controller::{Level, RegisterBroker};
 use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
@@ -68,6 +68,7 @@ impl Opening<'_> {
             port: self.advertised.port,
             kafka: self.kafka.clone(),
             rack: self.config.rack.clone(),
+            level: Level::CURRENT,
             ..RegisterBroker::default()
         }
     }

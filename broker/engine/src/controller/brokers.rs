@@ -27,6 +27,9 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     if image.is_removed(request.broker) {
         return Err(Refusal::BrokerRemoved { broker: request.broker });
     }
+    if request.level < image.level() {
+        return Err(Refusal::LevelTooLow { broker: request.broker, needed: image.level() });
+    }
     let known = image.broker(request.broker);
     if let Some(known) = known.filter(|known| known.incarnation == request.incarnation) {
         return Ok((known.epoch, Vec::new()));
@@ -54,6 +57,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         peer_port: request.peer_port,
         rack: request.rack,
         kafka: request.kafka,
+        level: request.level,
         state: if request.is_alone { BrokerState::Unfenced } else { BrokerState::Fenced },
         node: request.node,
         is_remembered: request.remembered_epoch.is_some(),

@@ -15,7 +15,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 
 use super::logins::Logins;
 use super::records::Record;
-use super::{ConfigNotes, TopicDefaults};
+use super::{ConfigNotes, Level, TopicDefaults};
 
 /// Everything that was committed about the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -34,6 +34,7 @@ pub struct Image {
     pub(super) logins: Arc<Logins>,
     pub(super) revoked: BTreeSet<Arc<[u8]>>,
     pub(super) topic_defaults: TopicDefaults,
+    pub(super) level: Level,
 }
 
 /// A registered broker.
@@ -67,6 +68,8 @@ pub struct Broker {
     pub served_epoch: u64,
     /// Where Kafka's clients reach it.
     pub kafka: Vec<KafkaAddress>,
+    /// The highest feature level that it can read; 0 if it sends none, or an older broker dropped it.
+    pub level: Level,
 }
 
 /// Where the clients of one Kafka listener reach a broker.

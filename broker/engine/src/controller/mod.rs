@@ -8,11 +8,12 @@
 //! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
 //! more replicas; [`recovery`] makes a cluster of the one broker that is left of it.
 //!
-//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`].
+//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`]. `features` says which stored forms it may use.
 
 mod access;
 mod brokers;
 pub mod clocks;
+mod features;
 pub mod image;
 mod in_sync;
 pub mod internal_topics;
@@ -45,6 +46,7 @@ use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
 use crate::machine::{Decision, Replicated};
+pub use features::{Feature, Level};
 pub use image::{Conflict, Image};
 pub use records::Record;
 pub use refusal::Refusal;
@@ -200,6 +202,10 @@ impl Controller {
             Request::AdvertiseKafka { broker, epoch, addresses } => {
                 done(brokers::advertise_kafka(image, broker, epoch, addresses)?)
             }
+            Request::AnnounceLevel { broker, epoch, level } => {
+                done(features::announce(image, broker, epoch, level)?)
+            }
+            Request::RaiseLevel { level } => done(features::raise(image, level)?),
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })

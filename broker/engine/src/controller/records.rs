@@ -1,7 +1,7 @@
 //! The records of the metadata log, between their stored form (`metadata.proto`) and the domain's types.
 //!
-//! The first release stops at a kind of record that it does not know. Later kinds are therefore stored as an *addition* to a record that
-//! changes nothing: the cluster's id, once more. That release skips them, and drops them from its own log and snapshots.
+//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. Kinds that must pass older brokers are
+//! stored as an *addition* to a record that changes nothing: the cluster's id, once more. Those brokers skip and drop the addition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
 use super::logins::LoginRecord;
-use super::{ConfigNotes, TopicDefaults};
+use super::{ConfigNotes, Level, TopicDefaults};
 
 /// One committed change of the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +51,22 @@ pub enum Record {
         epoch: u64,
         /// One for each of its listeners.
         addresses: Vec<KafkaAddress>,
+    },
+    /// The highest feature level that a broker can read.
+    LevelAnnounced {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// The broker.
+        broker: BrokerId,
+        /// Its broker epoch.
+        epoch: u64,
+        /// Its level.
+        level: Level,
+    },
+    /// The cluster uses forms of this feature level from here on.
+    LevelRaised {
+        /// The level.
+        level: Level,
     },
     /// The defaults for new topics from here on.
     TopicDefaultsChanged {
@@ -179,6 +195,9 @@ pub enum DecodeError {
     /// A kind of record that a newer version added.
     #[error("it is of a kind that this version does not know; a newer broker wrote it")]
     Unknown,
+    /// The cluster uses forms that this version cannot read.
+    #[error("it raises the cluster's feature level to {0}, and this version has level {max}: upgrade this broker", max = Level::CURRENT)]
+    Level(Level),
     /// A field that is missing or out of range.
     #[error("its {0} is missing or out of range")]
     Field(&'static str),
@@ -214,6 +233,13 @@ impl Record {
                     addresses: KafkaAddress::all_to_stored(addresses),
                 }))
             }
+            Record::LevelAnnounced { broker, epoch, level, .. } => {
+                Some(Addition::LevelAnnounced(stored::BrokerLevel {
+                    broker_id: broker.0,
+                    broker_epoch: *epoch,
+                    level: level.0,
+                }))
+            }
             Record::TopicDefaultsChanged { defaults, .. } => {
                 Some(Addition::TopicDefaultsChanged(stored::TopicDefaultsChanged {
                     defaults: defaults.0.clone(),
@@ -231,6 +257,12 @@ impl Record {
                 epoch: record.broker_epoch,
                 addresses: KafkaAddress::all_from_stored(record.addresses)?,
             },
+            Addition::LevelAnnounced(record) => Record::LevelAnnounced {
+                cluster_id,
+                broker: BrokerId(record.broker_id),
+                epoch: record.broker_epoch,
+                level: Level(record.level),
+            },
             Addition::TopicDefaultsChanged(record) => {
                 Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }
             }
@@ -241,9 +273,11 @@ impl Record {
         match self.clone() {
             Record::ClusterCreated { cluster_id }
             | Record::KafkaAdvertised { cluster_id, .. }
+            | Record::LevelAnnounced { cluster_id, .. }
             | Record::TopicDefaultsChanged { cluster_id, .. } => {
                 Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
             }
+            Record::LevelRaised { level } => Body::LevelRaised(level.0),
             Record::BrokerRegistered(broker) => Body::BrokerRegistered(broker.to_stored()),
             Record::BrokerStateChanged { broker, epoch, state } => {
                 Body::BrokerStateChanged(stored::BrokerStateChanged {
@@ -330,6 +364,10 @@ impl Record {
     fn from_stored(body: Body) -> Result<Record, DecodeError> {
         Ok(match body {
             Body::ClusterCreated(record) => Record::ClusterCreated { cluster_id: record.cluster_id.into() },
+            Body::LevelRaised(level) if Level(level) > Level::CURRENT => {
+                return Err(DecodeError::Level(Level(level)));
+            }
+            Body::LevelRaised(level) => Record::LevelRaised { level: Level(level) },
             Body::BrokerRegistered(record) => Record::BrokerRegistered(Broker::from_stored(record)?),
             Body::BrokerStateChanged(record) => Record::BrokerStateChanged {
                 broker: BrokerId(record.broker_id),
@@ -416,6 +454,7 @@ impl Broker {
             served_epoch: self.served_epoch,
             kafka: KafkaAddress::all_to_stored(&self.kafka),
             is_relieved: self.state == BrokerState::Relieved,
+            level: self.level.0,
         }
     }
 
@@ -436,6 +475,7 @@ impl Broker {
             is_remembered: stored.is_remembered,
             served_epoch: stored.served_epoch,
             kafka: KafkaAddress::all_from_stored(stored.kafka)?,
+            level: Level(stored.level),
         })
     }
 }

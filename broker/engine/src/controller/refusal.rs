@@ -5,6 +5,8 @@ use std::sync::Arc;
 use quire_protocol::topic_config::TopicConfigError;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 
+use super::Level;
+
 /// Why a request is refused; nothing changed. The sentences are for users.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -91,6 +93,26 @@ pub enum Refusal {
     BrokerRemoved {
         /// The broker.
         broker: BrokerId,
+    },
+    /// A broker that cannot read what the cluster has stored.
+    #[error(
+        "the cluster uses feature level {needed}, which the version of broker {broker} cannot read: upgrade the broker"
+    )]
+    LevelTooLow {
+        /// The broker.
+        broker: BrokerId,
+        /// The cluster's level.
+        needed: Level,
+    },
+    /// A feature that one of the brokers could not read.
+    #[error(
+        "this needs feature level {level} on every broker, and broker {broker} runs an older version: upgrade or remove it"
+    )]
+    OlderBroker {
+        /// The first such broker.
+        broker: BrokerId,
+        /// The feature's level.
+        level: Level,
     },
     /// A registration that can not be told from others.
     #[error("broker {broker} registers without an incarnation")]
@@ -341,6 +363,7 @@ impl Refusal {
                 ErrorCode::NotPossible
             }
             Refusal::OtherCluster { .. }
+            | Refusal::LevelTooLow { .. }
             | Refusal::NoIncarnation { .. }
             | Refusal::InvalidAcl { .. }
             | Refusal::UnknownAcl
@@ -350,6 +373,7 @@ impl Refusal {
             | Refusal::InvalidSerial => ErrorCode::InvalidRequest,
             Refusal::UnknownUser { .. }
             | Refusal::UserExists { .. }
+            | Refusal::OlderBroker { .. }
             | Refusal::Rotating
             | Refusal::NotRotating
             | Refusal::RotationNeedsBroker { .. } => ErrorCode::NotPossible,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
+use super::Level;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 
@@ -120,6 +121,20 @@ pub enum Request {
         /// One for each of its listeners.
         addresses: Vec<KafkaAddress>,
     },
+    /// A broker repeats its feature level: older brokers drop it from the registration.
+    AnnounceLevel {
+        /// The broker.
+        broker: BrokerId,
+        /// Its broker epoch.
+        epoch: u64,
+        /// The highest level that it can read.
+        level: Level,
+    },
+    /// Raise the cluster's feature level, unless it is that high already.
+    RaiseLevel {
+        /// Every registered broker must have it.
+        level: Level,
+    },
     /// Delete a topic and all its records.
     DeleteTopic {
         /// Its name.
@@ -210,6 +225,8 @@ pub struct RegisterBroker {
     pub replaces: Option<u64>,
     /// Where Kafka's clients reach it.
     pub kafka: Vec<KafkaAddress>,
+    /// The highest feature level that it can read.
+    pub level: Level,
 }
 
 /// A leader's in-sync replicas, as they are to be.

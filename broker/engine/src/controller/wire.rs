@@ -4,7 +4,7 @@
 
 use prost::Message;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as Answer};
-use quire_protocol::rpc::metadata::KafkaAdvertised;
+use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicPartition, limits};
 use std::sync::Arc;
@@ -13,7 +13,9 @@ use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::records::{DecodeError, fixed, fixed_or_zeros, topic_id};
-use super::{AlterTopic, ChangeInSync, CreateTopic, Reassign, Refusal, RegisterBroker, Request, Response};
+use super::{
+    AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
+};
 
 /// Bytes that are no request, answer or refusal this version understands.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,6 +101,10 @@ impl Request {
                 broker_epoch: epoch,
                 addresses: KafkaAddress::all_to_stored(&addresses),
             }),
+            Request::AnnounceLevel { broker, epoch, level } => {
+                Body::AnnounceLevel(BrokerLevel { broker_id: broker.0, broker_epoch: epoch, level: level.0 })
+            }
+            Request::RaiseLevel { level } => Body::RaiseLevel(level.0),
             Request::AlterTopic(request) => Body::AlterTopic(sent::AlterTopic {
                 name: request.name,
                 partitions: request.partitions,
@@ -192,6 +198,12 @@ impl Request {
                 epoch: sent.broker_epoch,
                 addresses: KafkaAddress::all_from_stored(sent.addresses)?,
             },
+            Body::AnnounceLevel(sent) => Request::AnnounceLevel {
+                broker: BrokerId(sent.broker_id),
+                epoch: sent.broker_epoch,
+                level: Level(sent.level),
+            },
+            Body::RaiseLevel(level) => Request::RaiseLevel { level: Level(level) },
             Body::AlterTopic(sent) => Request::AlterTopic(AlterTopic {
                 name: sent.name,
                 partitions: sent.partitions,
@@ -244,6 +256,7 @@ impl RegisterBroker {
             remembered_epoch: self.remembered_epoch,
             replaces: self.replaces,
             kafka: KafkaAddress::all_to_stored(&self.kafka),
+            level: self.level.0,
         }
     }
 
@@ -266,6 +279,7 @@ impl RegisterBroker {
             remembered_epoch: sent.remembered_epoch,
             replaces: sent.replaces,
             kafka: KafkaAddress::all_from_stored(sent.kafka)?,
+            level: Level(sent.level),
         })
     }
 }

@@ -189,6 +189,7 @@ fn discarded_decisions_leave_no_trace() {
         node: 0,
         is_remembered: true,
         served_epoch: 0,
+        level: Default::default(),
         kafka: Vec::new(),
     });
     controller.apply(&other).expect("what another leader decided");

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kafka_protocol::messages::BrokerId as NodeId;
 use kafka_protocol::protocol::StrBytes;
@@ -13,11 +12,9 @@ use quire_protocol::{BrokerId, TopicPartition};
 use super::client::Client;
 use super::errors;
 use super::metadata::{node, text};
+use crate::cluster::announcing;
 use crate::config::{Config, FirstStart, HostPort, KafkaListen, reachable};
 use crate::handlers::context::Context;
-
-/// How long to wait before the addresses are sent again to a controller that did not take them.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A broker, as answers name it.
 #[derive(Debug, Clone)]
@@ -99,32 +96,11 @@ pub(super) fn advertised(
     Ok(KafkaAddress { listener: name.clone(), host, port })
 }
 
-/// Repeats this broker's addresses after each registration in the cluster. A broker that ran the first release until then has dropped
-/// them from its copy of the metadata, and a controller of that release has not stored them at all.
+/// Keeps this broker's addresses in every broker's metadata.
 pub(super) async fn keep_known(context: Arc<Context>, addresses: Vec<KafkaAddress>) {
     let broker = context.identity.broker;
-    let others = |image: &Image| -> Vec<_> {
-        image.brokers().filter(|other| other.id != broker).map(|other| (other.id, other.epoch)).collect()
-    };
-    let mut changes = context.metadata.changes();
-    let mut informed = Vec::new();
-    loop {
-        let image = changes.borrow_and_update().clone();
-        let registered = others(&image);
-        if let Some(own) = image.broker(broker).filter(|own| own.kafka != addresses || registered != informed)
-        {
-            let request = Request::AdvertiseKafka { broker, epoch: own.epoch, addresses: addresses.clone() };
-            if let Err(error) = context.metadata.propose(request).await {
-                tracing::debug!(%error, "the controller did not take the addresses for Kafka's clients");
-                tokio::time::sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-            informed = registered;
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+    let request = |epoch| Request::AdvertiseKafka { broker, epoch, addresses: addresses.clone() };
+    announcing::announce(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
 #[cfg(test)]

@@ -22,12 +22,12 @@ impl Image {
                 return self.change_state(*broker, *epoch, *state);
             }
             Record::KafkaAdvertised { broker, epoch, addresses, .. } => {
-                let known = self.brokers.get_mut(broker).filter(|known| known.epoch == *epoch);
-                known
-                    .ok_or(Conflict::NoSuchBroker { broker: *broker, given: *epoch })?
-                    .kafka
-                    .clone_from(addresses);
+                self.registered(*broker, *epoch)?.kafka.clone_from(addresses);
             }
+            Record::LevelAnnounced { broker, epoch, level, .. } => {
+                self.registered(*broker, *epoch)?.level = *level
+            }
+            Record::LevelRaised { level } => self.level = self.level.max(*level),
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
             Record::BrokerRemoved { broker } => self.remove_broker(*broker),
             Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
@@ -142,9 +142,13 @@ impl Image {
         }
     }
 
-    fn change_state(&mut self, broker: BrokerId, epoch: u64, state: BrokerState) -> Result<(), Conflict> {
+    fn registered(&mut self, broker: BrokerId, epoch: u64) -> Result<&mut Broker, Conflict> {
         let known = self.brokers.get_mut(&broker).filter(|known| known.epoch == epoch);
-        let known = known.ok_or(Conflict::NoSuchBroker { broker, given: epoch })?;
+        known.ok_or(Conflict::NoSuchBroker { broker, given: epoch })
+    }
+
+    fn change_state(&mut self, broker: BrokerId, epoch: u64, state: BrokerState) -> Result<(), Conflict> {
+        let known = self.registered(broker, epoch)?;
         known.state = state;
         if state == BrokerState::Unfenced && known.is_remembered {
             known.served_epoch = epoch;

@@ -13,10 +13,10 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 use super::{Acl, Broker, DeletedTopic, Held, Image, Partition, Token, Topic};
 use crate::controller::logins::Logins;
 use crate::controller::records::{DecodeError, fixed, topic_id};
-use crate::controller::{ConfigNotes, TopicDefaults};
+use crate::controller::{ConfigNotes, Level, TopicDefaults};
 
-/// What this version writes; it reads no newer one.
-const VERSION: u32 = 1;
+/// The lowest version of a snapshot. Once the cluster's feature level is raised, the version is that level: older brokers refuse it.
+const VERSION_MIN: u32 = 1;
 
 /// Bytes that are not an image this version understands.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum SnapshotError {
     #[error("it has {0} bytes, at most {max} are read", max = limits::METADATA_SNAPSHOT_BYTES_MAX)]
     TooLong(usize),
     /// Of another version.
-    #[error("it is of version {0}, this broker reads {VERSION}")]
+    #[error("it is of version {0}, this broker reads {VERSION_MIN} to {max}", max = Level::CURRENT)]
     Version(u32),
     /// A part of it that is malformed.
     #[error(transparent)]
@@ -54,7 +54,7 @@ impl Image {
             broker_id: token.redeemed.map_or(0, |(_, broker)| broker.0),
         };
         let snapshot = stored::Snapshot {
-            version: VERSION,
+            version: self.level.0.max(VERSION_MIN),
             topic_defaults: self.topic_defaults.0.clone(),
             cluster_id: self.cluster_id.as_deref().unwrap_or_default().to_owned(),
             brokers: self.brokers.values().map(Broker::to_stored).collect(),
@@ -81,7 +81,7 @@ impl Image {
             return Err(SnapshotError::TooLong(bytes.len()));
         }
         let snapshot = stored::Snapshot::decode(bytes)?;
-        if snapshot.version != VERSION {
+        if !(VERSION_MIN..=Level::CURRENT.0).contains(&snapshot.version) {
             return Err(SnapshotError::Version(snapshot.version));
         }
         let mut image = Image {
@@ -93,6 +93,7 @@ impl Image {
             logins: Arc::new(Logins::from_stored(snapshot.logins)?),
             revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect(),
             topic_defaults: TopicDefaults(snapshot.topic_defaults),
+            level: Level(if snapshot.version > VERSION_MIN { snapshot.version } else { 0 }),
             ..Image::default()
         };
         for broker in snapshot.brokers {

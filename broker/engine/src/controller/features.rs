@@ -1,0 +1,94 @@
+//! Feature levels: which stored and replicated forms a cluster may use.
+//!
+//! Each broker registers with the highest level that it can read. A feature is *supported* once every registered broker has its level.
+//! It is *enabled* by its first use, which raises the cluster's level with a record. Until then every broker can be rolled back.
+//! Afterwards a broker with a lower level stops at that record, and cannot register.
+
+use std::fmt;
+
+use quire_protocol::BrokerId;
+
+use super::image::{Broker, Image};
+use super::records::Record;
+use super::{Refusal, Request, brokers};
+
+/// The stored and replicated forms that a version can read. A higher level includes all lower ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Level(pub u32);
+
+/// A form that brokers below its level cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// The metadata records the cluster's level.
+    RecordedLevel,
+}
+
+impl Level {
+    /// The level of this version.
+    pub const CURRENT: Level = Level(2);
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Feature {
+    /// The lowest level that can read it.
+    pub fn level(self) -> Level {
+        match self {
+            Feature::RecordedLevel => Level(2),
+        }
+    }
+}
+
+impl Request {
+    /// Enables a feature whose form is written outside the metadata log.
+    pub fn enable(feature: Feature) -> Request {
+        Request::RaiseLevel { level: feature.level() }
+    }
+}
+
+impl Image {
+    /// The level that the cluster was raised to; 0 if no feature was enabled.
+    pub fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Whether the feature is enabled, or every registered broker could read it.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.broker_below(feature.level()).is_none()
+    }
+
+    /// Whether the feature's form may be written.
+    pub fn is_enabled(&self, feature: Feature) -> bool {
+        self.level >= feature.level()
+    }
+
+    /// The first broker that is not known to have this level. The cluster's level counts for all, because a copy of the metadata that an
+    /// older broker wrote lacks the brokers' levels.
+    fn broker_below(&self, level: Level) -> Option<&Broker> {
+        self.brokers().find(|broker| broker.level.max(self.level) < level)
+    }
+}
+
+/// Decides that the cluster has at least this level. A decision that uses a feature puts these records first.
+pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal> {
+    match image.broker_below(level) {
+        Some(older) => Err(Refusal::OlderBroker { broker: older.id, level }),
+        None => Ok(Vec::from_iter((image.level < level).then_some(Record::LevelRaised { level }))),
+    }
+}
+
+/// Decides to repeat a broker's level. There is always a record, because another broker's image may lack what this one has.
+pub(super) fn announce(
+    image: &Image,
+    broker: BrokerId,
+    epoch: u64,
+    level: Level,
+) -> Result<Vec<Record>, Refusal> {
+    brokers::current(image, broker, epoch)?;
+    let record = |cluster_id| Record::LevelAnnounced { cluster_id, broker, epoch, level };
+    Ok(image.cluster_id.clone().map(record).into_iter().collect())
+}

@@ -1,0 +1,81 @@
+//! Feature levels during upgrades and rollbacks.
+
+use prost::Message;
+use quire_engine::controller::records::DecodeError;
+use quire_engine::controller::{Feature, Level};
+use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
+
+use super::*;
+
+const FEATURE: Feature = Feature::RecordedLevel;
+
+impl Cluster {
+    fn restart_with(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {
+        let request = Request::RegisterBroker(RegisterBroker { level, ..self.registration(broker) });
+        self.try_ask(Request::decode(&request.encode()).expect("a request"))
+    }
+
+    fn upgraded() -> Cluster {
+        let (mut cluster, _) = Cluster::of_three("2");
+        for broker in 0..3 {
+            assert!(!cluster.image().supports(FEATURE));
+            let refusal = Refusal::OlderBroker { broker: BrokerId(broker), level: Level(2) };
+            assert_eq!(cluster.try_ask(Request::enable(FEATURE)), Err(refusal));
+            cluster.restart_with(broker, Level::CURRENT).expect("an upgrade");
+        }
+        assert!(cluster.image().supports(FEATURE));
+        cluster
+    }
+
+    fn snapshot_version(&self) -> u32 {
+        let bytes = self.image().encode_snapshot();
+        assert_eq!(Image::decode_snapshot(&bytes).as_ref(), Ok(self.image()));
+        Snapshot::decode(&bytes[..]).expect("a snapshot").version
+    }
+}
+
+#[test]
+fn a_broker_can_be_rolled_back_until_a_feature_is_enabled() {
+    let mut cluster = Cluster::upgraded();
+    assert!(!cluster.image().is_enabled(FEATURE));
+    assert_eq!(cluster.snapshot_version(), 1, "both releases read version 1");
+    cluster.restart_with(1, Level(0)).expect("a rollback");
+    assert!(!cluster.image().supports(FEATURE));
+    cluster.restart_with(1, Level::CURRENT).expect("an upgrade");
+
+    cluster.ask(Request::decode(&Request::enable(FEATURE).encode()).expect("a request"));
+    assert!(cluster.image().is_enabled(FEATURE));
+    assert_eq!(cluster.snapshot_version(), 2, "both releases refuse version 2");
+    let refusal = Refusal::LevelTooLow { broker: BrokerId(1), needed: Level(2) };
+    assert_eq!(cluster.restart_with(1, Level(0)), Err(refusal));
+
+    let records = cluster.log.len();
+    cluster.ask(Request::enable(FEATURE));
+    assert_eq!(cluster.log.len(), records, "the level is raised once");
+}
+
+#[test]
+fn a_level_that_an_older_broker_dropped_is_announced_in_a_record_that_it_can_skip() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    let announce = |broker, epoch| Request::AnnounceLevel { broker, epoch, level: Level::CURRENT };
+    let stale = cluster.try_ask(announce(BrokerId(0), 9)).map_err(|refusal| refusal.code());
+    assert_eq!(stale, Err(ErrorCode::FencedBrokerEpoch));
+    for broker in ids(&[0, 1, 2]) {
+        cluster.ask(Request::decode(&announce(broker, 1).encode()).expect("a request"));
+    }
+    assert!(cluster.image().supports(FEATURE));
+
+    let record = cluster.log.last().expect("an announcement");
+    assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record));
+    let stored = MetadataRecord::decode(&record.encode()[..]).expect("a record");
+    let skipped = Record::decode(&MetadataRecord { addition: None, ..stored }.encode_to_vec());
+    assert!(matches!(skipped, Ok(Record::ClusterCreated { .. })), "{skipped:?}");
+}
+
+#[test]
+fn a_broker_stops_at_a_level_above_its_own() {
+    let raised = |level| Record::decode(&Record::LevelRaised { level }.encode());
+    assert_eq!(raised(Level::CURRENT), Ok(Record::LevelRaised { level: Level::CURRENT }));
+    let next = Level(Level::CURRENT.0 + 1);
+    assert_eq!(raised(next), Err(DecodeError::Level(next)));
+}
