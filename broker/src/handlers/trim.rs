@@ -19,8 +19,15 @@ use crate::shard::PartitionHandle;
 /// Which records to delete.
 pub(crate) struct Trim {
     pub(crate) topic: TopicId,
-    pub(crate) before: Vec<(PartitionIndex, Offset)>,
+    pub(crate) before: Vec<(PartitionIndex, Before)>,
     pub(crate) validate_only: bool,
+}
+
+/// The first record to keep.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Before {
+    Offset(Offset),
+    HighWatermark,
 }
 
 /// Answers each partition asked for, once its records are gone from this broker; one that fails does not fail the others. With
@@ -59,7 +66,7 @@ pub(crate) async fn trim(
     Ok(join_all(trimmed).await)
 }
 
-fn check_named_once(partitions: &[(PartitionIndex, Offset)]) -> Result<(), RequestError> {
+fn check_named_once(partitions: &[(PartitionIndex, Before)]) -> Result<(), RequestError> {
     let mut named = BTreeSet::new();
     match partitions.iter().find(|(partition, _)| !named.insert(partition)) {
         Some((partition, _)) => {
@@ -74,7 +81,7 @@ fn check_named_once(partitions: &[(PartitionIndex, Offset)]) -> Result<(), Reque
 async fn find_start(
     context: &Context,
     id: TopicPartition,
-    before: Offset,
+    before: Before,
 ) -> Result<(PartitionHandle, Offset), RequestError> {
     let partition = context.partitions.find(id)?;
     offsets::end_is_known(&partition)?;
@@ -83,6 +90,10 @@ async fn find_start(
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     let reader = partition.reader();
+    let before = match before {
+        Before::Offset(offset) => offset,
+        Before::HighWatermark => reader.high_watermark(),
+    };
     if before > reader.high_watermark() {
         return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
     }
@@ -125,8 +136,10 @@ mod tests {
     #[test]
     fn a_partition_is_named_once() {
         let named = |partitions: &[u32]| {
-            let asked: Vec<_> =
-                partitions.iter().map(|partition| (PartitionIndex(*partition), Offset(1))).collect();
+            let asked: Vec<_> = partitions
+                .iter()
+                .map(|partition| (PartitionIndex(*partition), Before::HighWatermark))
+                .collect();
             check_named_once(&asked).is_ok()
         };
         assert!(named(&[]) && named(&[2, 0, 1]) && !named(&[2, 0, 2]));

@@ -80,7 +80,7 @@ impl Log {
     /// Marks whole sealed segments for deletion: those whose newest record was appended longer ago than `retention`,
     /// and the oldest while the log is larger than `retention_bytes`. Nothing at or beyond the high watermark goes. An
     /// active segment that has become too old, or of which nothing is to be kept, is sealed: its turn comes the next
-    /// time. The next jobs do both.
+    /// time. Segments before the log start are deleted too, whatever the limits are. The next jobs do all of this.
     pub fn retain(
         &mut self,
         now: impl Into<RetentionClocks>,
@@ -92,14 +92,16 @@ impl Log {
         if retention.is_some() {
             self.correct_active(now);
         }
-        let high_watermark = self.high_watermark();
+        let (log_start, high_watermark) = (self.start_offset(), self.high_watermark());
         let segments = self.segments();
         let is_older = |at: usize| {
             retention
                 .is_some_and(|retention| u128::from(age_ms(&segments[at..], now)) > retention.as_millis())
         };
         let is_last_expired = segments.last().is_some_and(|last| {
-            !last.is_empty() && last.end() <= high_watermark && is_older(segments.len() - 1)
+            !last.is_empty()
+                && last.end() <= high_watermark
+                && (last.end() <= log_start || is_older(segments.len() - 1))
         });
         if is_last_expired || self.is_active_old(now.wall) {
             self.seal_active();
@@ -111,11 +113,12 @@ impl Log {
             let len = segment.position();
             // An empty one holds nothing worth its files, whatever is kept.
             let is_over_size = excess >= len;
-            if segment.end() > high_watermark || !(is_over_size || is_older(at)) {
+            if segment.end() > high_watermark || !(is_over_size || segment.end() <= log_start || is_older(at))
+            {
                 break;
             }
             is_for_size |= is_over_size && len > 0;
-            is_for_time |= !is_over_size;
+            is_for_time |= !is_over_size && segment.end() > log_start;
             excess = excess.saturating_sub(len);
             keep_from = Some(segment.end());
         }

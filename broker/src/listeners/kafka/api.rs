@@ -12,8 +12,8 @@ use super::frames::{Close, Request};
 use super::outcomes::{Errors, HasErrors};
 use super::shape::{self, Shape};
 use super::{
-    commits, configs, epochs, fetch, group_admin, groups, members, metadata, offsets, producers, replicas,
-    sasl, shapes, topics, versions,
+    commits, configs, delete_records, epochs, fetch, group_admin, groups, members, metadata, offsets,
+    producers, replicas, sasl, shapes, topics, versions,
 };
 use crate::handlers::reading::ColdRead;
 
@@ -47,6 +47,7 @@ pub(super) const SASL_HANDSHAKE: i16 = 17;
 pub(super) const API_VERSIONS: i16 = 18;
 const CREATE_TOPICS: i16 = 19;
 const DELETE_TOPICS: i16 = 20;
+const DELETE_RECORDS: i16 = 21;
 const INIT_PRODUCER_ID: i16 = 22;
 const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
 const DESCRIBE_CONFIGS: i16 = 32;
@@ -84,6 +85,7 @@ pub(super) static APIS: &[Api] = &[
     api(API_VERSIONS, "ApiVersions", 0, 4, &shapes::API_VERSIONS),
     api(CREATE_TOPICS, "CreateTopics", 2, 7, &shapes::CREATE_TOPICS),
     api(DELETE_TOPICS, "DeleteTopics", 1, 6, &shapes::DELETE_TOPICS),
+    api(DELETE_RECORDS, "DeleteRecords", 0, 2, &shapes::DELETE_RECORDS),
     api(INIT_PRODUCER_ID, "InitProducerId", 0, 5, &shapes::INIT_PRODUCER_ID),
     api(OFFSET_FOR_LEADER_EPOCH, "OffsetForLeaderEpoch", 2, 4, &shapes::OFFSET_FOR_LEADER_EPOCH),
     api(DESCRIBE_CONFIGS, "DescribeConfigs", 1, 4, &shapes::DESCRIBE_CONFIGS),
@@ -185,23 +187,15 @@ impl Answer<'_> {
 /// The body of a request that has the right shape.
 pub(super) fn checked(request: &mut Request) -> Result<BytesMut, Close> {
     let (name, version) = (request.api.name, request.version);
-    match shape::walk(request.api.shape, version, &request.body) {
-        Ok(()) => Ok(std::mem::take(&mut request.body)),
-        Err(error) => Err(Close::refused(format!("malformed {name} request, version {version}: {error}"))),
-    }
+    shape::check(request.api.shape, version, std::mem::take(&mut request.body))
+        .map_err(|error| Close::refused(format!("malformed {name} request, version {version}: {error}")))
 }
 
 /// Checks the shape of a request, then decodes it.
 pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, Close> {
     let (name, version) = (request.api.name, request.version);
-    let malformed =
-        |why: String| Close::refused(format!("malformed {name} request, version {version}: {why}"));
-    let mut body = checked(request)?.freeze();
-    let decoded = Q::decode(&mut body, version).map_err(|error| malformed(error.to_string()))?;
-    match body.len() {
-        0 => Ok(decoded),
-        left => Err(malformed(format!("{left} bytes are left"))),
-    }
+    Q::decode(&mut checked(request)?.freeze(), version)
+        .map_err(|error| Close::refused(format!("malformed {name} request, version {version}: {error}")))
 }
 
 /// Answers everything but requests with records, which `produce.rs` does.
@@ -233,6 +227,7 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
         DESCRIBE_CLUSTER => head.encode(&metadata::describe_cluster(client, &decode(asked)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(asked)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(asked)?, head.version).await),
+        DELETE_RECORDS => head.encode(&delete_records::delete(client, decode(asked)?).await),
         LIST_OFFSETS => head.encode(&offsets::list(client, decode(asked)?, head.version).await),
         FIND_COORDINATOR => head.encode(&groups::find(client, decode(asked)?, head.version).await),
         JOIN_GROUP => {

@@ -20,6 +20,7 @@ mod commits;
 mod configs;
 mod connection;
 mod consumer_protocol;
+mod delete_records;
 mod entry;
 mod epochs;
 mod errors;

@@ -56,6 +56,7 @@ error_codes! {
     CreatePartitionsResponse [results];
     CreateTopicsResponse [topics];
     DeleteGroupsResponse [results];
+    DeleteRecordsResponse [topics partitions];
     DeleteTopicsResponse [responses];
     DescribeClusterResponse [];
     DescribeConfigsResponse [results];

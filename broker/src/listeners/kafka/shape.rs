@@ -1,19 +1,27 @@
 //! Checks the shape of a request before it is decoded: strangers send it, and its decoder allocates memory for each count
 //! that it reads.
 //!
-//! A [`Shape`] lists a request's fields as Kafka's message definitions do (`shapes/`). [`walk`] goes through the bytes field
-//! by field without allocating. It returns an error for a length or a count that the bytes cannot hold, and for counts whose
-//! decoded elements would take far more memory than the request itself. Nesting is as deep as the table, no deeper.
+//! A [`Shape`] lists a request's fields as Kafka's message definitions do (`shapes/`). [`check`] goes through the bytes field
+//! by field. It returns an error for a length or a count that the bytes cannot hold, and for counts whose decoded elements
+//! would take far more memory than the request itself. Nesting is as deep as the table, no deeper.
+//!
+//! Clients are written against Kafka's parser, which is more lenient than the definitions and than our decoder:
+//!
+//! | Kafka's parser | here |
+//! |---|---|
+//! | ignores bytes behind the last field | they are cut off |
+//! | reads any negative length as null | it is rewritten to -1 |
+//! | replaces invalid UTF-8 with U+FFFD | the text is rewritten |
+//! | reads tagged fields in any order, and ignores the length of a known one | the decoder does the same |
 
-use std::str;
+use std::ops::Range;
 
+use bytes::{BufMut, BytesMut};
 use quire_protocol::limits;
 
 /// Memory that a decoded request may take beside four times its length (bytes).
 const COST_BYTES_FREE: usize = 1024 * 1024;
-/// Most tagged fields of one structure that the table does not have.
-const UNKNOWN_TAGS_MAX: u32 = 64;
-/// Memory that the decoder may take for one of them (bytes): a node of a tree.
+/// Memory that the decoder may take for a tagged field that the table does not have (bytes): a node of a tree.
 const UNKNOWN_TAG_COST: usize = 512;
 
 /// The fields of one request.
@@ -130,62 +138,71 @@ pub(super) struct ShapeError {
 enum Why {
     #[error("the request ends in it")]
     Short,
-    #[error("it has a negative length")]
-    Negative,
     #[error("it is null, which this version does not allow")]
     Null,
     #[error("its length takes more than five bytes")]
     Varint,
-    #[error("it is not UTF-8")]
+    #[error("it is not UTF-8, and too long once the invalid bytes are replaced")]
     Text,
-    #[error("tagged fields are out of order, too many, or shorter than they say")]
-    Tags,
     #[error("decoding would take far more memory than the request has bytes")]
     Cost,
     #[error("the request has more than {} elements", limits::KAFKA_REQUEST_ITEMS_MAX)]
     Items,
-    #[error("more bytes follow")]
-    Long,
 }
 
-/// Goes through the whole body of a request.
+/// Returns the body of a request in the form that the decoder reads. It is copied only if a field must be rewritten.
 ///
 /// # Errors
 /// If the decoder must not see it.
-pub(super) fn walk(shape: &Shape, version: i16, body: &[u8]) -> Result<(), ShapeError> {
-    let mut walk = Walk {
-        rest: body,
-        version,
-        is_flexible: version >= shape.flexible_from,
-        cost_left: body.len().saturating_mul(4).saturating_add(COST_BYTES_FREE),
-        items_left: limits::KAFKA_REQUEST_ITEMS_MAX,
-        field: "request",
-    };
-    let walked = match walk.fields(shape.fields) {
-        Ok(()) if !walk.rest.is_empty() => Err(Why::Long),
-        walked => walked,
-    };
-    walked.map_err(|why| ShapeError { field: walk.field, why })
+pub(super) fn check(shape: &Shape, version: i16, mut body: BytesMut) -> Result<BytesMut, ShapeError> {
+    let mut walk = Walk::new(&body, version, version >= shape.flexible_from);
+    walk.fields(shape.fields).map_err(|why| ShapeError { field: walk.field, why })?;
+    let (end, rewrites) = (walk.position(), walk.rewrites);
+    body.truncate(end);
+    if rewrites.is_empty() {
+        return Ok(body);
+    }
+    let added: usize = rewrites.iter().map(|rewrite| rewrite.bytes.len()).sum();
+    let (mut rewritten, mut copied) = (BytesMut::with_capacity(end + added), 0);
+    for Rewrite { range, bytes } in rewrites {
+        rewritten.put_slice(&body[copied..range.start]);
+        rewritten.put_slice(&bytes);
+        copied = range.end;
+    }
+    rewritten.put_slice(&body[copied..]);
+    Ok(rewritten)
 }
 
 /// The length of the tagged fields that `bytes` begin with, none of which is known.
 pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
-    let mut walk = Walk {
-        rest: bytes,
-        version: 0,
-        is_flexible: true,
-        cost_left: usize::MAX,
-        items_left: 0,
-        field: "header",
-    };
+    let mut walk = Walk { cost_left: usize::MAX, ..Walk::new(bytes, 0, true) };
     walk.tagged(&[]).ok()?;
-    Some(bytes.len() - walk.rest.len())
+    Some(walk.position())
+}
+
+/// Writes an unsigned varint.
+pub(super) fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
+    while value >= 0x80 {
+        bytes.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    bytes.put_u8(value as u8);
+}
+
+/// Bytes that replace a range of the body.
+struct Rewrite {
+    range: Range<usize>,
+    bytes: Vec<u8>,
 }
 
 struct Walk<'a> {
+    /// Of the whole body.
+    len: usize,
     rest: &'a [u8],
     version: i16,
     is_flexible: bool,
+    /// In the order of their ranges.
+    rewrites: Vec<Rewrite>,
     /// Memory that what follows may still take (bytes).
     cost_left: usize,
     /// Elements of lists that may still come.
@@ -194,7 +211,24 @@ struct Walk<'a> {
     field: &'static str,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    fn new(body: &'a [u8], version: i16, is_flexible: bool) -> Walk<'a> {
+        Walk {
+            len: body.len(),
+            rest: body,
+            version,
+            is_flexible,
+            rewrites: Vec::new(),
+            cost_left: body.len().saturating_mul(4).saturating_add(COST_BYTES_FREE),
+            items_left: limits::KAFKA_REQUEST_ITEMS_MAX,
+            field: "request",
+        }
+    }
+
+    fn position(&self) -> usize {
+        self.len - self.rest.len()
+    }
+
     fn fields(&mut self, fields: &'static [Field]) -> Result<(), Why> {
         for field in fields {
             if field.tag.is_none() && field.is_in(self.version) {
@@ -213,10 +247,7 @@ impl Walk<'_> {
         match kind {
             Kind::Fixed(len) => self.take(*len).map(|_| ()),
             Kind::Struct(fields) => self.fields(fields),
-            Kind::Text => {
-                let Some(len) = self.length(TEXT, is_nullable)? else { return Ok(()) };
-                str::from_utf8(self.take(len)?).map(|_| ()).map_err(|_| Why::Text)
-            }
+            Kind::Text => self.text(is_nullable),
             Kind::Bytes => {
                 let Some(len) = self.length(OTHER, is_nullable)? else { return Ok(()) };
                 self.take(len).map(|_| ())
@@ -228,8 +259,7 @@ impl Walk<'_> {
                 if count > self.rest.len() / least {
                     return Err(Why::Short);
                 }
-                let cost = count.checked_mul(*cost).ok_or(Why::Cost)?;
-                self.cost_left = self.cost_left.checked_sub(cost).ok_or(Why::Cost)?;
+                self.charge(count.saturating_mul(*cost))?;
                 self.items_left = self.items_left.checked_sub(count).ok_or(Why::Items)?;
                 let name = self.field;
                 for _ in 0..count {
@@ -241,28 +271,49 @@ impl Walk<'_> {
         }
     }
 
+    fn text(&mut self, is_nullable: bool) -> Result<(), Why> {
+        let start = self.position();
+        let Some(len) = self.length(TEXT, is_nullable)? else { return Ok(()) };
+        let given = self.take(len)?;
+        if str::from_utf8(given).is_ok() {
+            return Ok(());
+        }
+        // Kafka reads no longer text, and the replacement takes up to three times as much.
+        if len > i16::MAX as usize {
+            return Err(Why::Text);
+        }
+        let (text, mut bytes) = (String::from_utf8_lossy(given), Vec::new());
+        match self.is_flexible {
+            true => put_varint(&mut bytes, text.len() as u32 + 1),
+            false => bytes.put_i16(i16::try_from(text.len()).map_err(|_| Why::Text)?),
+        }
+        bytes.put_slice(text.as_bytes());
+        self.rewrite(start, bytes)
+    }
+
     fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Why> {
-        let count = self.varint()?;
-        let (mut last, mut unknown) = (None, 0);
-        for _ in 0..count {
+        for _ in 0..self.varint()? {
             let (tag, len) = (self.varint()?, self.varint()? as usize);
-            if last.is_some_and(|last| tag <= last) || len > self.rest.len() {
-                return Err(Why::Tags);
-            }
-            last = Some(tag);
-            let after = self.rest.len() - len;
             match fields.iter().find(|field| field.tag == Some(tag) && field.is_in(self.version)) {
                 Some(field) => self.field(field)?,
                 None => {
-                    unknown += 1;
-                    self.cost_left = self.cost_left.checked_sub(UNKNOWN_TAG_COST).ok_or(Why::Cost)?;
+                    self.charge(UNKNOWN_TAG_COST)?;
                     self.take(len)?;
                 }
             }
-            if self.rest.len() != after || unknown > UNKNOWN_TAGS_MAX {
-                return Err(Why::Tags);
-            }
         }
+        Ok(())
+    }
+
+    /// Replaces everything that was read since `start`.
+    fn rewrite(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Why> {
+        self.charge(size_of::<Rewrite>() + bytes.len())?;
+        self.rewrites.push(Rewrite { range: start..self.position(), bytes });
+        Ok(())
+    }
+
+    fn charge(&mut self, cost: usize) -> Result<(), Why> {
+        self.cost_left = self.cost_left.checked_sub(cost).ok_or(Why::Cost)?;
         Ok(())
     }
 
@@ -279,9 +330,10 @@ impl Walk<'_> {
             }
         };
         match length {
-            -1 if is_nullable => Ok(None),
-            -1 => Err(Why::Null),
-            length => usize::try_from(length).map(Some).map_err(|_| Why::Negative),
+            0.. => Ok(Some(length as usize)),
+            _ if !is_nullable => Err(Why::Null),
+            -1 => Ok(None),
+            _ => self.rewrite(self.position() - width, vec![0xff; width]).map(|()| None),
         }
     }
 
@@ -297,7 +349,7 @@ impl Walk<'_> {
         Err(Why::Varint)
     }
 
-    fn take(&mut self, len: usize) -> Result<&[u8], Why> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8], Why> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(Why::Short)?;
         self.rest = rest;
         Ok(taken)

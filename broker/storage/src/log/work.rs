@@ -287,6 +287,10 @@ impl Log {
 
     /// The same, of an offset where a segment ends: if there is none any more by then, nothing is deleted.
     pub(crate) fn retain_from_segment(&mut self, offset: Offset, reason: RetentionReason) {
+        // A requested log start that deletes more is not replaced, because the request may not come again.
+        if !self.upkeep.is_segment_end && self.upkeep.retain_from.is_some_and(|from| from >= offset) {
+            return;
+        }
         self.retain_from(offset, reason);
         self.upkeep.is_segment_end = true;
     }

@@ -39,6 +39,26 @@ fn what_was_deleted_is_told_with_its_reason() {
     assert_eq!(harness.log.run_jobs(SYNC).retained, told(3, 4, RetentionReason::LogStart));
 }
 
+/// All records of a topic without retention were deleted on request, and its active segment stayed on the disk.
+#[test]
+fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
+    let mut harness = Harness::new(SimDisk::new(1), options());
+    (0..2).for_each(|_| append(&mut harness));
+    harness.log.delete_before(Offset(2));
+    harness.log.run_jobs(SYNC);
+    assert!(harness.log.size_bytes() > 3000);
+    harness.log.retain(harness.now, None, None);
+    harness.log.run_jobs(SYNC);
+    // The leader's next log start arrives before the sealed segment is deleted.
+    append(&mut harness);
+    harness.log.advance_log_start(Offset(3));
+    for _ in 0..3 {
+        harness.log.retain(harness.now, None, None);
+        harness.log.run_jobs(SYNC);
+    }
+    assert_eq!((harness.log.start_offset(), harness.log.size_bytes()), (Offset(3), 0));
+}
+
 /// A clock was ten years ahead for one record, and nobody writes after it.
 #[test]
 fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found() {

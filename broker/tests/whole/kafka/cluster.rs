@@ -121,6 +121,16 @@ async fn every_broker_leads_clients_to_the_others() -> Result<()> {
     }
     assert_eq!(one(clients[2].ask(13, &from("c", 5)).await?)?.error_code, 78);
     assert_eq!(clients[2].offset_of(7, -1).await?.0, 6);
+
+    // Only the leader takes DeleteRecords, and followers delete what it has deleted.
+    assert_eq!(clients[2].delete_records(TOPIC, &[(0, -1)]).await?, [(6, -1)]);
+    assert_eq!(clients[0].delete_records(TOPIC, &[(0, -1)]).await?, [(0, 1)]);
+    let at_end = from("c", 1).with_max_wait_ms(0);
+    until(
+        "the follower deletes",
+        async || Ok(one(clients[2].ask(13, &at_end).await?)?.log_start_offset == 1),
+    )
+    .await?;
     Ok(())
 }
 

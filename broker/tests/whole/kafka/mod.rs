@@ -2,6 +2,7 @@
 
 mod cluster;
 mod configs;
+mod delete_records;
 mod group_admin;
 mod groups;
 mod logins;

@@ -40,8 +40,9 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
         client.ask(4, &describe(OF_TOPIC)).await?.results[0].error_code,
         client.ask(1, &change(OF_TOPIC, 0, "retention.ms", "1")).await?.responses[0].error_code,
         client.ask(3, &grow(1)).await?.results[0].error_code,
+        client.delete_records(TOPIC, &[(0, -1)]).await?[0].0,
     ];
-    assert_eq!(of_topic, [29; 8]);
+    assert_eq!(of_topic, [29; 9]);
     let of_group = [
         client.ask(5, &DescribeGroupsRequest::default().with_groups(vec![group()])).await?.groups[0]
             .error_code,
@@ -65,5 +66,14 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     change(true).await?;
     tokio::time::timeout(PATIENCE, client.read::<FetchRequest>(11)).await??;
     assert_eq!(client.fetch(0).await?.error_code, 29);
+
+    // Kafka Streams purges the topics that it may create.
+    for (operation, error) in
+        [(AclOperation::Produce, 29), (AclOperation::Consume, 29), (AclOperation::Manage, 0)]
+    {
+        let acl = Some(Acl { operation: operation.into(), ..acl.clone() });
+        admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl, remove: false })).await?;
+        assert_eq!(client.delete_records(TOPIC, &[(0, -1)]).await?[0].0, error, "{operation:?}");
+    }
     Ok(())
 }

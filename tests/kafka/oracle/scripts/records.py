@@ -2,6 +2,7 @@
 from harness.processes import wait_for
 
 from ..batches import TIME, batch
+from ..dialogue import Dialogue
 
 
 class Log:
@@ -127,9 +128,34 @@ def epochs(talk):
     unknown_log(talk).epoch("unknown topic")
 
 
+def delete_records(talk: Dialogue) -> None:
+    def delete(step: str, *offsets: int, topic: str = talk.name, partition: int = 0, timeout_ms: int = 30_000) -> None:
+        partitions = [dict(PartitionIndex=partition, Offset=offset) for offset in offsets]
+        talk.ask("DeleteRecords", step, Topics=[dict(Name=topic, Partitions=partitions)], TimeoutMs=timeout_ms)
+
+    log = filled_log(talk)
+    delete("beyond the end", 8)
+    delete("negative offset", -2)
+    delete("no partitions")
+    delete("one partition twice", 6, 3)
+    delete("before the start", 1)
+    log.fetch("deleted records", FetchOffset=0)
+    log.offset("earliest after deletion", -2)
+    delete("inside a batch", 4)
+    delete("negative timeout", 6, timeout_ms=-1)
+    delete("everything", -1)
+    delete("empty log", -1, partition=1)
+    delete("unknown partition", 0, partition=2)
+    delete("unknown topic", 0, topic="unknown")
+    for policy in ("compact", "compact,delete"):
+        name = f"{talk.name}-{policy.replace(',', '-')}"
+        talk.create(name, settings={"cleanup.policy": policy})
+        delete(policy.replace(",", " and "), 0, topic=name)
+
+
 def log_dirs(talk):
     talk.ask("DescribeLogDirs", "one partition", Topics=[dict(Topic=filled_log(talk).name, Partitions=[0, 5])])
     talk.ask("DescribeLogDirs", "unknown topic", Topics=[dict(Topic="unknown", Partitions=[0])])
 
 
-SCRIPTS = [produce, append_time, idempotence, fetch, offsets, epochs, log_dirs]
+SCRIPTS = [produce, append_time, idempotence, fetch, offsets, epochs, delete_records, log_dirs]

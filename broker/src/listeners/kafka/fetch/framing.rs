@@ -10,6 +10,7 @@ use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{Answer, Head};
 use crate::listeners::kafka::outcomes::Errors;
+use crate::listeners::kafka::shape::put_varint;
 
 /// Batches shorter than this are copied between the headers (bytes): a slice costs more.
 const SLICE_BYTES_MIN: usize = 2048;
@@ -183,12 +184,4 @@ impl Framing {
 fn put_text(bytes: &mut BytesMut, text: Option<&str>) {
     put_varint(bytes, text.map_or(0, |text| text.len() as u32 + 1));
     bytes.put_slice(text.unwrap_or_default().as_bytes());
-}
-
-fn put_varint(bytes: &mut BytesMut, mut value: u32) {
-    while value >= 0x80 {
-        bytes.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.put_u8(value as u8);
 }

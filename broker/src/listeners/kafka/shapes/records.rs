@@ -1,6 +1,7 @@
 //! Requests about records and where they are. The fields are those of Kafka's own message definitions.
 
 use kafka_protocol::messages::{
+    delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
     fetch_request::{FetchPartition, FetchTopic, ForgottenTopic},
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
     offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
@@ -82,6 +83,20 @@ pub(in crate::listeners::kafka) static LIST_OFFSETS: Shape = Shape {
         int8("isolation_level").since(2),
         list("topics", &Kind::Struct(LIST_OFFSETS_TOPIC), size_of::<ListOffsetsTopic>()),
         int32("timeout_ms").since(10),
+    ],
+};
+
+static DELETE_RECORDS_PARTITION: &[Field] = &[int32("partition_index"), int64("offset")];
+static DELETE_RECORDS_TOPIC: &[Field] = &[
+    text("name"),
+    list("partitions", &Kind::Struct(DELETE_RECORDS_PARTITION), size_of::<DeleteRecordsPartition>()),
+];
+/// Versions 0-2.
+pub(in crate::listeners::kafka) static DELETE_RECORDS: Shape = Shape {
+    flexible_from: 2,
+    fields: &[
+        list("topics", &Kind::Struct(DELETE_RECORDS_TOPIC), size_of::<DeleteRecordsTopic>()),
+        int32("timeout_ms"),
     ],
 };
 

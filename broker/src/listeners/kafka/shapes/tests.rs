@@ -2,22 +2,31 @@
 
 mod served;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{
     AlterConfigsRequest, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest,
-    DeleteGroupsRequest, DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest,
-    DescribeGroupsRequest, DescribeLogDirsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest,
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
-    ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
-    ProduceRequest, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
+    DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, DescribeClusterRequest,
+    DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, FetchRequest,
+    FindCoordinatorRequest, HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest,
+    ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
+    OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest, SaslAuthenticateRequest,
+    SaslHandshakeRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
 use super::super::produce;
-use super::super::shape::{Field, Kind, walk};
+use super::super::shape::{Field, Kind, ShapeError, check};
+
+fn checked(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, ShapeError> {
+    check(api.shape, version, body.into())
+}
+
+fn api_named(name: &str) -> &'static Api {
+    APIS.iter().find(|api| api.name == name).expect("it is served")
+}
 
 /// Decodes a request; gives how many bytes were left and what it is encoded as, or `None` if it can not be decoded.
 type Codec = fn(Bytes, i16) -> Option<(usize, Vec<u8>)>;
@@ -45,6 +54,7 @@ fn codec_of(api: &Api) -> Codec {
         "ApiVersions" => codec::<ApiVersionsRequest>,
         "CreateTopics" => codec::<CreateTopicsRequest>,
         "DeleteTopics" => codec::<DeleteTopicsRequest>,
+        "DeleteRecords" => codec::<DeleteRecordsRequest>,
         "InitProducerId" => codec::<InitProducerIdRequest>,
         "DescribeCluster" => codec::<DescribeClusterRequest>,
         "DescribeGroups" => codec::<DescribeGroupsRequest>,
@@ -187,7 +197,9 @@ fn what_has_the_shape_is_decoded_to_its_last_byte() {
             for _ in 0..1000 {
                 let bytes = request(api, version, &mut random);
                 let name = api.name;
-                assert_eq!(walk(api.shape, version, &bytes), Ok(()), "{name} {version}: {bytes:?}");
+                // librdkafka sends bytes behind the last field of a Metadata request.
+                let longer = [&bytes[..], &[0, 1, 0xff][..random.next_u64() as usize % 4]].concat();
+                assert_eq!(checked(api, version, &longer), Ok(bytes[..].into()), "{name} {version}");
                 let decoded = codec_of(api)(bytes.clone().into(), version);
                 assert_eq!(decoded, Some((0, bytes)), "{name} {version}");
             }
@@ -203,10 +215,8 @@ fn requests_with_records_are_read_as_the_decoder_reads_them() {
         if random.next_u64().is_multiple_of(2) {
             damage(&mut bytes, &mut random);
         }
-        let ours = produce::request::parse(bytes[..].into(), version);
-        if walk(api.shape, version, &bytes).is_err() {
-            continue;
-        }
+        let Ok(bytes) = checked(api, version, &bytes) else { continue };
+        let ours = produce::request::parse(bytes.clone(), version);
         let (ours, theirs) = (
             ours.expect("it has the shape"),
             ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it has the shape"),
@@ -225,15 +235,34 @@ fn requests_with_records_are_read_as_the_decoder_reads_them() {
     }
 }
 
+#[test]
+fn what_only_kafkas_parser_reads_is_rewritten() {
+    let cases: &[(&str, i16, &[u8], &[u8])] = &[
+        ("Metadata", 1, b"\xff\xff\xff\xf0", b"\xff\xff\xff\xff"),
+        ("InitProducerId", 0, b"\x80\0wait", b"\xff\xffwait"),
+        ("DeleteGroups", 0, b"\0\0\0\x02\0\x02a\xe9\0\x01b?", b"\0\0\0\x02\0\x04a\xef\xbf\xbd\0\x01b"),
+        ("DeleteGroups", 2, b"\x03\x02\xff\x02\xfe\0", b"\x03\x04\xef\xbf\xbd\x04\xef\xbf\xbd\0"),
+        // Tagged fields out of order, and twice.
+        ("ListGroups", 3, b"\x03\x09\0\x08\0\x08\0", b"\x03\x09\0\x08\0\x08\0"),
+    ];
+    for (name, version, given, expected) in cases {
+        let api = api_named(name);
+        assert_eq!(checked(api, *version, given), Ok((*expected).into()), "{name} {version}");
+        assert!(codec_of(api)(Bytes::from_static(expected), *version).is_some(), "{name} {version}");
+    }
+    let too_long = [&[0, 0, 0, 1, 0x40, 0][..], &[0xff; 0x4000]].concat();
+    assert!(checked(api_named("DeleteGroups"), 0, &too_long).is_err());
+}
+
 /// The decoder keeps each in a tree.
 #[test]
 fn unknown_tagged_fields_count_as_memory() {
-    let api = APIS.iter().find(|api| api.name == "Metadata").expect("it is served");
+    let api = api_named("Metadata");
     // 4,095 topics with an empty name each.
     let request = |topic: &[u8]| [&[0x80, 0x20][..], &topic.repeat(4095), &[0; 4]].concat();
-    assert_eq!(walk(api.shape, 9, &request(&[1, 0])), Ok(()));
+    assert!(checked(api, 9, &request(&[1, 0])).is_ok());
     assert!(
-        walk(api.shape, 9, &request(&[1, 1, 7, 0])).is_err_and(|why| why.to_string().contains("more memory"))
+        checked(api, 9, &request(&[1, 1, 7, 0])).is_err_and(|why| why.to_string().contains("more memory"))
     );
 }
 
@@ -268,8 +297,8 @@ fn damaged_requests_take_no_memory() {
             for _ in 0..1000 {
                 let mut bytes = request(api, version, &mut random);
                 damage(&mut bytes, &mut random);
-                match walk(api.shape, version, &bytes) {
-                    Ok(()) => {
+                match checked(api, version, &bytes) {
+                    Ok(bytes) => {
                         passed += 1;
                         if let Some((left, _)) = codec_of(api)(bytes.into(), version) {
                             assert_eq!(left, 0, "{} {version}", api.name);
@@ -303,15 +332,15 @@ fn damage(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
 /// A megabyte of empty names would be decoded to a hundred times as much.
 #[test]
 fn many_small_elements_are_refused() {
-    let api = APIS.iter().find(|api| api.name == "Metadata").expect("it is served");
+    let api = api_named("Metadata");
     let names = 4_000_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     bytes.resize(4 + 2 * names as usize, 0);
-    let refused = walk(api.shape, 1, &bytes).expect_err("it would take too much memory");
+    let refused = checked(api, 1, &bytes).expect_err("it would take too much memory");
     assert_eq!(refused.to_string(), "topics: decoding would take far more memory than the request has bytes");
     let names = 70_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     (0..names).for_each(|_| bytes.extend_from_slice(b"\0\x1da name of thirty characters.."));
-    let refused = walk(api.shape, 1, &bytes).expect_err("its answer would be far longer");
+    let refused = checked(api, 1, &bytes).expect_err("its answer would be far longer");
     assert_eq!(refused.to_string(), "topics: the request has more than 65536 elements");
 }

@@ -51,7 +51,10 @@ pub(super) async fn trim(
     caller: &Caller,
     asked: TrimTopicRequest,
 ) -> Result<TrimTopicResponse, RequestError> {
-    let before = asked.partitions.iter().map(|asked| (PartitionIndex(asked.partition), Offset(asked.before)));
+    let before = asked
+        .partitions
+        .iter()
+        .map(|asked| (PartitionIndex(asked.partition), trim::Before::Offset(Offset(asked.before))));
     let wanted = Trim {
         topic: read_topic(&asked.topic_id)?,
         before: before.collect(),

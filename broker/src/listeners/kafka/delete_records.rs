@@ -1,0 +1,75 @@
+//! DeleteRecords: moves the log start of partitions. Kafka Streams purges its repartition topics with it.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+use quire_engine::controller::image::Operation;
+use quire_protocol::{ErrorCode, Offset, is_internal_topic};
+
+use super::client::Client;
+use super::errors::{self, About};
+use super::partitions::{self, Named};
+use crate::error::RequestError;
+use crate::handlers::trim::{self, Before, Trim};
+
+/// The offset that stands for the high watermark.
+const HIGH_WATERMARK: i64 = -1;
+const POLICY_VIOLATION: i16 = 44;
+
+/// Answers each partition once. If the request names a partition twice, the last offset counts, as in Kafka.
+pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    let mut wanted = BTreeMap::<TopicName, BTreeMap<i32, i64>>::new();
+    for topic in asked.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+        let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
+        wanted.entry(topic.name).or_default().extend(offsets);
+    }
+    let mut topics = Vec::with_capacity(wanted.len());
+    for (name, offsets) in wanted {
+        let starts = delete_in(client, &name, &offsets).await;
+        let starts = starts.unwrap_or_else(|number| vec![Err(number); offsets.len()]);
+        let partitions = offsets.keys().zip(starts).map(|(index, start)| {
+            DeleteRecordsPartitionResult::default()
+                .with_partition_index(*index)
+                .with_low_watermark(start.map_or(-1, |start| start.0 as i64))
+                .with_error_code(start.err().unwrap_or(errors::NONE))
+        });
+        topics
+            .push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions.collect()));
+    }
+    DeleteRecordsResponse::default().with_topics(topics)
+}
+
+/// Returns the new log start of each partition, or Kafka's error code.
+async fn delete_in(
+    client: &Client,
+    name: &str,
+    offsets: &BTreeMap<i32, i64>,
+) -> Result<Vec<Result<Offset, i16>>, i16> {
+    let topic = partitions::resolve(client, Named::Name(name), Operation::Manage)?;
+    if is_internal_topic(name) {
+        return Err(errors::INVALID_TOPIC);
+    }
+    let before = offsets.iter().map(|(index, offset)| {
+        let before = match *offset {
+            HIGH_WATERMARK => Before::HighWatermark,
+            // Any other negative offset becomes one beyond the end, and so is out of range.
+            offset => Before::Offset(Offset(offset as u64)),
+        };
+        (partitions::partition(topic, *index).partition, before)
+    });
+    let request = Trim { topic, before: before.collect(), validate_only: false };
+    let starts = trim::trim(&client.caller, request).await.map_err(number)?;
+    Ok(starts.into_iter().map(|start| start.map_err(number)).collect())
+}
+
+fn number(error: RequestError) -> i16 {
+    match error.code {
+        // The topic is compacted.
+        ErrorCode::NotPossible => POLICY_VIOLATION,
+        ErrorCode::TimedOut => errors::REQUEST_TIMED_OUT,
+        code => errors::number(code, About::Fetch),
+    }
+}
