@@ -80,6 +80,9 @@ pub const READ_AHEADS: usize = 16;
 /// What reads from the disk brought into memory and no client has taken yet, broker-wide, by default (bytes).
 pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 
+/// A lookup by time assumes that the records of a stored batch without a max timestamp are at most this far ahead of their append
+/// time. Kafka refuses later ones by default.
+pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Lookups of a time under way at once, broker-wide. Each holds a batch and what it decompresses to.
 pub const TIME_LOOKUPS_MAX: usize = 2;
 

@@ -113,6 +113,25 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
     }
 }
 
+/// Where to [`search`] after the bad frame at the start of `range`. If its header is intact and `is_in_place`, that is its end: a
+/// producer chose the bytes inside, and they may look like frames.
+pub(crate) fn behind_bad<B: FrameBytes>(
+    source: &B,
+    seed: FrameSeed,
+    range: Range<u64>,
+    is_in_place: impl FnOnce(&FrameHeader) -> bool,
+) -> Result<u64, B::Error> {
+    if range.start + SEAL_LEN > range.end {
+        return Ok(range.start + 1);
+    }
+    let seal = source.bytes(range.start..range.start + SEAL_LEN)?;
+    // Given this many bytes, the check asks for the rest only if the header's CRC is right.
+    let is_intact = seal.len() as u64 == SEAL_LEN
+        && matches!(FrameHeader::check(seed, &seal), Err(FrameError::Short { .. }));
+    let header = FrameHeader::parse(&seal).ok().filter(|header| is_intact && is_in_place(header));
+    Ok(range.start + header.map_or(1, |header| header.frame_len() as u64))
+}
+
 /// The first intact frame that begins in `range`, wherever it does; its position and header.
 pub(crate) fn search<B: FrameBytes>(
     source: &B,

@@ -5,6 +5,7 @@ use std::cell::Cell;
 std::thread_local! {
     static KEEPS_FILES: Cell<bool> = const { Cell::new(false) };
     static FORGETS_SYNCED_END: Cell<bool> = const { Cell::new(false) };
+    static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether logs that this thread opens go on in files of which a sync failed.
@@ -23,4 +24,14 @@ pub fn forget_synced_end(forgets: bool) {
 
 pub(crate) fn forgets_synced_end() -> bool {
     FORGETS_SYNCED_END.get()
+}
+
+/// Whether lookups by time on this thread report malformed records in an intact frame as damage of the log. This leaves out the
+/// rule `RecordsAreNotDamage`.
+pub fn treat_records_as_damage(treats: bool) {
+    RECORDS_ARE_DAMAGE.set(treats);
+}
+
+pub(crate) fn treats_records_as_damage() -> bool {
+    RECORDS_ARE_DAMAGE.get()
 }

@@ -5,6 +5,7 @@
 //! completely before it is served: damage on the way from the disk is an error, never data.
 
 mod ahead;
+mod by_time;
 mod frames;
 mod scrub;
 mod source;
@@ -133,15 +134,19 @@ impl LogReader {
         Ok(frame.map(|header| (header.next_offset(), header.chain)))
     }
 
-    /// The latest timestamp of any record, committed or not; `None` if there is none.
+    /// The latest timestamp of any record, committed or not; `None` if there is none. It may be too late where batches have no max
+    /// timestamp.
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         let segments = self.shared.segments();
         let filled = segments.iter().filter(|segment| segment.end() > segment.base_offset());
-        filled.map(|segment| segment.max_timestamp()).max()
+        filled.map(|segment| segment.timestamp_bound()).max()
     }
 
     /// The first record, in offset order and below `below`, whose timestamp is not before `timestamp`: its offset and
     /// its timestamp. Blocks on the disk.
+    ///
+    /// Malformed records in an intact frame are not damage. If their batch's max timestamp is late enough, the result is the first
+    /// offset that cannot be read, with that timestamp.
     ///
     /// # Errors
     /// If the data is damaged or can not be read.
@@ -169,7 +174,7 @@ impl LogReader {
     ) -> (usize, Result<Option<(Offset, Timestamp)>, ReadError>) {
         let log_start = self.log_start();
         for (place, segment) in segments.iter().enumerate() {
-            let may_hold = segment.max_timestamp() >= timestamp && segment.end() > log_start;
+            let may_hold = segment.timestamp_bound() >= timestamp && segment.end() > log_start;
             if !may_hold {
                 continue;
             }

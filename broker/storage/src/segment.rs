@@ -6,11 +6,12 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwapOption;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, Timestamp};
+use quire_protocol::limits;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::SegmentIndex;
@@ -30,6 +31,8 @@ pub(crate) struct Segment {
     end: AtomicU64,
     /// The largest record timestamp.
     max_timestamp: AtomicI64,
+    /// What lookups by time have read, while no batch has a max timestamp.
+    searched: Mutex<Option<Searched>>,
     /// The append time of the first frame; the earliest time if that is not known.
     first_append_time: AtomicI64,
     /// The append time of the last frame.
@@ -46,6 +49,15 @@ pub(crate) struct Segment {
     is_index_stored: AtomicBool,
     file: ArcSwapOption<OpenFile>,
     map: ArcSwapOption<Mapping>,
+}
+
+/// The part of a segment that a lookup by time has read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Searched {
+    /// Where the first unread frame begins.
+    pub(crate) position: u64,
+    /// The largest record timestamp before that position.
+    pub(crate) latest: Timestamp,
 }
 
 /// Where a segment lies in all that was written since the log was opened.
@@ -124,6 +136,7 @@ impl Segment {
             position: AtomicU64::new(extent.position),
             end: AtomicU64::new(extent.end.0),
             max_timestamp: AtomicI64::new(extent.max_timestamp.0),
+            searched: Mutex::new(None),
             first_append_time: AtomicI64::new(i64::MIN),
             last_append_time: AtomicI64::new(extent.last_append_time.0),
             aged_position: AtomicU64::new(extent.position),
@@ -168,6 +181,31 @@ impl Segment {
 
     pub(crate) fn max_timestamp(&self) -> Timestamp {
         Timestamp(self.max_timestamp.load(Ordering::Acquire))
+    }
+
+    /// A time that no record is after. Where no batch has a max timestamp, append times limit it until the records were read:
+    /// otherwise one lookup would read the whole log.
+    pub(crate) fn timestamp_bound(&self) -> Timestamp {
+        let max_timestamp = self.max_timestamp();
+        if max_timestamp != Timestamp::NONE {
+            return max_timestamp;
+        }
+        let lead_ms = limits::UNSET_TIMESTAMP_LEAD_MAX.as_millis() as i64;
+        match self.searched() {
+            Some(searched) if searched.position >= self.position() => searched.latest,
+            _ => Timestamp(self.last_append_time().0.saturating_add(lead_ms)),
+        }
+    }
+
+    pub(crate) fn searched(&self) -> Option<Searched> {
+        *self.searched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the result of a lookup that found nothing, if no batch has a max timestamp. Other segments have their index.
+    pub(crate) fn note_searched(&self, searched: Searched) {
+        if self.max_timestamp() == Timestamp::NONE {
+            *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
+        }
     }
 
     /// The append time of the first frame, if it has one and that was looked at.
@@ -281,7 +319,10 @@ impl Segment {
     /// Where to start looking for the first record at or after `timestamp`; `None` if the index is not loaded.
     pub(crate) fn find_timestamp(&self, timestamp: Timestamp) -> Option<u64> {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        index.as_ref().map(|index| index.find_timestamp(timestamp).position)
+        let find = |timestamp| index.as_ref().map(|index| index.find_timestamp(timestamp).position);
+        // If all batches before that position have a negative max timestamp, some may have none: the search includes those.
+        let found = find(timestamp);
+        if found == find(Timestamp(0)) { find(timestamp.min(Timestamp::NONE)) } else { found }
     }
 
     pub(crate) fn has_index(&self) -> bool {

@@ -263,7 +263,10 @@ pub fn set_append_time(batch: &mut [u8], append_time: Timestamp) {
 }
 
 /// Computes the CRC-32C of a finished batch and writes it into its header.
-pub(super) fn seal(batch: &mut [u8]) {
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn seal(batch: &mut [u8]) {
     let crc = crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }

@@ -18,6 +18,6 @@ mod varint;
 pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey};
 pub use compression::{Compression, CompressionError};
-pub use header::{BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, set_append_time, stamp};
+pub use header::{BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, seal, set_append_time, stamp};
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use records::{Header, Record, RecordView, Records, RecordsError};

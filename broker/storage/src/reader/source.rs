@@ -6,9 +6,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::frame::{self, FrameError, FrameHeader};
-use quire_protocol::ids::{Offset, Timestamp};
+use quire_protocol::ids::Offset;
 
 use super::{Residency, Slice};
 use crate::disk::DiskFile;
@@ -148,7 +147,8 @@ impl<'a> Source<'a> {
                 Ok(_) => return Err(damage.unwrap_or_else(|| self.corrupt(from, self.end, ENDS_EARLY))),
                 Err(WalkError::Read(error)) => return Err(error),
                 Err(WalkError::Frame { position, error }) => {
-                    let next = frames::search(self, self.shared.seed, position + 1..self.end)?;
+                    let behind = frames::behind_bad(self, self.shared.seed, position..self.end, |_| true)?;
+                    let next = frames::search(self, self.shared.seed, behind..self.end)?;
                     walk.seek(next.map_or(self.end, |(intact, _)| intact));
                     damage = Some(self.corrupt(from, position, error));
                 }
@@ -171,42 +171,6 @@ impl<'a> Source<'a> {
         bytes.truncate(taken);
         let frames = if taken == 0 { Vec::new() } else { vec![bytes] };
         Ok(Slice { frames, bytes: taken, next_offset })
-    }
-
-    /// The first record from `log_start` on and below `below` with this timestamp or a later one.
-    pub(super) fn first_at(
-        &self,
-        timestamp: Timestamp,
-        log_start: Offset,
-        below: Offset,
-    ) -> Result<Option<(Offset, Timestamp)>, ReadError> {
-        let start = self.segment.find_timestamp(timestamp).unwrap_or(0);
-        let mut walk = self.walk(start);
-        let mut next = self.segment.base_offset();
-        loop {
-            let (position, header, bytes) = match walk.next_frame(self.shared.seed) {
-                Ok(Some(found)) => found,
-                Ok(None) => return Ok(None),
-                Err(WalkError::Read(error)) => return Err(error),
-                Err(WalkError::Frame { position, error }) => return Err(self.corrupt(next, position, error)),
-            };
-            if header.next_offset() > below {
-                return Ok(None);
-            }
-            next = header.next_offset();
-            if header.max_timestamp < timestamp || next <= log_start {
-                continue;
-            }
-            let corrupt = |what: &dyn Display| self.corrupt(header.base_offset, position, what);
-            let batch = bytes.slice(frame::HEADER_LEN..);
-            let batch_header = BatchHeader::parse(&batch).map_err(|error| corrupt(&error))?;
-            for record in Records::open(&batch_header, &batch).map_err(|error| corrupt(&error))? {
-                let record = record.map_err(|error| corrupt(&error))?;
-                if record.timestamp >= timestamp && record.offset >= log_start {
-                    return Ok(Some((record.offset, record.timestamp)));
-                }
-            }
-        }
     }
 
     /// Has the disk begin to read a range, without waiting for it. If both ends are in memory, so is most likely the rest, and the kernel
@@ -280,7 +244,7 @@ impl<'a> Source<'a> {
         Ok((taken, next))
     }
 
-    fn walk(&self, start: u64) -> Walk<'_, Self> {
+    pub(super) fn walk(&self, start: u64) -> Walk<'_, Self> {
         Walk::new(self, start..self.end, WINDOW_BYTES)
     }
 

@@ -111,7 +111,8 @@ fn for_each_intact(
             Ok(None) => return Ok(()),
             Err(WalkError::Read(error)) => return Err(error),
             Err(WalkError::Frame { position, .. }) => {
-                match frames::search(bytes, seed, position + 1..range.end)? {
+                let behind = frames::behind_bad(bytes, seed, position..range.end, |_| true)?;
+                match frames::search(bytes, seed, behind..range.end)? {
                     Some((intact, _)) => walk.seek(intact),
                     None => return Ok(()),
                 }

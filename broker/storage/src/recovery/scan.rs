@@ -106,12 +106,12 @@ pub(crate) fn run(
         };
         let was_synced = bad.was_synced || scan.expected < scan.synced_end;
         if !was_synced {
-            let is_committed = scan.is_loss_proven(&pieces[at..], bad.position + 1)?;
+            let is_committed = scan.is_loss_proven(&pieces[at..], bad.position)?;
             if !is_committed || scan.is_behind {
                 return Ok(Some(Cut { piece: at, is_loss_possible: is_committed, bad }));
             }
         }
-        let intact = scan.next_intact(&pieces[at..], bad.position + 1)?;
+        let intact = scan.next_intact(&pieces[at..], bad.position)?;
         let known_end = pieces.iter().map(Piece::known_end).fold(scan.synced_end, Offset::max);
         let damage = Corruption {
             offset: scan.expected,
@@ -211,14 +211,14 @@ impl Scan {
         }))
     }
 
-    /// Whether an intact frame, from `position` in the first piece on, was appended when `self.expected` was already
+    /// Whether an intact frame, after the bad one at `position` in the first piece, was appended when `self.expected` was already
     /// committed.
     fn is_loss_proven(&self, pieces: &[Piece<'_>], position: u64) -> io::Result<bool> {
         let is_proof = |header: &FrameHeader| header.durable_floor > self.expected;
         self.find(pieces, position, is_proof).map(|found| found.is_some())
     }
 
-    /// The first intact frame, from `position` in the first piece on, that holds later offsets than expected: how many
+    /// The first intact frame, after the bad one at `position` in the first piece, that holds later offsets than expected: how many
     /// pieces further on it is, its position and its offset.
     fn next_intact(&self, pieces: &[Piece<'_>], position: u64) -> io::Result<Option<(usize, u64, Offset)>> {
         self.find(pieces, position, |header| header.base_offset > self.expected)
@@ -235,7 +235,11 @@ impl Scan {
                 continue;
             }
             let bytes = piece.open(OpenMode::Read)?;
-            let mut start = if at == 0 { position } else { 0 };
+            let is_in_place = |header: &FrameHeader| header.follows(self.expected);
+            let mut start = match at {
+                0 => frames::behind_bad(&bytes, self.seed, position..piece.limit, is_in_place)?,
+                _ => 0,
+            };
             while let Some((found, header)) = frames::search(&bytes, self.seed, start..piece.limit)? {
                 if is_it(&header) {
                     return Ok(Some((at, found, header.base_offset)));

@@ -13,5 +13,6 @@ mod merging;
 mod os_disk;
 mod replica;
 mod retention;
+mod unchecked_batches;
 mod unreserved;
 mod upkeep;
