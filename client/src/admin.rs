@@ -25,7 +25,7 @@ pub use users::{Authority, User};
 pub use defaults::TopicDefaults;
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
-    MemberPartition, ProgressLog, RemovedMember,
+    MemberPartition, ProgressLog, RemovedMember, RewoundOffset,
 };
 
 use crate::client::Client;

@@ -137,8 +137,8 @@ pub use admin::{
     ClusterDescription, ClusterReport, ClusterStatus, Finding, GroupDescription, GroupMember, GroupOffset,
     GroupProgress, GroupReport, GroupState, GroupSummary, Groups, MemberPartition, NewTopic,
     PartitionDescription, PartitionMove, ProgressLog, RebalancePlan, RemovedMember, ReplicaLog,
-    SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, UnwritableBroker, User,
-    WrongClock,
+    RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
+    UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use clock::now;

@@ -323,12 +323,17 @@ pub const GROUP_ID_BYTES_MAX: usize = 255;
 pub const GROUP_MEMBER_ID_BYTES_MAX: usize = 128;
 /// Longest instance id, rack, client name or host of a member (bytes).
 pub const GROUP_TEXT_BYTES_MAX: usize = 255;
-/// Groups that one partition of the internal topic keeps. One more replaces the group that has been unused for longest.
+/// Groups of one user that one partition of the internal topic keeps. One more replaces that user's group that has been unused for
+/// longest.
 pub const GROUPS_MAX: usize = 16 * 1024;
-/// What one partition of the internal topic keeps of all its groups, as it is in memory (bytes): half a million offsets, or
-/// members of as much text. More replace the groups that have been unused for longest. While all of it belongs to groups with
-/// members, no member can join, and no offset of another partition can be committed.
+/// Memory of one user's groups on one partition of the internal topic (bytes): half a million offsets, or members of as much text.
+/// More replace that user's groups that have been unused for longest. While all of it belongs to groups with members, the user can
+/// add no member and no offset.
 pub const GROUPS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// All users together have the room of so many. The room of one more is a reserve for small users.
+pub const GROUP_FULL_USERS: usize = 2;
+/// A user is small while its groups take at most one part in so many of its room.
+pub const GROUP_SMALL_USER_DIVISOR: usize = 64;
 /// Most members of one group.
 pub const GROUP_MEMBERS_MAX: usize = 1000;
 /// Most partitions of one broker that a member can read at once, unless its heartbeats say otherwise. It is the default of clients,

@@ -219,6 +219,7 @@ async fn look(client: &Client, name: &str) -> Result<Look, Failure> {
         unassigned: report.unassigned,
         offsets_retention: report.offsets_retention,
         removed: report.removed,
+        rewound: report.rewound,
         progress,
         at: time::now(),
     })

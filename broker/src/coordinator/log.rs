@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use quire_engine::coordination::KeyValue;
-use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, Records};
+use quire_engine::group::records::note;
+use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, limits};
@@ -76,7 +77,9 @@ fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> 
     let header = BatchHeader::parse(&batch).map_err(|_| LogError::Batch(at))?;
     for record in Records::open(&header, &batch).map_err(|_| LogError::Batch(at))? {
         let record = record.map_err(|_| LogError::Batch(at))?;
-        entries.push((record.key.unwrap_or_default(), record.value));
+        let header = record.headers.iter().find(|header| header.key == note::HEADER);
+        let note = header.and_then(|header| header.value.as_deref()).unwrap_or_default();
+        entries.push((record.key.unwrap_or_default(), record.value.map(|value| note::attach(value, note))));
     }
     Ok(())
 }
@@ -108,8 +111,9 @@ impl Appender {
     pub(super) async fn append(&self, now: Timestamp, entries: &[KeyValue]) -> Result<(), RequestError> {
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in entries {
-            let record = Record { key: Some(key.clone()), value: value.clone(), ..Record::default() };
-            builder.push(&record, now).map_err(|error| too_large(&error.to_string()))?;
+            builder
+                .push(&to_record(key, value.as_ref()), now)
+                .map_err(|error| too_large(&error.to_string()))?;
         }
         let batch = builder.finish().map_err(|error| too_large(&error.to_string()))?;
         if batch.len() > limits::BATCH_BYTES_MAX {
@@ -130,7 +134,34 @@ impl Appender {
     }
 }
 
+/// The record as it is stored: the note of its value is a header.
+fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
+    let mut record = Record { key: Some(key.clone()), ..Record::default() };
+    if let Some(bytes) = value {
+        let (value, note) = note::detach(bytes);
+        record.value = Some(bytes.slice_ref(value));
+        if !note.is_empty() {
+            record.headers.push(Header { key: note::HEADER.into(), value: Some(bytes.slice_ref(note)) });
+        }
+    }
+    record
+}
+
 fn too_large(what: &str) -> RequestError {
     let message = format!("one change of the group does not fit into one batch: {what}");
     RequestError::new(quire_protocol::ErrorCode::LimitExceeded, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released brokers refuse a value with more bytes than they know, and ignore headers.
+    #[test]
+    fn a_note_is_not_stored_in_the_value() {
+        let value = Bytes::from_static(&[1, 2, 3]);
+        let record = to_record(&"key".into(), Some(&note::attach(value.clone(), b"billing")));
+        assert_eq!(record.value, Some(value));
+        assert_eq!(record.headers, [Header { key: note::HEADER.into(), value: Some("billing".into()) }]);
+    }
 }

@@ -3,9 +3,9 @@
 //! What is decided and how is `quire_engine::group`; here it is given its partition's log. `run` is the loop beside one
 //! partition, `log` reads and appends, `topic` is about the internal topic itself.
 
-mod departures;
 mod log;
 mod positions;
+mod recent;
 mod run;
 pub(crate) mod topic;
 
@@ -31,8 +31,8 @@ use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use crate::threads;
 
-pub(crate) use departures::Departure;
-use departures::Departures;
+use recent::Recent;
+pub(crate) use recent::{Departure, Rewind};
 
 /// Somebody asks a coordinator.
 #[expect(
@@ -52,7 +52,8 @@ pub(crate) struct Coordinators {
     settings: GroupSettings,
     clock: SystemClock,
     running: Arc<Mutex<HashMap<TopicPartition, mpsc::Sender<Ask>>>>,
-    departures: Arc<Mutex<Departures>>,
+    departures: Arc<Mutex<Recent<Departure>>>,
+    rewinds: Arc<Mutex<Recent<Rewind>>>,
 }
 
 /// Where a group is coordinated.
@@ -73,8 +74,8 @@ impl Coordinators {
         partitions: Partitions,
         stopping: Stopping,
     ) -> Coordinators {
-        let (running, departures) = (Arc::default(), Arc::default());
-        let coordinators = Coordinators { metadata, broker, settings, clock, running, departures };
+        let (running, departures, rewinds) = Default::default();
+        let coordinators = Coordinators { metadata, broker, settings, clock, running, departures, rewinds };
         threads::spawn_task("coordinators", coordinators.clone().keep(partitions, stopping));
         coordinators
     }
@@ -156,6 +157,15 @@ impl Coordinators {
     /// The members of a group that were removed lately, the latest last.
     pub(crate) fn departures(&self, group: &str) -> Vec<Departure> {
         self.departures.lock().expect("nobody panics while holding it").of(group)
+    }
+
+    /// The offsets of a group that members moved back lately, the latest last.
+    pub(crate) fn rewinds(&self, group: &str) -> Vec<Rewind> {
+        self.rewinds.lock().expect("nobody panics while holding it").of(group)
+    }
+
+    pub(crate) fn add_rewind(&self, group: Arc<str>, rewind: Rewind) {
+        self.rewinds.lock().expect("nobody panics while holding it").add(group, rewind);
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, mpsc::Sender<Ask>>> {
@@ -248,6 +258,7 @@ mod tests {
             clock: SystemClock::new(),
             running: Arc::default(),
             departures: Arc::default(),
+            rewinds: Arc::default(),
         };
         let error = coordinators.place("billing").expect_err("there is no topic");
         assert!(error.code == ErrorCode::NotCoordinator && error.code.is_retriable(), "{error:?}");

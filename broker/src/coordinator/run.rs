@@ -13,8 +13,8 @@ use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition, limits}
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Ask;
-use super::departures::{Departure, Departures};
 use super::log::{self, Appender, LogError};
+use super::recent::{Departure, Recent};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
@@ -39,7 +39,7 @@ pub(super) struct Runner {
     asked: u64,
     appending: Option<Appending>,
     loading: Option<mpsc::Receiver<Event>>,
-    departures: Arc<Mutex<Departures>>,
+    departures: Arc<Mutex<Recent<Departure>>>,
 }
 
 /// Appends under way, in order.
@@ -56,7 +56,7 @@ impl Runner {
         clock: SystemClock,
         asks: mpsc::Receiver<Ask>,
         topics: watch::Receiver<Arc<Topics>>,
-        departures: Arc<Mutex<Departures>>,
+        departures: Arc<Mutex<Recent<Departure>>>,
     ) -> Runner {
         Runner {
             id,
@@ -204,12 +204,12 @@ impl Runner {
                      more members"
                 );
             }
-            Notice::Forgotten(Forgotten { group, unused_since, offsets }) => {
+            Notice::Forgotten(Forgotten { group, owner, unused_since, offsets }) => {
                 let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
                 tracing::warn!(
-                    %group, offsets, unused_for_days = days,
-                    "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups, and \
-                     this one was unused for longest",
+                    %group, %owner, offsets, unused_for_days = days,
+                    "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups of \
+                     this user, and this one was unused for longest",
                     OFFSETS_TOPIC
                 );
             }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
@@ -18,7 +19,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPar
 
 use super::access;
 use super::caller::Caller;
-use crate::coordinator::{Place, topic};
+use crate::coordinator::{Place, Rewind, topic};
 use crate::error::RequestError;
 
 /// Where a group is coordinated. The first call creates the internal topic.
@@ -71,10 +72,19 @@ pub(crate) async fn commit(
     check_group(&group)?;
     access::check_group(caller, "commit offsets of", &group)?;
     check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
-    match caller.context.coordinators.ask(&group, Request::Commit(commit)).await? {
-        Response::Commit(outcomes) => Ok(outcomes),
-        _ => Err(unexpected()),
+    let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
+    let coordinators = &caller.context.coordinators;
+    let Response::Commit(outcomes) = coordinators.ask(&group, Request::Commit(commit)).await? else {
+        return Err(unexpected());
+    };
+    for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
+        if let CommitOutcome::Rewound { from } = outcome {
+            let name = caller.context.metadata.image().partition_name(partition);
+            tracing::info!(%group, partition = name, %from, %to, "a member moved a committed offset back");
+            coordinators.add_rewind(Arc::clone(&group), Rewind { partition, from, to, at: Instant::now() });
+        }
     }
+    Ok(outcomes)
 }
 
 /// What is committed.

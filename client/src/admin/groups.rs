@@ -88,6 +88,23 @@ pub struct GroupReport {
     pub offsets_retention: Option<Duration>,
     /// Members that its coordinator removed lately, the latest last. Empty after another broker became the coordinator.
     pub removed: Vec<RemovedMember>,
+    /// Committed offsets that members moved back lately, the latest last. Empty after another broker became the coordinator.
+    pub rewound: Vec<RewoundOffset>,
+}
+
+/// A committed offset that a member moved back, usually because the log did not contain it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RewoundOffset {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The offset that was committed before.
+    pub from: Offset,
+    /// The offset that replaced it.
+    pub to: Offset,
+    /// How long ago.
+    pub ago: Duration,
 }
 
 /// A member that was removed from its group because it missed a deadline.
@@ -548,7 +565,18 @@ fn report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> 
             None => Some(OFFSETS_RETENTION_UNSAID),
         },
         removed: answer.removed.into_iter().map(removed).collect(),
+        rewound: answer.rewound.into_iter().map(rewound).collect(),
     })
+}
+
+fn rewound(offset: control::RewoundOffset) -> RewoundOffset {
+    RewoundOffset {
+        topic: offset.topic,
+        partition: PartitionIndex(offset.partition),
+        from: Offset(offset.from),
+        to: Offset(offset.to),
+        ago: Duration::from_millis(offset.ago_ms),
+    }
 }
 
 fn removed(member: control::RemovedMember) -> RemovedMember {

@@ -43,6 +43,8 @@ pub(super) enum Settled {
 pub(super) struct Commits {
     group: String,
     wanted: Offsets,
+    /// Positions to which the member went back, because the log lacks later ones.
+    rewinds: Offsets,
     waiters: Vec<Waiter>,
     under_way: Option<UnderWay>,
     retry_at: Option<Instant>,
@@ -56,6 +58,7 @@ struct UnderWay {
     /// The life in which it was requested.
     life: Life,
     offsets: Offsets,
+    rewinds: Offsets,
     waiters: Vec<Waiter>,
 }
 
@@ -73,6 +76,7 @@ impl Commits {
         Commits {
             group: group.to_owned(),
             wanted: Offsets::new(),
+            rewinds: Offsets::new(),
             waiters: Vec::new(),
             under_way: None,
             retry_at: None,
@@ -85,6 +89,31 @@ impl Commits {
     pub(super) fn want(&mut self, offsets: Offsets, waiter: Option<Waiter>) {
         self.wanted.extend(offsets);
         self.waiters.extend(waiter);
+    }
+
+    /// The log lacks what follows this position. If a later offset is committed, the position replaces it.
+    pub(super) fn rewind(&mut self, id: TopicPartition, to: Reached) {
+        if let Some(wanted) = self.wanted.get_mut(&id).filter(|wanted| wanted.offset > to.offset) {
+            *wanted = to;
+        }
+        // It may be sent again, after the rewind.
+        let sent = self.under_way.as_mut().and_then(|under_way| under_way.offsets.get_mut(&id));
+        if let Some(sent) = sent.filter(|sent| sent.offset > to.offset) {
+            *sent = to;
+        }
+        self.add_rewind(id, to);
+    }
+
+    fn add_rewind(&mut self, id: TopicPartition, to: Reached) {
+        let rewind = self.rewinds.entry(id).or_insert(to);
+        if to.offset < rewind.offset {
+            *rewind = to;
+        }
+    }
+
+    /// The rewinds of the commit under way. They come before its offsets.
+    pub(super) fn rewinding(&self) -> Offsets {
+        self.under_way.as_ref().map(|under_way| under_way.rewinds.clone()).unwrap_or_default()
     }
 
     /// When to call [`Commits::begin`] again, if nothing happens before.
@@ -100,14 +129,16 @@ impl Commits {
         self.retry_at = None;
         let waiters = std::mem::take(&mut self.waiters);
         let offsets = std::mem::take(&mut self.wanted);
-        if offsets.is_empty() {
+        let rewinds = std::mem::take(&mut self.rewinds);
+        if offsets.is_empty() && rewinds.is_empty() {
             return Begun { request: None, settled: self.finish(waiters) };
         }
         let Some(epoch) = membership.epoch() else {
             self.refuse(offsets);
             return Begun { request: None, settled: self.finish(waiters) };
         };
-        self.under_way = Some(UnderWay { life: membership.life(), offsets: offsets.clone(), waiters });
+        self.under_way =
+            Some(UnderWay { life: membership.life(), offsets: offsets.clone(), rewinds, waiters });
         Begun { request: Some((epoch, offsets)), settled: Vec::new() }
     }
 
@@ -119,13 +150,22 @@ impl Commits {
         answer: Result<Refused, Error>,
         membership: &Membership,
     ) -> Vec<Settled> {
-        let Some(UnderWay { life, offsets, waiters }) = self.under_way.take() else { return Vec::new() };
+        let Some(UnderWay { life, offsets, rewinds, waiters }) = self.under_way.take() else {
+            return Vec::new();
+        };
         let mut refused = match answer {
             Ok(refused) => refused,
-            Err(error) => offsets.keys().map(|id| (*id, error.clone())).collect(),
+            Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect(),
         };
         // Partitions of other members are left alone.
         let is_own = |id| life == membership.life() && membership.owns(id);
+        let mut is_rewind_left = false;
+        for (id, to) in rewinds {
+            if refused.get(&id).is_some_and(Error::is_retriable) && is_own(id) {
+                self.add_rewind(id, to);
+                is_rewind_left = true;
+            }
+        }
         let mut again = Offsets::new();
         let mut last = None;
         for (id, offset) in offsets {
@@ -145,7 +185,7 @@ impl Commits {
         if let Some(error) = last {
             tracing::warn!(group = self.group, %error, "offsets were not committed");
         }
-        if again.is_empty() {
+        if again.is_empty() && !is_rewind_left {
             self.failures = 0;
             return self.finish(waiters);
         }
@@ -171,6 +211,7 @@ impl Commits {
     pub(super) fn lose(&mut self, partitions: &BTreeSet<TopicPartition>) {
         let lost = self.wanted.extract_if(.., |id, _| partitions.contains(id)).collect();
         self.refuse(lost);
+        self.rewinds.retain(|id, _| !partitions.contains(id));
         if self.wanted.is_empty() {
             self.retry_at = None;
             self.failures = 0;
@@ -179,7 +220,7 @@ impl Commits {
 
     /// Whether any offset is still to be committed.
     pub(super) fn has_more(&self) -> bool {
-        self.under_way.is_some() || !self.wanted.is_empty()
+        self.under_way.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
     }
 
     /// The error of an offset that was not committed, if no caller got it yet.

@@ -213,7 +213,7 @@ impl GroupConsumer {
     /// partition, it does not count as processed: call [`GroupConsumer::commit`] before if it was.
     ///
     /// A commit never sets the committed offset back. After a seek backwards, commits have an effect again from the committed offset
-    /// on. `quire group reset` sets a group back.
+    /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.id_of(topic, partition) else { return false };
         // It is read again, or skipped. The application did not say that it was processed.
@@ -400,7 +400,9 @@ impl GroupConsumer {
         // Its records are no longer in the log.
         self.processed.remove(&id);
         self.forget_acks(id);
-        self.assigned.go_back(id, Reached { offset: *end, last_epoch: *leader_epoch })
+        let reached = Reached { offset: *end, last_epoch: *leader_epoch };
+        self.command(Command::Rewind(id, reached));
+        self.assigned.go_back(id, reached)
     }
 
     /// Continues after retention removed records, or at the end if the offset lies beyond it. The application gets the error as well.
@@ -409,6 +411,9 @@ impl GroupConsumer {
             && let Some(id) = self.assigned.id_of(topic, *partition)
         {
             self.assigned.seek(id, if offset < log_start { *log_start } else { *high_watermark });
+            if offset > high_watermark {
+                self.command(Command::Rewind(id, (*high_watermark).into()));
+            }
         }
     }
 

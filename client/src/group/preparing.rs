@@ -59,7 +59,16 @@ pub(super) struct Preparation {
 }
 
 /// The committed offsets.
-type Committed = Arc<BTreeMap<TopicPartition, Reached>>;
+type Committed = BTreeMap<TopicPartition, Stored>;
+
+/// A committed offset.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stored {
+    pub reached: Reached,
+    pub committed_at: Timestamp,
+    /// Kafka's tools commit any number, also one that was copied from another cluster.
+    pub is_by_kafka_client: bool,
+}
 
 impl Preparation {
     /// Finds out, after this pause. Each topic has a result of its own, so that a topic without leaders delays no other.
@@ -89,14 +98,8 @@ impl Preparation {
         stream::once(found).flatten().boxed()
     }
 
-    async fn committed(&self, partitions: &Partitions) -> Result<BTreeMap<TopicPartition, Reached>, Error> {
-        let body = request::Body::FetchOffsets(control::FetchOffsetsRequest {
-            group: self.coordinator.group().to_owned(),
-            partitions: membership::write(partitions.keys().copied()),
-        });
-        let answer = self.coordinator.ask_within(self.time_max, "fetch offsets", body).await?;
-        let response::Body::FetchOffsets(answer) = answer else { return Err(unexpected("fetch offsets")) };
-        Ok(answer.offsets.iter().filter_map(id_and_reached).collect())
+    async fn committed(&self, partitions: &Partitions) -> Result<Committed, Error> {
+        fetch_committed(&self.coordinator, self.time_max, partitions.keys().copied().collect()).await
     }
 
     /// For the partitions of one topic.
@@ -104,7 +107,7 @@ impl Preparation {
         self,
         topic: TopicId,
         partitions: Partitions,
-        committed: Committed,
+        committed: Arc<Committed>,
     ) -> Result<Vec<Addition>, NotFound> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
         let position = |id: &TopicPartition| {
@@ -136,6 +139,21 @@ impl Preparation {
         let group = self.coordinator.group();
         Ok(answers.into_iter().filter_map(|answer| addition(group, &known, answer, &committed)).collect())
     }
+}
+
+/// The committed offsets of these partitions.
+pub(super) async fn fetch_committed(
+    coordinator: &Coordinator,
+    time_max: Duration,
+    partitions: Vec<TopicPartition>,
+) -> Result<Committed, Error> {
+    let body = request::Body::FetchOffsets(control::FetchOffsetsRequest {
+        group: coordinator.group().to_owned(),
+        partitions: membership::write(partitions),
+    });
+    let answer = coordinator.ask_within(time_max, "fetch offsets", body).await?;
+    let response::Body::FetchOffsets(answer) = answer else { return Err(unexpected("fetch offsets")) };
+    Ok(answer.offsets.iter().filter_map(id_and_stored).collect())
 }
 
 /// Whether a partition has this offset, or may have it because its leader did not answer.
@@ -176,7 +194,7 @@ fn addition(
     group: &str,
     topic: &Arc<TopicMetadata>,
     answer: Result<PartitionOffset, Refused>,
-    committed: &BTreeMap<TopicPartition, Reached>,
+    committed: &Committed,
 ) -> Option<Addition> {
     let (partition, offset, high_watermark) = match answer {
         Ok(answer) => (answer.partition, answer.offset, answer.high_watermark),
@@ -195,21 +213,36 @@ fn addition(
             return None;
         }
     };
-    let committed = committed.get(&topic.partition(partition)).copied();
+    let mut committed = committed.get(&topic.partition(partition)).copied();
+    // Such an offset does not say which records the group has processed. `offset` is the log start here.
+    let is_foreign =
+        |stored: &mut Stored| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
+    if let Some(stored) = committed.take_if(is_foreign) {
+        tracing::warn!(
+            group, topic = %topic.name, %partition,
+            "a Kafka client committed offset {}, but the log ends at {high_watermark}: the group continues at the log start, \
+             offset {offset}", stored.reached.offset
+        );
+    }
     Some(Addition {
         topic: Arc::clone(topic),
         partition,
-        reached: committed.unwrap_or(offset.into()),
+        reached: committed.map_or(offset.into(), |stored| stored.reached),
         high_watermark,
         is_new: committed.is_none(),
     })
 }
 
-fn id_and_reached(committed: &control::CommittedOffset) -> Option<(TopicPartition, Reached)> {
+fn id_and_stored(committed: &control::CommittedOffset) -> Option<(TopicPartition, Stored)> {
     let topic = TopicId::from_slice(&committed.topic_id)?;
     let partition = PartitionIndex(committed.partition);
     let last_epoch = committed.leader_epoch.map(LeaderEpoch);
-    Some((TopicPartition { topic, partition }, Reached { offset: Offset(committed.offset), last_epoch }))
+    let stored = Stored {
+        reached: Reached { offset: Offset(committed.offset), last_epoch },
+        committed_at: Timestamp(committed.committed_at),
+        is_by_kafka_client: committed.is_by_kafka_client,
+    };
+    Some((TopicPartition { topic, partition }, stored))
 }
 
 #[cfg(test)]
@@ -274,7 +307,9 @@ mod tests {
         // What is committed counts.
         let answer =
             PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
-        let committed = BTreeMap::from([(id(7), Offset(15).into())]);
+        let stored =
+            Stored { reached: Offset(15).into(), committed_at: Timestamp(0), is_by_kafka_client: true };
+        let committed = BTreeMap::from([(id(7), stored)]);
         let begun = addition("g", &topic, Ok(answer), &committed).expect("it can be read");
         assert_eq!((begun.reached, begun.is_new), (Offset(15).into(), false));
     }

@@ -25,7 +25,7 @@ use super::busy::Busy;
 use super::commits::{Commits, Offsets, Refused, Settled, Waiter};
 use super::coordinator::{Coordinator, unexpected};
 use super::membership::{Action, Input, Life, Membership, Partitions};
-use super::preparing::{NotFound, Preparation, Prepared};
+use super::preparing::{NotFound, Preparation, Prepared, fetch_committed};
 
 /// Most time that leaving may take.
 pub(super) const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -42,6 +42,8 @@ pub(super) enum Command {
     Taken(Life, BTreeSet<TopicPartition>),
     /// Commit these offsets, and send the result.
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
+    /// The log lacks what follows this position: a later committed offset must go back to it.
+    Rewind(TopicPartition, Reached),
     /// Commit these offsets and leave. Also sent when the consumer is dropped.
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
 }
@@ -161,6 +163,7 @@ impl Task {
             }
             Command::Taken(life, partitions) => self.tell(Input::Taken(life, partitions)),
             Command::Commit(offsets, reply) => self.commits.want(offsets, reply.map(Waiter::Reply)),
+            Command::Rewind(id, to) => self.commits.rewind(id, to),
             Command::Leave(..) => unreachable!("ends the task"),
         }
     }
@@ -283,7 +286,13 @@ impl Task {
         epoch: i32,
         offsets: Offsets,
     ) -> impl Future<Output = Result<Refused, Error>> + Send + 'static {
-        commit(Arc::clone(&self.coordinator), self.membership.member().to_owned(), epoch, offsets)
+        let (coordinator, member) = (Arc::clone(&self.coordinator), self.membership.member().to_owned());
+        let (rewinds, time_max) = (self.commits.rewinding(), self.options.retry_timeout);
+        async move {
+            let mut commits = replacements(&coordinator, time_max, rewinds).await?;
+            commits.extend(offsets.into_iter().map(|(id, reached)| (id, committed_offset(id, reached))));
+            commit(&coordinator, member, epoch, commits).await
+        }
     }
 
     /// Logs that joining takes long, and why.
@@ -418,21 +427,43 @@ async fn heartbeat(
     }
 }
 
-/// Commits. An offset lower than the committed one has no effect, and is no error.
+/// Commits that move offsets back to these positions. Each names the offset that it replaces, so that it has no effect if it arrives
+/// late. An offset that is committed before its position stays: the records in between may not be processed.
+async fn replacements(
+    coordinator: &Coordinator,
+    time_max: Duration,
+    rewinds: Offsets,
+) -> Result<Vec<(TopicPartition, control::CommittedOffset)>, Error> {
+    if rewinds.is_empty() {
+        return Ok(Vec::new());
+    }
+    let committed = fetch_committed(coordinator, time_max, rewinds.keys().copied().collect()).await?;
+    let replacement = |(id, to): (TopicPartition, Reached)| {
+        let stored = committed.get(&id).filter(|stored| stored.reached.offset > to.offset)?;
+        let (replaces, committed_at) = (Some(stored.reached.offset.0), stored.committed_at.0);
+        Some((id, control::CommittedOffset { replaces, committed_at, ..committed_offset(id, to) }))
+    };
+    Ok(rewinds.into_iter().filter_map(replacement).collect())
+}
+
+/// Commits, in this order. An offset lower than the committed one has no effect, and is no error.
 async fn commit(
-    coordinator: Arc<Coordinator>,
+    coordinator: &Coordinator,
     member: String,
     member_epoch: i32,
-    offsets: Offsets,
+    commits: Vec<(TopicPartition, control::CommittedOffset)>,
 ) -> Result<Refused, Error> {
+    if commits.is_empty() {
+        return Ok(Refused::new());
+    }
     let group = coordinator.group().to_owned();
-    let told = offsets.iter().map(|(id, reached)| committed_offset(*id, *reached)).collect();
+    let (ids, told): (Vec<_>, Vec<_>) = commits.into_iter().unzip();
     let body = control::CommitOffsetsRequest { group, member, member_epoch, offsets: told };
     let answer = coordinator.ask("commit offsets", request::Body::CommitOffsets(body)).await?;
     let response::Body::CommitOffsets(answer) = answer else { return Err(unexpected("commit offsets")) };
     let is_refusal =
         |error: &control::Error| error.code != 0 && error.error_code() != ErrorCode::OffsetGoesBack;
-    let errors = offsets.into_keys().zip(&answer.errors).filter(|(_, error)| is_refusal(error));
+    let errors = ids.into_iter().zip(&answer.errors).filter(|(_, error)| is_refusal(error));
     Ok(errors.map(|(id, error)| (id, broker_error(error, ""))).collect())
 }
 

@@ -7,6 +7,7 @@ mod embedded;
 mod failures;
 mod grouping;
 mod managing;
+mod migrating;
 mod producing;
 mod rack;
 mod replaying;

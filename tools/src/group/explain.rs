@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
-    Timestamp,
+    RewoundOffset, Timestamp,
 };
 
 use crate::output::{counted, quoted, thousands};
@@ -16,7 +16,7 @@ const SILENT_FROM: Duration = Duration::from_secs(8);
 const UNCOMMITTED_FROM: Duration = Duration::from_secs(10);
 /// Retention is reported if it reaches the group's position in less time.
 const RETENTION_SOON: Duration = Duration::from_secs(24 * 60 * 60);
-/// A removed member is reported for so long.
+/// A removed member, or an offset that was moved back, is reported for so long.
 const REMOVED_FOR: Duration = Duration::from_secs(60 * 60);
 /// How many partitions a sentence names.
 const NAMED_MAX: usize = 4;
@@ -65,6 +65,8 @@ pub struct Look {
     pub offsets_retention: Option<Duration>,
     /// Members that were removed lately.
     pub removed: Vec<RemovedMember>,
+    /// Committed offsets that members moved back lately.
+    pub rewound: Vec<RewoundOffset>,
     /// The progress of its partitions.
     pub progress: Vec<GroupProgress>,
     /// When.
@@ -75,6 +77,8 @@ pub struct Look {
 pub fn explain(earlier: &Look, now: &Look) -> Vec<Finding> {
     let mut findings = Vec::new();
     lost(now, &mut findings);
+    beyond_end(now, &mut findings);
+    rewound(now, &mut findings);
     nobody(now, &mut findings);
     removed(now, &mut findings);
     unassigned(now, &mut findings);
@@ -153,6 +157,52 @@ fn lost(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Whether the committed offset lies beyond the end of the log.
+pub fn is_beyond_end(progress: &GroupProgress) -> bool {
+    progress.log.as_ref().is_ok_and(|log| progress.committed.is_some_and(|committed| committed > log.end))
+}
+
+fn beyond_end(now: &Look, findings: &mut Vec<Finding>) {
+    for progress in now.progress.iter().filter(|progress| is_beyond_end(progress)) {
+        let (Some(committed), Ok(log)) = (progress.committed, &progress.log) else { continue };
+        let (topic, partition) = (&progress.topic, progress.id.partition);
+        add(
+            findings,
+            Weight::Stuck,
+            format!(
+                "partition {partition} of {topic}: the committed offset {} is beyond the end of the log, {}; it was copied from \
+                 another cluster, or the log lost records",
+                thousands(committed.0),
+                thousands(log.end.0)
+            ),
+            format!(
+                "before the log grows past it, start a consumer, which goes back, or choose the position: quire group reset {} \
+                 --topic {} --partition {partition} --to beginning",
+                quoted(name(now)),
+                quoted(topic)
+            ),
+        );
+    }
+}
+
+fn rewound(now: &Look, findings: &mut Vec<Finding>) {
+    for RewoundOffset { topic, partition, from, to, ago } in
+        now.rewound.iter().filter(|it| it.ago < REMOVED_FOR)
+    {
+        add(
+            findings,
+            Weight::Note,
+            format!(
+                "partition {partition} of {topic}: a member moved the committed offset back from {} to {}, {} ago",
+                thousands(from.0),
+                thousands(to.0),
+                time::show_took(*ago)
+            ),
+            "members do so when the log lacks the offset, as after a migration or a truncation: records may be processed twice",
+        );
+    }
+}
+
 fn lag(now: &Look) -> u64 {
     now.progress.iter().filter_map(|progress| progress.log.as_ref().ok()).map(|log| log.lag).sum()
 }
@@ -163,7 +213,7 @@ fn nobody(now: &Look, findings: &mut Vec<Finding>) {
     }
     let since = now.group.since.map(|since| format!(" for {}", time::show_took(since))).unwrap_or_default();
     let topic = now.progress.first().map_or("TOPIC", |progress| progress.topic.as_str());
-    let is_known = now.progress.iter().all(|progress| progress.log.is_ok());
+    let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
     let start = || format!("start its consumers, e.g. quire consume {topic} --group {}", quoted(name(now)));
     let (weight, waiting, todo) = match lag(now) {
         _ if now.progress.is_empty() => (Weight::Stuck, "it has committed nothing".to_owned(), start()),

@@ -100,6 +100,8 @@ fn row(look: &Look, progress: &GroupProgress) -> Vec<String> {
             cells.push(log.retention_in.map_or_else(dash, coarse));
             if log.lost > 0 {
                 cells.push(format!("! {} removed unprocessed", counted(log.lost, "record")));
+            } else if super::explain::is_beyond_end(progress) {
+                cells.push("! committed beyond the end".to_owned());
             }
         }
         Err(error) => cells.extend([dash(), dash(), dash(), dash(), format!("! {error}")]),
@@ -268,6 +270,7 @@ mod tests {
             since: None,
         };
         Look {
+            rewound: Vec::new(),
             group,
             unassigned: Vec::new(),
             offsets_retention: None,

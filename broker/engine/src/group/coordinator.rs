@@ -62,7 +62,7 @@ pub enum Notice {
         /// How many.
         partitions: usize,
     },
-    /// A group without members was removed with its offsets, to make room for others.
+    /// A group without members was removed with its offsets, to make room for others of its owner.
     Forgotten(Forgotten),
 }
 
@@ -324,8 +324,13 @@ impl Coordinator {
             Request::Commit(commit) => (Some(commit.group.clone()), commit.asker.clone()),
             _ => (None, None),
         };
+        let principal = request.principal().cloned();
         let request = match request {
-            Request::Classic(request) => return self.ask_classic(now, id, request, random, actions),
+            Request::Classic(request) => {
+                let group = request.group().clone();
+                let outcome = self.rounds.ask(&mut self.groups, now, random, id, request);
+                return self.take_outcome(now, &group, principal.as_ref(), outcome, actions);
+            }
             request => request,
         };
         let (records, mut result) = match self.groups.decide(now.wall, random, request) {
@@ -333,8 +338,8 @@ impl Coordinator {
             Err(refusal) => (Vec::new(), Err(refusal)),
         };
         self.decided(now, &records);
-        if let Some(used) = records.first().map(Record::group) {
-            self.make_room(now, used, actions);
+        if let Some((used, principal)) = records.first().map(Record::group).zip(principal) {
+            self.make_room(now, used, &principal, actions);
         }
         if let Ok(response) = &mut result {
             if let (Some(group), Some(committer)) = (&group, committer) {
@@ -355,9 +360,11 @@ impl Coordinator {
         self.waiting.push_back(Waiting { id, after, has_changed: !records.is_empty(), result });
     }
 
-    /// A decision may add more than the partition keeps. Then unused groups are removed.
-    fn make_room(&mut self, now: Now, used: &Arc<str>, actions: &mut Vec<Action>) {
-        while let Some((forgotten, records)) = self.groups.make_room(now.wall, used) {
+    /// Counts a changed group for its owner. If the principal has more than its room by now, its unused groups are removed.
+    fn make_room(&mut self, now: Now, used: &Arc<str>, principal: &Arc<str>, actions: &mut Vec<Action>) {
+        let claimed = self.groups.claim(now.wall, used, principal);
+        self.decided(now, &claimed);
+        while let Some((forgotten, records)) = self.groups.make_room(now.wall, used, principal) {
             self.decided(now, &records);
             actions.push(Action::Notice(Notice::Forgotten(forgotten)));
         }

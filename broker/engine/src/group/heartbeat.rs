@@ -68,7 +68,7 @@ impl Groups {
         topics: &BTreeSet<Arc<str>>,
     ) -> Result<Option<Arc<str>>, GroupRefusal> {
         let Some(state) = self.groups.get(&request.group) else {
-            self.check_is_room_for_a_group()?;
+            self.check_is_room_for_a_group(&request.principal)?;
             self.check_partitions(request, topics)?;
             return Ok(None);
         };
@@ -116,7 +116,8 @@ impl Groups {
     ) -> Result<(), GroupRefusal> {
         let known = self.groups.get(group).and_then(|state| state.members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);
-        self.check_room(group, record.stored_bytes().saturating_sub(known))
+        let principal = record.principal.as_deref().unwrap_or_default();
+        self.check_room(group, principal, record.stored_bytes().saturating_sub(known))
     }
 
     /// Checks that a group's assignment can be stored and sent.
@@ -342,6 +343,7 @@ impl Change<'_> {
                 .members
                 .is_empty()
                 .then(|| record.and_then(|record| record.empty_since).unwrap_or(self.now)),
+            owner: state.owner().cloned(),
         };
         let topics = &self.groups.topics;
         let subscribers = state.subscribers(topics);

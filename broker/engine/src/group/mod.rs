@@ -27,12 +27,13 @@ mod offsets;
 pub mod records;
 mod refusal;
 pub mod request;
+mod room;
 mod sessions;
 mod state;
 mod subscriber;
 pub mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub use assignment::Assignor;
 pub use records::{Generation, Record};
 pub use refusal::GroupRefusal;
 pub use request::{Heartbeat, Request, Response};
+pub use room::Forgotten;
+use room::Room;
 use state::Group;
 pub use topics::{Additions, Partitions, Topics};
 
@@ -63,7 +66,7 @@ pub struct GroupSettings {
     pub first_rebalance_delay: Duration,
     /// Most members of one group.
     pub members_max: usize,
-    /// Most memory for all groups together, see [`limits::GROUPS_BYTES_MAX`].
+    /// Most memory for the groups of one user, see [`limits::GROUPS_BYTES_MAX`].
     pub bytes_max: usize,
     /// Appends under way at once. More than one requires a log that accepts no further append after one was refused or lost.
     pub appends_max: usize,
@@ -101,23 +104,7 @@ pub struct Groups {
     settings: GroupSettings,
     topics: Arc<Topics>,
     groups: BTreeMap<Arc<str>, Group>,
-    /// Bytes of all groups.
-    bytes: usize,
-    /// Groups without members, each with the time of its last use.
-    unused: BTreeSet<(Timestamp, Arc<str>)>,
-    /// Bytes of the groups without members.
-    unused_bytes: usize,
-}
-
-/// A group that was removed to make room for others.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forgotten {
-    /// Its id.
-    pub group: Arc<str>,
-    /// When it was used last.
-    pub unused_since: Timestamp,
-    /// How many committed offsets it had.
-    pub offsets: usize,
+    room: Room,
 }
 
 impl Groups {
@@ -172,18 +159,6 @@ impl Groups {
         change.finish()
     }
 
-    /// Removes the group that has been unused for longest, if there are more groups or bytes than allowed. Groups with members stay,
-    /// and so does the group that needs the room.
-    pub fn make_room(&mut self, now: Timestamp, used: &Arc<str>) -> Option<(Forgotten, Vec<Record>)> {
-        if self.groups.len() <= limits::GROUPS_MAX && self.bytes <= self.settings.bytes_max {
-            return None;
-        }
-        let (unused_since, group) = self.unused.iter().find(|(_, group)| group != used)?.clone();
-        let offsets = self.groups[&group].offsets.len();
-        let records = self.forget(now, &group);
-        Some((Forgotten { group, unused_since, offsets }, records))
-    }
-
     /// How many partitions of a group are unassigned, because its members can read no more.
     pub fn unassigned(&self, group: &str) -> usize {
         self.groups.get(group).map_or(0, |state| state.unassigned(&self.topics).len())
@@ -218,47 +193,12 @@ impl Groups {
         Ok(state)
     }
 
-    /// Checks the limit on the bytes of this group and of all groups with members; other groups can be removed. A record that is
-    /// no larger than the one it replaces always fits.
-    fn check_room(&self, group: &str, more: usize) -> Result<(), GroupRefusal> {
-        let own = self.groups.get(group).filter(|group| group.unused_since().is_some());
-        let removable = self.unused_bytes - own.map_or(0, |group| group.bytes);
-        let given = (self.bytes - removable).saturating_add(more);
-        if more > 0 && given > self.settings.bytes_max {
-            let what = "bytes of groups on one partition of the internal topic";
-            return Err(GroupRefusal::TooMany { what, given, max: self.settings.bytes_max });
-        }
-        Ok(())
-    }
-
-    /// Checks that one more group is allowed, or that an unused one can be removed for it.
-    fn check_is_room_for_a_group(&self) -> Result<(), GroupRefusal> {
-        if self.groups.len() >= limits::GROUPS_MAX && self.unused.is_empty() {
-            return Err(heartbeat::too_many("groups", self.groups.len() + 1, limits::GROUPS_MAX));
-        }
-        Ok(())
-    }
-
     fn put(&mut self, record: &Record) {
         let id = record.group();
         let group = self.groups.entry(id.clone()).or_default();
-        let (bytes, unused_since) = (group.bytes, group.unused_since());
+        self.room.remove(id, group);
         group.apply(record);
-        self.bytes = self.bytes - bytes + group.bytes;
-        if unused_since.is_some() {
-            self.unused_bytes -= bytes;
-        }
-        if group.unused_since().is_some() {
-            self.unused_bytes += group.bytes;
-        }
-        if group.unused_since() != unused_since {
-            if let Some(since) = unused_since {
-                self.unused.remove(&(since, id.clone()));
-            }
-            if let Some(since) = group.unused_since() {
-                self.unused.insert((since, id.clone()));
-            }
-        }
+        self.room.add(id, group);
         if group.is_gone() {
             self.groups.remove(id);
         }

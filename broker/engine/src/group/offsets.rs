@@ -11,8 +11,8 @@ use super::classic::subscription;
 use super::heartbeat::too_many;
 use super::records::{Committed, Generation, GroupRecord, Phase, Protocol, Record};
 use super::request::{
-    Asker, Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, OffsetToCommit, ResetOffsets,
-    Response,
+    Asker, Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, OffsetChange, OffsetToCommit,
+    ResetOffsets, Response,
 };
 use super::{Additions, Change, GroupRefusal, Groups};
 use crate::mutant::{self, Mutant};
@@ -29,15 +29,13 @@ impl Groups {
         match &request.asker {
             Some(asker) if is_classic => self.check_classic_asker(&request.group, asker)?,
             Some(asker) => self.check_asker(&request.group, asker)?,
-            None => self.check_vacant(&request.group)?,
+            None => self.check_vacant(&request.group, &request.principal)?,
         }
         // Classic members know among themselves who owns which partition.
         let owner = request.asker.as_ref().filter(|_| !is_classic).map(|asker| &asker.member);
         let mut change = Change::of(self, &request.group, now);
-        let may_go_back = request.may_go_back;
         let outcomes = request.offsets.iter();
-        let outcomes =
-            outcomes.map(|offset| (offset.partition, change.commit_one(owner, offset, may_go_back)));
+        let outcomes = outcomes.map(|offset| (offset.partition, change.commit_one(&request, owner, offset)));
         let response = Response::Commit(outcomes.collect());
         Ok((change.finish(), response))
     }
@@ -59,7 +57,7 @@ impl Groups {
     ) -> Result<Vec<Record>, GroupRefusal> {
         group_name::check(&request.group)?;
         check_count(request.offsets.len())?;
-        self.check_vacant(&request.group)?;
+        self.check_vacant(&request.group, &request.principal)?;
         for offset in &request.offsets {
             if !self.topics.has(offset.partition) {
                 return Err(GroupRefusal::Invalid(
@@ -84,13 +82,13 @@ impl Groups {
             let known = kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, Committed::stored_bytes);
             offset.kept(now).stored_bytes().saturating_sub(known)
         });
-        self.check_room(&request.group, more.sum())?;
+        self.check_room(&request.group, &request.principal, more.sum())?;
         let mut change = Change::of(self, &request.group, now);
         for partition in request.forget {
             change.forget_offset(partition);
         }
         for offset in &request.offsets {
-            change.keep_offset(offset);
+            change.keep_offset(offset.partition, offset.kept(now));
         }
         Ok(change.finish())
     }
@@ -169,20 +167,20 @@ impl Groups {
     }
 
     /// The group has no members, or does not exist and may.
-    fn check_vacant(&self, group: &Arc<str>) -> Result<(), GroupRefusal> {
+    fn check_vacant(&self, group: &Arc<str>, principal: &str) -> Result<(), GroupRefusal> {
         if self.groups.contains_key(group) {
             return self.empty(group).map(|_| ());
         }
-        self.check_is_room_for_a_group()
+        self.check_is_room_for_a_group(principal)
     }
 }
 
 impl Change<'_> {
     fn commit_one(
         &mut self,
+        request: &Commit,
         owner: Option<&Arc<str>>,
         offset: &OffsetToCommit,
-        may_go_back: bool,
     ) -> CommitOutcome {
         // What is stored has 63 bits: more would be read as damage by every later coordinator.
         if offset.offset > Offset::MAX {
@@ -198,24 +196,30 @@ impl Change<'_> {
         if owner.is_some_and(|owner| !state.current(owner).holds(&offset.partition)) {
             return CommitOutcome::NotOwned;
         }
-        let known = state.offsets.get(&offset.partition);
-        let more = offset.kept(self.now).stored_bytes();
-        let more = more.saturating_sub(known.map_or(0, Committed::stored_bytes));
-        match known {
-            Some(have)
-                if !may_go_back && offset.is_behind(have) && !mutant::is_on(Mutant::CommitForwards) =>
-            {
-                return CommitOutcome::Behind { committed: have.offset };
-            }
-            None if state.offsets.len() >= limits::GROUP_OFFSETS_MAX => return CommitOutcome::TooMany,
-            _ if self.groups.check_room(&self.id, more).is_err() => return CommitOutcome::TooMany,
-            _ => {}
+        if offset.change == OffsetChange::Remove {
+            self.forget_offset(offset.partition);
+            return CommitOutcome::Taken;
         }
-        self.keep_offset(offset);
-        CommitOutcome::Taken
+        let known = state.offsets.get(&offset.partition);
+        let value = Committed { is_by_kafka_client: request.may_go_back, ..offset.kept(self.now) };
+        let more = value.stored_bytes().saturating_sub(known.map_or(0, Committed::stored_bytes));
+        let outcome = match known {
+            Some(_) if request.may_go_back || mutant::is_on(Mutant::CommitForwards) => CommitOutcome::Taken,
+            Some(have) => offset.compare(have, owner.is_some()),
+            None if state.offsets.len() >= limits::GROUP_OFFSETS_MAX => CommitOutcome::TooMany,
+            None => CommitOutcome::Taken,
+        };
+        if outcome.code().is_some() {
+            return outcome;
+        }
+        if self.groups.check_room(&self.id, &request.principal, more).is_err() {
+            return CommitOutcome::TooMany;
+        }
+        self.keep_offset(offset.partition, value);
+        outcome
     }
 
-    fn keep_offset(&mut self, offset: &OffsetToCommit) {
+    fn keep_offset(&mut self, partition: TopicPartition, value: Committed) {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
@@ -224,10 +228,11 @@ impl Change<'_> {
                 assignor: Assignor::default(),
                 created_at: now,
                 empty_since: Some(now),
+                owner: None,
             };
             self.add(Record::Group { group: group.clone(), value: Some(record) });
         }
-        self.add(Record::Offset { group, partition: offset.partition, value: Some(offset.kept(now)) });
+        self.add(Record::Offset { group, partition, value: Some(value) });
     }
 
     fn forget_offset(&mut self, partition: TopicPartition) {
@@ -263,19 +268,17 @@ impl Change<'_> {
                 .map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
         });
         let new: Vec<_> = new.filter(|id| topics.has(*id) && !state.offsets.contains_key(id)).collect();
-        // This is no use of the group, and no other group is removed for one that is unused.
-        let (is_used, committed_at) = (state.member_count() > 0, state.unused_since().unwrap_or(self.now));
+        // This is no use of the group.
+        let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
             let value = Committed {
                 offset: Offset::ZERO,
                 leader_epoch: None,
                 metadata: Arc::default(),
                 committed_at,
+                is_by_kafka_client: false,
             };
-            let has_room = match is_used {
-                true => self.groups.check_room(&self.id, value.stored_bytes()).is_ok(),
-                false => self.groups.bytes + value.stored_bytes() <= self.groups.settings.bytes_max,
-            };
+            let has_room = self.groups.has_room_for_additions(&self.id, value.stored_bytes());
             if has_room && self.state().offsets.len() < limits::GROUP_OFFSETS_MAX {
                 let group = self.id.clone();
                 self.add(Record::Offset { group, partition, value: Some(value) });
@@ -327,6 +330,19 @@ impl Change<'_> {
 }
 
 impl OffsetToCommit {
+    /// Whether a native commit replaces the committed offset. See [`Commit`] for the rules.
+    fn compare(&self, have: &Committed, is_by_member: bool) -> CommitOutcome {
+        let named = OffsetChange::Replace { offset: have.offset, committed_at: have.committed_at };
+        let replaces = self.change == named || (is_by_member && have.is_by_kafka_client);
+        if !replaces && self.is_behind(have) {
+            CommitOutcome::Behind { committed: have.offset }
+        } else if replaces && self.offset < have.offset {
+            CommitOutcome::Rewound { from: have.offset }
+        } else {
+            CommitOutcome::Taken
+        }
+    }
+
     /// Whether the group has committed a later position. Within one history of a partition, leader epochs grow with the offsets. A
     /// lower offset in a later leader epoch therefore shows that the log lost the committed position: the log was truncated, or an
     /// unclean election took place. Then the lower offset counts.
@@ -343,6 +359,7 @@ impl OffsetToCommit {
             leader_epoch: self.leader_epoch,
             metadata: self.metadata.clone(),
             committed_at: now,
+            is_by_kafka_client: false,
         }
     }
 }

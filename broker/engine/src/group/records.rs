@@ -13,9 +13,11 @@
 //! its elements, which ascend strictly. Partitions are a set of topics, each with the set of its partitions' numbers.
 //! A value's version is 1, with two exceptions. A member has had its last field, the principal, since version 2. A group with classic
 //! members has version 2, and more fields. Kind 7 is reserved.
+//! Two values can have a [`note`]: a group has its owner's name, and an offset that a Kafka client committed has `kafka`.
 //! Every key's latest value is all that counts, so that compaction and a second reading change nothing.
 
 mod classic;
+pub mod note;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,6 +36,9 @@ const VERSION: u8 = 1;
 const CLASSIC_VERSION: u8 = 2;
 /// Of a member that says whose it is.
 const MEMBER_VERSION: u8 = 2;
+
+/// The note of an offset that a Kafka client committed.
+const BY_KAFKA_CLIENT: &[u8] = b"kafka";
 
 /// The key of a record that says nothing, and has no value. Whoever gets one committed still leads.
 pub const MARK_KEY: &[u8] = &[VERSION, 0];
@@ -95,6 +100,8 @@ pub struct GroupRecord {
     pub created_at: Timestamp,
     /// Since when it has no members, if it has none.
     pub empty_since: Option<Timestamp>,
+    /// The user whose room it takes: the one that created it. `None` if a release without owners wrote the record.
+    pub owner: Option<Arc<str>>,
 }
 
 /// A member, as it said of itself.
@@ -146,6 +153,8 @@ pub struct Committed {
     pub metadata: Arc<str>,
     /// When.
     pub committed_at: Timestamp,
+    /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
+    pub is_by_kafka_client: bool,
 }
 
 /// One change: what a key stands for from here on, `None` if it is gone.
@@ -273,7 +282,27 @@ impl Record {
                 value.as_ref().map(classic::encode_member)
             }
         };
-        (key.0.into(), value.map(Bytes::from))
+        (key.0.into(), value.map(|value| note::attach(value.into(), self.note())))
+    }
+
+    fn note(&self) -> &[u8] {
+        match self {
+            Record::Group { value: Some(GroupRecord { owner: Some(owner), .. }), .. } => owner.as_bytes(),
+            Record::Offset { value: Some(Committed { is_by_kafka_client: true, .. }), .. } => BY_KAFKA_CLIENT,
+            _ => &[],
+        }
+    }
+
+    /// Ignores a note that this version does not know.
+    fn with_note(mut self, note: &[u8]) -> Record {
+        match &mut self {
+            Record::Group { value: Some(group), .. } => {
+                group.owner = std::str::from_utf8(note).ok().filter(|name| !name.is_empty()).map(Arc::from);
+            }
+            Record::Offset { value: Some(offset), .. } => offset.is_by_kafka_client = note == BY_KAFKA_CLIENT,
+            _ => {}
+        }
+        self
     }
 
     /// Reads a stored record.
@@ -281,6 +310,7 @@ impl Record {
     /// # Errors
     /// If the bytes are none, or one of a newer version. Nothing is allocated that they do not fill.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, DecodeError> {
+        let (value, note) = value.map(note::detach).unzip();
         let mut key = Fields { rest: key, what: "key", version: VERSION };
         key.read_version(VERSION)?;
         let kind = key.u8()?;
@@ -315,7 +345,7 @@ impl Record {
             _ => return Err(DecodeError::Field("kind")),
         };
         key.end()?;
-        Ok(record)
+        Ok(record.with_note(note.unwrap_or_default()))
     }
 }
 
@@ -353,6 +383,7 @@ fn decode_group(fields: &mut Fields<'_>) -> Result<GroupRecord, DecodeError> {
             true => Protocol::Classic(classic::decode_protocol(fields)?),
             false => Protocol::Native,
         },
+        owner: None,
     })
 }
 
@@ -439,6 +470,7 @@ fn decode_committed(fields: &mut Fields<'_>) -> Result<Committed, DecodeError> {
         leader_epoch: fields.option(|fields| fields.u32().map(LeaderEpoch))?,
         metadata: fields.text(limits::COMMIT_METADATA_BYTES_MAX)?,
         committed_at: Timestamp(fields.i64()?),
+        is_by_kafka_client: false,
     })
 }
 

@@ -183,7 +183,7 @@ impl CommitOutcome {
     /// The code of an offset that was not committed; `None` for one that was.
     pub fn code(self) -> Option<ErrorCode> {
         match self {
-            CommitOutcome::Taken => None,
+            CommitOutcome::Taken | CommitOutcome::Rewound { .. } => None,
             CommitOutcome::Behind { .. } => Some(ErrorCode::OffsetGoesBack),
             CommitOutcome::NotOwned => Some(ErrorCode::StaleMemberEpoch),
             CommitOutcome::UnknownPartition => Some(ErrorCode::UnknownPartition),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 
 pub use super::asker::Asker;
 use super::assignment::Assignor;
@@ -86,9 +86,14 @@ pub struct Heartbeat {
 
 /// Offsets to be committed. Each one is accepted or refused separately.
 ///
-/// An offset lower than the committed one is refused with [`CommitOutcome::Behind`], unless it has a later leader epoch or the request
-/// allows it. Without that, a member that went back to process records again continues there after a restart only if the group was
-/// stopped and its offsets were reset.
+/// An offset lower than the committed one is refused with [`CommitOutcome::Behind`], because its commit may be a late one. It is
+/// accepted where it cannot be late:
+///
+/// - It has a later leader epoch.
+/// - It names the offset that it replaces ([`OffsetChange::Replace`]).
+/// - A member replaces the offset of a Kafka client. That one was committed before the member joined.
+///
+/// Kafka's clients can always go back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
     /// The group. It is created if it does not exist and no member sends the request.
@@ -97,8 +102,10 @@ pub struct Commit {
     pub asker: Option<Asker>,
     /// The offsets. A member can commit partitions that it owns or is giving up; a classic member can commit any.
     pub offsets: Vec<OffsetToCommit>,
-    /// Whether lower offsets replace the committed ones, as for Kafka's clients.
+    /// Whether a Kafka client sends it. Then lower offsets replace the committed ones.
     pub may_go_back: bool,
+    /// The principal that sends the request.
+    pub principal: Arc<str>,
 }
 
 /// An offset to be committed.
@@ -112,6 +119,24 @@ pub struct OffsetToCommit {
     pub leader_epoch: Option<LeaderEpoch>,
     /// A text that is stored with it.
     pub metadata: Arc<str>,
+    /// What the commit does with the committed offset. Resets ignore it.
+    pub change: OffsetChange,
+}
+
+/// What a commit does with the committed offset of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OffsetChange {
+    /// Sets it.
+    Set,
+    /// Sets it, also back if exactly this one is still committed. A member sends it when the log lacks the committed position.
+    Replace {
+        /// The committed offset.
+        offset: Offset,
+        /// When it was committed.
+        committed_at: Timestamp,
+    },
+    /// Removes it: a Kafka client committed a negative offset.
+    Remove,
 }
 
 /// Which committed offsets to return.
@@ -132,6 +157,8 @@ pub struct ResetOffsets {
     pub offsets: Vec<OffsetToCommit>,
     /// The committed offsets of these partitions are removed.
     pub forget: Vec<TopicPartition>,
+    /// The principal that sends the request.
+    pub principal: Arc<str>,
 }
 
 /// Committed offsets to be removed.
@@ -194,6 +221,12 @@ pub enum CommitOutcome {
     /// It is committed.
     #[error("it is committed")]
     Taken,
+    /// It is committed in place of a later offset, which a native member found not to be in the log.
+    #[error("it is committed in place of offset {from}")]
+    Rewound {
+        /// The offset that was committed before.
+        from: Offset,
+    },
     /// A later offset is committed, and stays.
     #[error("offset {committed} is committed, which is later; a commit sets no offset back")]
     Behind {
@@ -212,8 +245,10 @@ pub enum CommitOutcome {
     /// The text beside it is too long.
     #[error("the text beside it is longer than 4096 bytes")]
     MetadataTooLong,
-    /// The group has offsets of too many partitions, or all groups together take too much memory.
-    #[error("no more offsets can be committed: the group, or all groups together, have reached their limit")]
+    /// The group has offsets of too many partitions, or the groups of its owner take too much memory.
+    #[error(
+        "no more offsets can be committed: the group, or all groups of its user, have reached their limit"
+    )]
     TooMany,
 }
 
@@ -227,6 +262,18 @@ pub enum DeleteOutcome {
 }
 
 impl Request {
+    /// The principal of a request that can create a group or make it larger.
+    pub(super) fn principal(&self) -> Option<&Arc<str>> {
+        match self {
+            Request::Heartbeat(Heartbeat { principal, .. })
+            | Request::Commit(Commit { principal, .. })
+            | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
+            Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),
+            Request::Classic(ClassicRequest::Sync(sync)) => Some(&sync.asker.principal),
+            _ => None,
+        }
+    }
+
     /// How long the answer can take.
     pub fn patience(&self) -> Duration {
         match self {

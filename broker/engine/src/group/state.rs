@@ -173,6 +173,11 @@ impl Group {
         Some(empty_since.max(committed_at).unwrap_or(Timestamp::NONE))
     }
 
+    /// The user whose room it takes.
+    pub(super) fn owner(&self) -> Option<&Arc<str>> {
+        self.record.as_ref()?.owner.as_ref()
+    }
+
     /// How many members it has, of either protocol.
     pub(super) fn member_count(&self) -> usize {
         self.members.len() + self.classic.len()

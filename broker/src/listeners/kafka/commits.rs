@@ -18,10 +18,13 @@ use kafka_protocol::messages::{
     GroupId, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
 use quire_engine::group::GroupRefusal;
 use quire_engine::group::records::Committed;
-use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, OffsetToCommit, Request, Response};
+use quire_engine::group::request::{
+    Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, Request, Response,
+};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::client::Client;
@@ -37,13 +40,14 @@ const FETCHES_OF_MANY: i16 = 8;
 
 /// Each offset is answered by itself. Lower ones than before are committed too: whoever seeks wants to go on there.
 pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> OffsetCommitResponse {
+    let image = client.caller.context.metadata.image();
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(asked.topics.len());
     for topic in asked.topics {
         let found = partitions::resolve(client, Named::Name(&topic.name), Operation::Consume);
         let mut answers = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
-            let judged = found.and_then(|topic| to_commit(topic, &partition));
+            let judged = found.map(|topic| to_commit(&image, topic, &partition));
             answers.push((partition.partition_index, judged.as_ref().err().copied(), judged.is_ok()));
             offsets.extend(judged);
         }
@@ -57,6 +61,7 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
         asker: (!is_nobody).then(member),
         offsets,
         may_go_back: true,
+        principal: client.caller.principal.as_str().into(),
     };
     let outcomes = match ask_group(client, &asked.group_id, Request::Commit(commit)).await {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
@@ -81,18 +86,27 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-fn to_commit(topic: TopicId, asked: &OffsetCommitRequestPartition) -> Result<OffsetToCommit, i16> {
-    Ok(OffsetToCommit {
-        partition: TopicPartition { topic, partition: PartitionIndex(asked.partition_index as u32) },
-        offset: Offset(u64::try_from(asked.committed_offset).map_err(|_| errors::INVALID_REQUEST)?),
-        leader_epoch: u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch),
+/// A negative offset means that the group has none, as Kafka's consumers read it.
+///
+/// A leader epoch that the partition has not reached was copied from another cluster, and is left out. Consumers would wait for a
+/// leader of that epoch, or treat the log as truncated.
+fn to_commit(image: &Image, topic: TopicId, asked: &OffsetCommitRequestPartition) -> OffsetToCommit {
+    let partition = TopicPartition { topic, partition: PartitionIndex(asked.partition_index as u32) };
+    let offset = u64::try_from(asked.committed_offset).ok();
+    let is_reached =
+        |epoch: &LeaderEpoch| image.partition(partition).is_some_and(|it| *epoch <= it.leader_epoch);
+    OffsetToCommit {
+        partition,
+        offset: offset.map_or(Offset::ZERO, Offset),
+        leader_epoch: u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch).filter(is_reached),
         metadata: asked.committed_metadata.as_deref().unwrap_or_default().into(),
-    })
+        change: if offset.is_some() { OffsetChange::Set } else { OffsetChange::Remove },
+    }
 }
 
 fn number(outcome: CommitOutcome) -> i16 {
     match outcome {
-        CommitOutcome::Taken => errors::NONE,
+        CommitOutcome::Taken | CommitOutcome::Rewound { .. } => errors::NONE,
         CommitOutcome::UnknownPartition => errors::UNKNOWN_TOPIC_OR_PARTITION,
         CommitOutcome::MetadataTooLong => errors::OFFSET_METADATA_TOO_LARGE,
         CommitOutcome::BeyondAll | CommitOutcome::Behind { .. } => errors::INVALID_REQUEST,

@@ -239,3 +239,32 @@ async fn commits_are_taken_while_members_rejoin_and_not_while_the_leader_assigns
     second.send(3, &join("").with_rebalance_timeout_ms(60_000)).await?;
     until("the commit is taken", async || Ok(outcome().await? == 0)).await
 }
+
+/// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start.
+#[tokio::test]
+async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    for negative in [-1, -2, -1001] {
+        for offset in [negative, 2, negative] {
+            assert_eq!(client.ask(7, &commit(offset)).await?.topics[0].partitions[0].error_code, 0);
+            assert_eq!(committed(&mut client, 5, TOPIC).await?.1, offset.max(-1));
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    let mut asked = commit(5);
+    asked.topics[0].partitions[0].committed_leader_epoch = 40;
+    client.ask(6, &asked).await?;
+    let all = client.ask(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+    let found = &all.topics[0].partitions[0];
+    assert_eq!((found.committed_offset, found.committed_leader_epoch), (5, -1));
+    Ok(())
+}

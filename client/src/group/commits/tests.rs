@@ -166,3 +166,20 @@ fn partitions_are_released_once_they_are_committed_or_their_time_is_up() {
     let told = rig.commits.answered(rig.member.now, refused(&[]), &rig.member.membership);
     assert_eq!(told.len(), 1);
 }
+
+#[test]
+fn a_rewind_is_sent_again_after_a_failure_and_no_earlier_position_follows_it() {
+    let mut rig = Rig::new();
+    rig.commits.want(offsets(&[(0, 50)]), None);
+    rig.begin();
+    rig.commits.rewind(id(0), Offset(40).into());
+    rig.answer(Err(error(ErrorCode::NotCoordinator)));
+    rig.member.pass(200);
+    assert_eq!((rig.begin(), rig.commits.rewinding()), (Some(offsets(&[(0, 40)])), offsets(&[(0, 40)])));
+    rig.commits.want(offsets(&[(0, 45)]), None);
+    rig.answer(Err(error(ErrorCode::NotCoordinator)));
+    rig.member.pass(400);
+    assert_eq!((rig.begin(), rig.commits.rewinding()), (Some(offsets(&[(0, 45)])), offsets(&[(0, 40)])));
+    rig.answer(refused(&[]));
+    assert!(!rig.commits.has_more());
+}

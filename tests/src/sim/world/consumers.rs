@@ -11,7 +11,7 @@ use quire_engine::group::classic::request::{
     ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup,
 };
 use quire_engine::group::records::MemberProtocol;
-use quire_engine::group::request::{Asker, Commit, CommitOutcome, OffsetToCommit};
+use quire_engine::group::request::{Asker, Commit, CommitOutcome, OffsetChange, OffsetToCommit};
 use quire_engine::group::{Generation, GroupRefusal, Request, Response};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 
@@ -220,12 +220,19 @@ impl World {
             offset: Offset(consumer.position),
             leader_epoch: None,
             metadata: "".into(),
+            change: OffsetChange::Set,
         };
         let offsets = consumer.owned.iter().map(offset).collect();
         let asker = Some(Asker { epoch, ..asker });
         self.ask_for_consumer(
             number,
-            Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: true }),
+            Request::Commit(Commit {
+                group: GROUP.into(),
+                asker,
+                offsets,
+                may_go_back: true,
+                principal: "".into(),
+            }),
         );
     }
 

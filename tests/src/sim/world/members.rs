@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
-use quire_engine::group::request::{Asker, Commit, CommitOutcome, FetchOffsets, OffsetToCommit};
+use quire_engine::group::request::{
+    Asker, Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit,
+};
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics};
 use quire_engine::machine::Replicated;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition};
@@ -156,14 +158,26 @@ impl World {
             let back = if self.dice_of_members.happens(80) { reading.next.0.min(9) } else { 0 };
             let offset = Offset(reading.next.0 - back);
             let metadata = "".into();
-            offsets.push(OffsetToCommit { partition: *partition, offset, leader_epoch: None, metadata });
+            offsets.push(OffsetToCommit {
+                partition: *partition,
+                offset,
+                leader_epoch: None,
+                metadata,
+                change: OffsetChange::Set,
+            });
         }
         let member = &self.members[number];
         let membership = member.membership.as_ref().filter(|_| !offsets.is_empty())?;
         let is_late = self.dice_of_members.happens(50);
         let epoch = Generation(membership.epoch.0 - i32::from(is_late));
         let asker = Some(Asker { member: member.id(), epoch, ..Asker::default() });
-        Some(Request::Commit(Commit { group: member.group.clone(), asker, offsets, may_go_back: false }))
+        Some(Request::Commit(Commit {
+            group: member.group.clone(),
+            asker,
+            offsets,
+            may_go_back: false,
+            principal: "".into(),
+        }))
     }
 
     /// Asks whoever coordinates the group, as some broker has it.

@@ -67,7 +67,15 @@ fn look(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Look {
         since: Some(Duration::from_secs(190)),
     };
     let (unassigned, removed) = (Vec::new(), Vec::new());
-    Look { group, unassigned, offsets_retention: None, removed, progress, at: Timestamp(1_000_000) }
+    Look {
+        group,
+        unassigned,
+        offsets_retention: None,
+        removed,
+        rewound: Vec::new(),
+        progress,
+        at: Timestamp(1_000_000),
+    }
 }
 
 fn told(look: &Look) -> Vec<String> {
@@ -285,4 +293,18 @@ fn what_retention_took_or_will_take_is_told() {
 fn more_members_than_partitions_is_told() {
     let told = told(&look(vec![member("a", &[0]), member("b", &[])], vec![]));
     assert_eq!(told, ["1 of 2 members have no partition (b)"]);
+}
+
+#[test]
+fn an_offset_beyond_the_end_is_reported_before_and_after_a_member_goes_back() {
+    let beyond = GroupProgress { committed: Some(Offset(100)), ..progress(0, 2, 2, 9, None) };
+    let before = told(&look(vec![], vec![beyond]));
+    assert!(before[0].contains("the committed offset 100 is beyond the end of the log, 2;"), "{before:?}");
+    assert!(before[1].ends_with("it is not known whether records wait"), "{before:?}");
+    let mut after = look(vec![member("a", &[0])], vec![progress(0, 2, 2, 1, Some(0))]);
+    let (partition, ago) = (PartitionIndex(0), Duration::from_secs(190));
+    after.rewound =
+        vec![RewoundOffset { topic: "flights".into(), partition, from: Offset(100), to: Offset(0), ago }];
+    let what = "partition 0 of flights: a member moved the committed offset back from 100 to 0, 3 m 10 s ago";
+    assert_eq!(told(&after), [what]);
 }

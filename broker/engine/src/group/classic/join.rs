@@ -91,7 +91,7 @@ impl Turn<'_> {
                 return Err(GroupRefusal::OlderBrokers);
             }
             return match state.is_gone() {
-                true => self.change.groups.check_is_room_for_a_group(),
+                true => self.change.groups.check_is_room_for_a_group(&request.principal),
                 false => Ok(()),
             };
         };
@@ -151,7 +151,11 @@ impl Turn<'_> {
             return Err(too_many("members", count + 1, max));
         }
         let known = before.map_or(0, ClassicMember::stored_bytes);
-        self.change.groups.check_room(&self.change.id, record.stored_bytes().saturating_sub(known))
+        self.change.groups.check_room(
+            &self.change.id,
+            &record.principal,
+            record.stored_bytes().saturating_sub(known),
+        )
     }
 
     fn is_leader(&self, member: &str) -> bool {

@@ -65,25 +65,30 @@ pub(super) struct Rounds {
 /// Ids that were given to members that have not joined yet, each until it expires.
 #[derive(Debug, Default)]
 struct GivenIds {
-    until: BTreeMap<Arc<str>, Time>,
-    due: BTreeSet<(Time, Arc<str>)>,
+    /// The number of each id, and when it expires.
+    ids: BTreeMap<Arc<str>, (u64, Time)>,
+    /// In the order in which they were given.
+    by_number: BTreeMap<u64, Arc<str>>,
 }
 
 impl GivenIds {
+    /// The oldest id makes room. Were it the one that expires first, a client with long sessions could displace all other clients' ids.
     fn give(&mut self, now: Time, member: Arc<str>, until: Time) {
-        while let Some((time, oldest)) = self.due.first().cloned()
-            && (time <= now || self.due.len() >= limits::GROUP_MEMBER_IDS_GIVEN_MAX)
+        while let Some(oldest) = self.by_number.values().next().cloned()
+            && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_MEMBER_IDS_GIVEN_MAX)
         {
             self.take(now, &oldest);
         }
-        self.due.insert((until, member.clone()));
-        self.until.insert(member, until);
+        self.take(now, &member);
+        let number = self.by_number.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.by_number.insert(number, member.clone());
+        self.ids.insert(member, (number, until));
     }
 
     /// Whether an id was given and is still valid. It is used up.
     fn take(&mut self, now: Time, member: &Arc<str>) -> bool {
-        let Some(until) = self.until.remove(member) else { return false };
-        self.due.remove(&(until, member.clone()));
+        let Some((number, until)) = self.ids.remove(member) else { return false };
+        self.by_number.remove(&number);
         now < until
     }
 }
@@ -236,6 +241,7 @@ impl<'a> Turn<'a> {
             assignor: Default::default(),
             created_at: known.map_or(self.now.wall, |record| record.created_at),
             empty_since: is_empty.then_some(empty_since),
+            owner: state.owner().cloned(),
         };
         if known != Some(&record) {
             let group = self.change.id.clone();

@@ -71,7 +71,8 @@ impl Turn<'_> {
             .collect();
         let before: usize = self.members().values().map(ClassicMember::stored_bytes).sum();
         let after: usize = assigned.iter().map(|(_, member)| member.stored_bytes()).sum();
-        self.change.groups.check_room(&self.change.id, after.saturating_sub(before))?;
+        let principal = self.members().get(&protocol.leader).map_or("", |leader| &leader.principal);
+        self.change.groups.check_room(&self.change.id, principal, after.saturating_sub(before))?;
         for (id, member) in assigned {
             self.put_member(&id, Some(member));
         }

@@ -3,37 +3,30 @@
 use std::slice;
 use std::sync::Arc;
 
-use super::{Action, Coordinator, Notice, Now, RequestId, Waiting};
+use super::{Action, Coordinator, Notice, Now, Waiting};
+use crate::Time;
 use crate::group::classic::Outcome;
-use crate::group::classic::request::ClassicRequest;
 use crate::group::description::GroupDescription;
 use crate::group::{GroupRefusal, Response};
 use crate::mutant::{self, Mutant};
-use crate::{Random, Time};
 
 impl Coordinator {
-    pub(super) fn ask_classic(
+    /// Stores what was decided. Answers wait for that. `principal` is that of a request that can make the group larger.
+    pub(super) fn take_outcome(
         &mut self,
         now: Now,
-        id: RequestId,
-        request: ClassicRequest,
-        random: &mut dyn Random,
+        group: &Arc<str>,
+        principal: Option<&Arc<str>>,
+        outcome: Outcome,
         actions: &mut Vec<Action>,
     ) {
-        let group = request.group().clone();
-        let outcome = self.rounds.ask(&mut self.groups, now, random, id, request);
-        self.take_outcome(now, &group, outcome, actions);
-    }
-
-    /// Stores what was decided. Answers wait for that.
-    fn take_outcome(&mut self, now: Now, group: &Arc<str>, outcome: Outcome, actions: &mut Vec<Action>) {
         let Outcome { records, answers, removed } = outcome;
         // Each by itself, since all assignments of a group may be more than one append takes.
         for record in &records {
             self.decided(now, slice::from_ref(record));
         }
-        if !records.is_empty() {
-            self.make_room(now, group, actions);
+        if let Some(principal) = principal.filter(|_| !records.is_empty()) {
+            self.make_room(now, group, principal, actions);
         }
         for (id, result) in answers {
             let result = result.map(Response::Classic);
@@ -57,13 +50,13 @@ impl Coordinator {
         let ids: Vec<Arc<str>> = self.groups.ids().filter(is_classic).cloned().collect();
         for group in ids {
             let outcome = self.rounds.resume(&mut self.groups, now, &group);
-            self.take_outcome(now, &group, outcome, actions);
+            self.take_outcome(now, &group, None, outcome, actions);
         }
     }
 
     pub(super) fn expire_classic(&mut self, now: Now, actions: &mut Vec<Action>) {
         while let Some((group, outcome)) = self.rounds.expire(&mut self.groups, now) {
-            self.take_outcome(now, &group, outcome, actions);
+            self.take_outcome(now, &group, None, outcome, actions);
         }
     }
 

@@ -9,7 +9,7 @@ use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, Reques
 use quire_engine::group::coordinator::{Coordinator, Input, Notice};
 use quire_engine::group::records::{KeyValue, MARK_KEY};
 use quire_engine::group::request::{
-    Asker, Commit, CommitOutcome, FetchOffsets, HeartbeatAnswer, OffsetToCommit,
+    Asker, Commit, CommitOutcome, FetchOffsets, HeartbeatAnswer, OffsetChange, OffsetToCommit,
 };
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{
@@ -50,7 +50,13 @@ pub fn topics(counts: &[(&str, u32)]) -> Arc<Topics> {
 }
 
 pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
-    OffsetToCommit { partition, offset: Offset(offset), leader_epoch: None, metadata: "".into() }
+    OffsetToCommit {
+        partition,
+        offset: Offset(offset),
+        leader_epoch: None,
+        metadata: "".into(),
+        change: OffsetChange::Set,
+    }
 }
 
 /// What a member that joins says.
@@ -79,7 +85,7 @@ pub fn owns(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
 
 pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request {
     let asker = Some(Asker { member: member.into(), epoch: Generation(epoch), ..Asker::default() });
-    Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: false })
+    Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: false, principal: "".into() })
 }
 
 /// The number of a request, and its answer.

@@ -294,7 +294,13 @@ fn nobody_else_speaks_for_a_member() {
             ..Asker::default()
         };
         let offsets = vec![offset(partition("a", 0), 7)];
-        Request::Commit(Commit { group: GROUP.into(), asker: Some(asker), offsets, may_go_back: false })
+        Request::Commit(Commit {
+            group: GROUP.into(),
+            asker: Some(asker),
+            offsets,
+            may_go_back: false,
+            principal: "".into(),
+        })
     };
     let refused = desk.ask(commit("bob")).expect_err("it is another's");
     assert_eq!(refused.code(), ErrorCode::NotAuthorized);
@@ -346,7 +352,13 @@ fn what_all_groups_take_together_has_a_limit() {
     let commit = |metadata: &str| {
         let asker = Some(Asker { member: "m1".into(), epoch: Generation(1), ..Asker::default() });
         let offset = OffsetToCommit { metadata: metadata.into(), ..offset(partition("a", 0), 1) };
-        Request::Commit(Commit { group: "g0".into(), asker, offsets: vec![offset], may_go_back: false })
+        Request::Commit(Commit {
+            group: "g0".into(),
+            asker,
+            offsets: vec![offset],
+            may_go_back: false,
+            principal: "".into(),
+        })
     };
     let outcome = |outcome| Ok(Response::Commit(vec![(partition("a", 0), outcome)]));
     assert_eq!(desk.ask(commit(&"x".repeat(400))), outcome(CommitOutcome::TooMany));
@@ -411,8 +423,14 @@ fn no_name_has_control_characters() {
     }
     let group = || std::sync::Arc::from("two\nlines");
     let offsets = vec![offset(partition("a", 0), 7)];
-    let commit = Commit { group: group(), asker: None, offsets: offsets.clone(), may_go_back: false };
-    let reset = ResetOffsets { group: group(), offsets, forget: Vec::new() };
+    let commit = Commit {
+        group: group(),
+        asker: None,
+        offsets: offsets.clone(),
+        may_go_back: false,
+        principal: "".into(),
+    };
+    let reset = ResetOffsets { group: group(), offsets, forget: Vec::new(), principal: "".into() };
     for request in [Request::Commit(commit), Request::ResetOffsets(reset)] {
         let refused = desk.ask(request).expect_err("no group has the name");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);

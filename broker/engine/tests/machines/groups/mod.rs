@@ -10,6 +10,7 @@ mod log;
 mod members;
 mod offsets;
 mod records;
+mod room;
 mod script;
 mod simulation;
 mod world;

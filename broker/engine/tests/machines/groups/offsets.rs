@@ -3,18 +3,31 @@
 use std::time::Duration;
 
 use quire_engine::group::coordinator::Input;
-use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, OffsetToCommit, ResetOffsets};
+use quire_engine::group::request::{
+    Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, ResetOffsets,
+};
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
 use crate::groups::desk::{Desk, GROUP, beat, join, offset, partition, topics};
 
 fn alone(offsets: Vec<OffsetToCommit>) -> Request {
-    Request::Commit(Commit { group: GROUP.into(), asker: None, offsets, may_go_back: false })
+    Request::Commit(Commit {
+        group: GROUP.into(),
+        asker: None,
+        offsets,
+        may_go_back: false,
+        principal: "".into(),
+    })
 }
 
 fn reset(offsets: Vec<OffsetToCommit>) -> Request {
-    Request::ResetOffsets(ResetOffsets { group: GROUP.into(), offsets, forget: Vec::new() })
+    Request::ResetOffsets(ResetOffsets {
+        group: GROUP.into(),
+        offsets,
+        forget: Vec::new(),
+        principal: "".into(),
+    })
 }
 
 #[test]
@@ -64,6 +77,51 @@ fn a_record_of_a_later_leadership_counts_at_a_lower_offset() {
         assert_eq!(desk.commits("m1", 1, offsets), Ok(vec![outcome]), "{said}");
     }
     assert_eq!(desk.offsets(), [(zero, 702)].into());
+}
+
+fn by_kafka_client(offset: OffsetToCommit) -> Request {
+    let offsets = vec![offset];
+    Request::Commit(Commit {
+        group: GROUP.into(),
+        asker: None,
+        offsets,
+        may_go_back: true,
+        principal: "".into(),
+    })
+}
+
+/// After a migration a group's offset lay beyond the end. A member went back, and all its commits were dropped.
+#[test]
+fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
+    let mut desk = Desk::with(topics(&[("a", 1)]));
+    let zero = partition("a", 0);
+    let copied = OffsetToCommit { leader_epoch: Some(LeaderEpoch(7)), ..offset(zero, 100) };
+    desk.ask(by_kafka_client(copied)).expect("it has no members");
+    let late = desk.ask(alone(vec![offset(zero, 2)]));
+    assert_eq!(late, Ok(Response::Commit(vec![(zero, CommitOutcome::Behind { committed: Offset(100) })])));
+    desk.joins(join("m1", &["a"]));
+    desk.lead();
+    let outcomes = desk.commits("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
+    let expected =
+        [CommitOutcome::Rewound { from: Offset(100) }, CommitOutcome::Behind { committed: Offset(2) }];
+    assert_eq!(outcomes, Ok(expected.into()));
+}
+
+#[test]
+fn a_commit_that_names_the_committed_offset_goes_back_once() {
+    let mut desk = Desk::with(topics(&[("a", 1)]));
+    let zero = partition("a", 0);
+    desk.ask(reset(vec![offset(zero, 100)])).expect("it has no members");
+    let change = OffsetChange::Replace { offset: Offset(100), committed_at: desk.now.wall };
+    let back = || vec![OffsetToCommit { change, ..offset(zero, 2) }];
+    desk.joins(join("m1", &["a"]));
+    assert_eq!(desk.commits("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
+    // A copy of it arrives late, also when the member has come to the same offset.
+    for at in [50, 100] {
+        desk.wait(Duration::from_secs(1));
+        desk.commits("m1", 1, vec![offset(zero, at)]).expect("it is its own");
+        assert_eq!(desk.commits("m1", 1, back()), Ok(vec![CommitOutcome::Behind { committed: Offset(at) }]));
+    }
 }
 
 #[test]
@@ -123,7 +181,12 @@ fn groups_and_offsets_are_deleted_while_nobody_needs_them() {
     let [a, b] = [partition("a", 0), partition("b", 0)];
     desk.commits("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
     let forget = |partitions| {
-        let reset = ResetOffsets { group: GROUP.into(), offsets: Vec::new(), forget: partitions };
+        let reset = ResetOffsets {
+            group: GROUP.into(),
+            offsets: Vec::new(),
+            forget: partitions,
+            principal: "".into(),
+        };
         Request::ResetOffsets(reset)
     };
     let refused = desk.ask(forget(vec![a])).expect_err("it has a member");
@@ -196,7 +259,7 @@ fn a_reset_counts_what_is_there_after_it() {
     let refused = desk.ask(reset(other.clone())).expect_err("one more");
     assert_eq!(refused.code(), ErrorCode::LimitExceeded);
     let forget = vec![partition("a", 7)];
-    let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget };
+    let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget, principal: "".into() };
     assert_eq!(desk.ask(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
 }
 
@@ -226,7 +289,13 @@ fn offsets_stay_as_long_as_their_topic() {
 }
 
 fn commit_in(group: &str, offsets: Vec<OffsetToCommit>) -> Request {
-    Request::Commit(Commit { group: group.into(), asker: None, offsets, may_go_back: false })
+    Request::Commit(Commit {
+        group: group.into(),
+        asker: None,
+        offsets,
+        may_go_back: false,
+        principal: "".into(),
+    })
 }
 
 /// A job that brought a group of its own each time filled the partition in a week, and then no member joined any group there.
@@ -245,7 +314,12 @@ fn one_group_too_many_takes_the_place_of_the_longest_unused() {
     desk.wait(Duration::from_secs(1));
     desk.beats(of("new")).expect("nobody is refused");
     desk.ask(commit_in("newer", vec![offset(zero, 1)])).expect("nobody is refused");
-    let reset = ResetOffsets { group: "newest".into(), offsets: vec![offset(zero, 7)], forget: Vec::new() };
+    let reset = ResetOffsets {
+        group: "newest".into(),
+        offsets: vec![offset(zero, 7)],
+        forget: Vec::new(),
+        principal: "".into(),
+    };
     desk.ask(Request::ResetOffsets(reset)).expect("nobody is refused");
     let forgotten: Vec<_> = desk.forgotten.iter().map(|group| &**group).collect();
     assert_eq!(forgotten, ["job-2", "job-3", "job-4"], "job-1 was used since, and member has a member");

@@ -9,7 +9,7 @@ use quire_engine::group::records::{
     ClassicMember, ClassicProtocol, Committed, Current, GroupRecord, KeyValue, MemberProtocol, MemberRecord,
     Phase, Protocol,
 };
-use quire_engine::group::request::{Asker, Commit, OffsetToCommit, ResetOffsets};
+use quire_engine::group::request::{Asker, Commit, OffsetChange, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
@@ -71,6 +71,7 @@ fn any_group() -> impl Strategy<Value = GroupRecord> {
             assignor,
             created_at: Timestamp(created_at),
             empty_since: empty_since.map(Timestamp),
+            owner: None,
         },
     )
 }
@@ -112,6 +113,7 @@ fn any_committed() -> impl Strategy<Value = Committed> {
             leader_epoch: leader_epoch.map(LeaderEpoch),
             metadata,
             committed_at: Timestamp(committed_at),
+            is_by_kafka_client: false,
         },
     )
 }
@@ -149,6 +151,7 @@ fn any_request() -> impl Strategy<Value = Request> {
                 offset: Offset(offset),
                 leader_epoch: leader_epoch.map(LeaderEpoch),
                 metadata,
+                change: if offset == 0 { OffsetChange::Remove } else { OffsetChange::Set },
             },
         );
         proptest::collection::vec(one, 0..4)
@@ -185,11 +188,11 @@ fn any_request() -> impl Strategy<Value = Request> {
                 let epoch = Generation(epoch);
                 Asker { member, epoch, principal, instance: None }
             });
-            Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back })
+            Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back, principal: "".into() })
         }),
         offsets().prop_map(|offsets| {
             let forget = vec![partition("a", 1)];
-            Request::ResetOffsets(ResetOffsets { group: GROUP.into(), offsets, forget })
+            Request::ResetOffsets(ResetOffsets { group: GROUP.into(), offsets, forget, principal: "".into() })
         }),
     ]
 }
@@ -205,6 +208,7 @@ fn the_encoding_is_what_it_was() {
         leader_epoch: Some(LeaderEpoch(3)),
         metadata: "x".into(),
         committed_at: Timestamp(5),
+        is_by_kafka_client: false,
     };
     let (key, value) =
         hex(Record::Offset { group: "g".into(), partition: partition("a", 7), value: Some(committed) }

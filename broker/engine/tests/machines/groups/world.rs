@@ -612,7 +612,13 @@ impl World {
         if !offsets.is_empty() {
             self.send(
                 number,
-                Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: false }),
+                Request::Commit(Commit {
+                    group: GROUP.into(),
+                    asker,
+                    offsets,
+                    may_go_back: false,
+                    principal: "".into(),
+                }),
             );
         }
     }

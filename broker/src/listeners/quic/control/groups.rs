@@ -8,13 +8,17 @@ use quire_engine::group::description::{
     GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
 };
 use quire_engine::group::records::{Committed, Protocol};
-use quire_engine::group::request::{Asker, Commit, FetchOffsets, Heartbeat, OffsetToCommit, ResetOffsets};
+use quire_engine::group::request::{
+    Asker, Commit, FetchOffsets, Heartbeat, OffsetChange, OffsetToCommit, ResetOffsets,
+};
 use quire_engine::group::{Assignor, Generation, Overdue, Partitions};
 use quire_protocol::rpc::control;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
+};
 
 use super::values::read_topic;
-use crate::coordinator::Departure;
+use crate::coordinator::{Departure, Rewind};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -63,7 +67,8 @@ pub(super) async fn commit(
         principal: caller.principal.as_str().into(),
         instance: None,
     });
-    let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false };
+    let principal = caller.principal.as_str().into();
+    let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false, principal };
     let outcomes = groups::commit(caller, commit).await?;
     let image = caller.context.metadata.image();
     Ok(control::CommitOffsetsResponse {
@@ -114,7 +119,8 @@ pub(super) async fn reset(
 ) -> Result<control::ResetOffsetsResponse, RequestError> {
     let offsets = read_offsets(&asked.offsets)?;
     let forget = read_partitions(&asked.forget)?.into_iter().collect();
-    groups::reset(caller, ResetOffsets { group: asked.group.into(), offsets, forget }).await?;
+    let principal = caller.principal.as_str().into();
+    groups::reset(caller, ResetOffsets { group: asked.group.into(), offsets, forget, principal }).await?;
     Ok(control::ResetOffsetsResponse {})
 }
 
@@ -189,6 +195,10 @@ fn read_offsets(told: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>
             offset: Offset(told.offset),
             leader_epoch: told.leader_epoch.map(LeaderEpoch),
             metadata: told.metadata.as_str().into(),
+            change: told.replaces.map_or(OffsetChange::Set, |offset| OffsetChange::Replace {
+                offset: Offset(offset),
+                committed_at: Timestamp(told.committed_at),
+            }),
         })
     };
     told.iter().map(read).collect()
@@ -223,6 +233,8 @@ fn write_offset(image: &Image, id: TopicPartition, committed: &Committed) -> con
         metadata: committed.metadata.to_string(),
         committed_at: committed.committed_at.0,
         topic: name_of(image, id.topic),
+        replaces: None,
+        is_by_kafka_client: committed.is_by_kafka_client,
     }
 }
 
@@ -262,7 +274,21 @@ fn write_description(
         since_ms: rebalancing_for.or(empty_for),
         unassigned: write(image, &group.unassigned),
         removed: context.coordinators.departures(&group.summary.group).iter().map(write_departure).collect(),
+        rewound: (context.coordinators.rewinds(&group.summary.group).iter())
+            .filter(|rewind| group.offsets.iter().any(|(id, _)| *id == rewind.partition))
+            .map(|rewind| write_rewind(image, rewind))
+            .collect(),
         offsets_retention_ms: Some(group.offsets_retention.map_or(0, |time| time.as_millis() as u64)),
+    }
+}
+
+fn write_rewind(image: &Image, rewind: &Rewind) -> control::RewoundOffset {
+    control::RewoundOffset {
+        topic: name_of(image, rewind.partition.topic),
+        partition: rewind.partition.partition.0,
+        from: rewind.from.0,
+        to: rewind.to.0,
+        ago_ms: rewind.at.elapsed().as_millis() as u64,
     }
 }
 

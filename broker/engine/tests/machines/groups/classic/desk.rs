@@ -197,7 +197,13 @@ impl Office {
         asker: Option<Asker>,
         offsets: Vec<OffsetToCommit>,
     ) -> Result<Response, GroupRefusal> {
-        self.desk.ask(Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: true }))
+        self.desk.ask(Request::Commit(Commit {
+            group: GROUP.into(),
+            asker,
+            offsets,
+            may_go_back: true,
+            principal: "".into(),
+        }))
     }
 
     /// A stable group of so many members. Returns their ids, the leader's first, and the generation. Each is assigned its own id.

@@ -251,7 +251,7 @@ impl World {
         let asker = consumer.asker();
         // Now and then it still is in the generation before.
         let asker = Some(Asker { epoch: Generation(asker.epoch.0 - i32::from(is_late)), ..asker });
-        let commit = Commit { group: GROUP.into(), asker, offsets, may_go_back: true };
+        let commit = Commit { group: GROUP.into(), asker, offsets, may_go_back: true, principal: "".into() };
         let id = self.send_classic(number, Request::Commit(commit));
         self.consumers.all[number].committing = Some((id, self.now + Duration::from_secs(2)));
     }

@@ -1,0 +1,190 @@
+//! The room for groups on one partition of the internal topic, and how users share it.
+//!
+//! A group counts for its owner, the user that created it. Each user has the same limits on groups and on bytes. Beyond them, a user's
+//! request removes that user's own unused groups, or is refused. It never removes a group of another user.
+//!
+//! All users together have room for two full users. Beyond that only small users grow, into a reserve of the same size as one user's
+//! room. Groups without an owner, which older releases wrote, are within one user's limits and count for no user.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, limits};
+
+use super::records::{GroupRecord, Record};
+use super::state::Group;
+use super::{Change, GroupRefusal, Groups};
+
+/// The owner of groups that have none.
+const NO_OWNER: &str = "";
+
+static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
+
+/// A group that was removed to make room for others of its owner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forgotten {
+    /// Its id.
+    pub group: Arc<str>,
+    /// The user that owned it.
+    pub owner: Arc<str>,
+    /// When it was used last.
+    pub unused_since: Timestamp,
+    /// How many committed offsets it had.
+    pub offsets: usize,
+}
+
+/// How much room each user takes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Room {
+    users: BTreeMap<Arc<str>, Usage>,
+    /// Bytes of all groups.
+    bytes: usize,
+}
+
+/// The groups of one user.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Usage {
+    groups: usize,
+    bytes: usize,
+    /// Groups without members, each with the time of its last use.
+    unused: BTreeSet<(Timestamp, Arc<str>)>,
+    unused_bytes: usize,
+}
+
+impl Room {
+    /// Counts a group, after a change.
+    pub(super) fn add(&mut self, id: &Arc<str>, group: &Group) {
+        if group.is_gone() {
+            return;
+        }
+        let usage = self.users.entry(group.owner().cloned().unwrap_or_default()).or_default();
+        usage.groups += 1;
+        usage.bytes += group.bytes;
+        self.bytes += group.bytes;
+        if let Some(since) = group.unused_since() {
+            usage.unused.insert((since, id.clone()));
+            usage.unused_bytes += group.bytes;
+        }
+    }
+
+    /// Stops counting a group, before a change.
+    pub(super) fn remove(&mut self, id: &Arc<str>, group: &Group) {
+        if group.is_gone() {
+            return;
+        }
+        let owner = owner_name(group);
+        let usage = self.users.get_mut(owner).expect("every group is counted");
+        usage.groups -= 1;
+        usage.bytes -= group.bytes;
+        self.bytes -= group.bytes;
+        if let Some(since) = group.unused_since() {
+            usage.unused.remove(&(since, id.clone()));
+            usage.unused_bytes -= group.bytes;
+        }
+        if usage.groups == 0 {
+            self.users.remove(owner);
+        }
+    }
+
+    fn of(&self, user: &str) -> &Usage {
+        self.users.get(user).unwrap_or(&NO_USAGE)
+    }
+}
+
+impl Groups {
+    /// Makes this principal the owner of a group that has none.
+    pub(super) fn claim(&mut self, now: Timestamp, group: &Arc<str>, principal: &Arc<str>) -> Vec<Record> {
+        let mut change = Change::of(self, group, now);
+        let unowned = change.state().record.as_ref().filter(|record| record.owner.is_none());
+        if let Some(record) = unowned.filter(|_| **principal != *NO_OWNER) {
+            let value = Some(GroupRecord { owner: Some(principal.clone()), ..record.clone() });
+            change.add(Record::Group { group: group.clone(), value });
+        }
+        change.finish()
+    }
+
+    /// Removes the principal's group that has been unused for longest, if the principal has more groups or bytes than allowed. Groups
+    /// with members stay, and so does the group that needs the room.
+    pub(super) fn make_room(
+        &mut self,
+        now: Timestamp,
+        used: &Arc<str>,
+        principal: &Arc<str>,
+    ) -> Option<(Forgotten, Vec<Record>)> {
+        let usage = self.room.of(principal);
+        if usage.groups <= limits::GROUPS_MAX && usage.bytes <= self.settings.bytes_max {
+            return None;
+        }
+        let (unused_since, group) = usage.unused.iter().find(|(_, group)| group != used)?.clone();
+        let offsets = self.groups[&group].offsets.len();
+        let records = self.forget(now, &group);
+        Some((Forgotten { group, owner: principal.clone(), unused_since, offsets }, records))
+    }
+
+    /// Checks that a request of this principal may add so many bytes to a group. A record that is no larger than the one it replaces
+    /// always fits.
+    pub(super) fn check_room(&self, group: &str, principal: &str, more: usize) -> Result<(), GroupRefusal> {
+        if more == 0 {
+            return Ok(());
+        }
+        let group = self.groups.get(group);
+        let owner = group.and_then(Group::owner).map_or(principal, |owner| owner);
+        let (usage, max) = (self.room.of(owner), self.settings.bytes_max);
+        let (more, removable) = match group {
+            // The request makes the principal its owner.
+            Some(group) if owner_name(group) != owner => (more + group.bytes, usage.unused_bytes),
+            Some(_) if owner != principal => (more, 0),
+            Some(group) if group.unused_since().is_some() => (more, usage.unused_bytes - group.bytes),
+            _ => (more, usage.unused_bytes),
+        };
+        let given = (usage.bytes - removable).saturating_add(more);
+        if given > max {
+            let what = "bytes of one user's groups on one partition of the internal topic";
+            return Err(GroupRefusal::TooMany { what, given, max });
+        }
+        let what = "bytes of all users' groups on one partition of the internal topic";
+        check_all_users(what, self.room.bytes - self.room.of(NO_OWNER).bytes, usage.bytes, more, max)
+    }
+
+    /// Checks that this principal may have one more group, or that one of its unused groups can be removed for it.
+    pub(super) fn check_is_room_for_a_group(&self, principal: &str) -> Result<(), GroupRefusal> {
+        let (usage, max) = (self.room.of(principal), limits::GROUPS_MAX);
+        if usage.groups >= max && usage.unused.is_empty() {
+            return Err(GroupRefusal::TooMany { what: "groups of one user", given: usage.groups + 1, max });
+        }
+        let all = self.groups.len() - self.room.of(NO_OWNER).groups;
+        check_all_users("groups of all users", all, usage.groups, 1, max)
+    }
+
+    /// Whether the offsets of added partitions fit. No group is removed for them. Those of a group with members may exceed the
+    /// limit by what its owner's next request can remove.
+    pub(super) fn has_room_for_additions(&self, id: &str, more: usize) -> bool {
+        let Some(group) = self.groups.get(id) else { return false };
+        let owner = owner_name(group);
+        let fits = group.member_count() > 0 || self.room.of(owner).bytes + more <= self.settings.bytes_max;
+        fits && self.check_room(id, owner, more).is_ok()
+    }
+}
+
+fn owner_name(group: &Group) -> &str {
+    group.owner().map_or(NO_OWNER, |owner| owner)
+}
+
+/// Checks the limit of all users, who have `all` together, for a user that has `own` and wants `more`.
+fn check_all_users(
+    what: &'static str,
+    all: usize,
+    own: usize,
+    more: usize,
+    user_max: usize,
+) -> Result<(), GroupRefusal> {
+    // Beyond its own limit, a user's groups replace each other.
+    let after = (own + more).min(user_max);
+    let is_small = after <= user_max / limits::GROUP_SMALL_USER_DIVISOR;
+    let max = user_max.saturating_mul(limits::GROUP_FULL_USERS + usize::from(is_small));
+    let given = all + after.saturating_sub(own);
+    if after > own && given > max {
+        return Err(GroupRefusal::TooMany { what, given, max });
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! How users share the room for groups.
+
+use std::time::Duration;
+
+use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
+use quire_engine::group::records::{MemberProtocol, note};
+use quire_engine::group::request::{Commit, CommitOutcome, OffsetToCommit};
+use quire_engine::group::{GroupRefusal, GroupSettings, Heartbeat, Request, Response};
+use quire_protocol::{ErrorCode, limits};
+
+use super::desk::{Desk, compacted, join, offset, partition, topics};
+
+const BYTES_MAX: usize = 64 * 1024;
+
+fn desk() -> Desk {
+    Desk::of(GroupSettings { bytes_max: BYTES_MAX, ..GroupSettings::default() }, topics(&[("a", 64)]))
+}
+
+/// Commits an offset with so much text, a second after the last request.
+fn commit(desk: &mut Desk, user: &str, group: &str, index: u32, text_len: usize) -> CommitOutcome {
+    desk.wait(Duration::from_secs(1));
+    let offsets =
+        vec![OffsetToCommit { metadata: "x".repeat(text_len).into(), ..offset(partition("a", index), 1) }];
+    let commit =
+        Commit { group: group.into(), asker: None, offsets, may_go_back: true, principal: user.into() };
+    match desk.ask(Request::Commit(commit)) {
+        Ok(Response::Commit(outcomes)) => outcomes[0].1,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Creates groups for twice the room of a user.
+fn flood(desk: &mut Desk, user: &str) -> Vec<CommitOutcome> {
+    let first = desk.log.len();
+    (first..first + 2 * BYTES_MAX / 2000)
+        .map(|number| commit(desk, user, &format!("{user}-{number}"), 0, 2000))
+        .collect()
+}
+
+fn has(desk: &Desk, group: &str) -> bool {
+    desk.coordinator().groups().ids().any(|id| **id == *group)
+}
+
+/// A user that could only join groups `tmp-*` made the coordinator forget another user's offsets.
+#[test]
+fn a_user_evicts_only_its_own_groups_also_under_another_coordinator() {
+    let mut desk = desk();
+    commit(&mut desk, "billing", "invoices", 0, 0);
+    for _ in 0..3 {
+        assert!(flood(&mut desk, "tmp").iter().all(|outcome| *outcome == CommitOutcome::Taken));
+        desk.log = compacted(&desk.log);
+        desk.lead();
+    }
+    assert!(has(&desk, "invoices") && desk.forgotten.iter().all(|group| group.starts_with("tmp-")));
+    let kept = desk.coordinator().groups().ids().count();
+    assert!(kept <= 1 + BYTES_MAX / 2000, "a new coordinator gives no new room: {kept} groups");
+}
+
+#[test]
+fn groups_of_older_releases_are_evicted_by_no_user_and_get_an_owner_when_they_are_used() {
+    let mut desk = desk();
+    commit(&mut desk, "billing", "invoices", 0, 0);
+    commit(&mut desk, "tmp", "tmp-old", 0, 0);
+    for value in desk.log.iter_mut().filter_map(|(_, value)| value.as_mut()) {
+        *value = note::detach(value).0.to_vec().into();
+    }
+    desk.lead();
+    flood(&mut desk, "tmp");
+    assert!(has(&desk, "invoices") && has(&desk, "tmp-old"));
+    commit(&mut desk, "tmp", "tmp-old", 0, 0);
+    flood(&mut desk, "tmp");
+    assert!(has(&desk, "invoices") && !has(&desk, "tmp-old"));
+}
+
+#[test]
+fn a_user_that_fills_a_group_of_another_user_evicts_nothing() {
+    let mut desk = desk();
+    commit(&mut desk, "billing", "invoices", 0, 0);
+    commit(&mut desk, "billing", "shared", 0, 0);
+    let outcomes: Vec<_> = (0..64).map(|index| commit(&mut desk, "tmp", "shared", index, 2000)).collect();
+    assert_eq!((outcomes[0], outcomes[63]), (CommitOutcome::Taken, CommitOutcome::TooMany));
+    assert!(desk.forgotten.is_empty());
+}
+
+#[test]
+fn members_of_one_user_do_not_stop_another_user_from_starting_a_group() {
+    let mut desk = desk();
+    let of = |user: &str, number: usize| Heartbeat {
+        group: format!("{user}-{number}").into(),
+        principal: user.into(),
+        ..join("m1", &["none"])
+    };
+    let refusal =
+        (0..1000).find_map(|number| desk.beats(of("tmp", number)).err()).expect("its room is limited");
+    assert_eq!(refusal.code(), ErrorCode::LimitExceeded);
+    desk.lead();
+    assert!(desk.beats(of("tmp", 1000)).is_err());
+    desk.beats(of("billing", 0)).expect("it has a room of its own");
+}
+
+#[test]
+fn all_users_together_are_limited_and_a_small_one_still_has_room() {
+    let mut desk = desk();
+    flood(&mut desk, "first");
+    flood(&mut desk, "second");
+    desk.forgotten.clear();
+    assert_eq!(flood(&mut desk, "third").last(), Some(&CommitOutcome::TooMany));
+    assert!(desk.forgotten.is_empty());
+    let small: Vec<_> = (0..1000)
+        .map(|user| commit(&mut desk, &format!("user-{user}"), &format!("g{user}"), 0, 500))
+        .collect();
+    assert_eq!((small[50], small[999]), (CommitOutcome::Taken, CommitOutcome::TooMany));
+}
+
+#[test]
+fn member_ids_with_long_sessions_do_not_displace_those_of_other_clients() {
+    let mut desk = desk();
+    let request = |member: &str, session| {
+        Request::Classic(ClassicRequest::Join(JoinGroup {
+            group: "g".into(),
+            member: member.into(),
+            session,
+            rebalance: session,
+            protocol_type: "consumer".into(),
+            protocols: vec![MemberProtocol { name: "range".into(), metadata: Default::default() }],
+            needs_id: true,
+            ..JoinGroup::default()
+        }))
+    };
+    let mut id = |session| match desk.ask(request("", session)) {
+        Err(GroupRefusal::MemberIdRequired { member }) => member,
+        other => panic!("{other:?}"),
+    };
+    (0..limits::GROUP_MEMBER_IDS_GIVEN_MAX).for_each(|_| drop(id(limits::GROUP_SESSION_MAX)));
+    let first = id(limits::GROUP_SESSION_DEFAULT);
+    id(limits::GROUP_SESSION_DEFAULT);
+    let (_, answers) = desk.put(request(&first, limits::GROUP_SESSION_DEFAULT));
+    assert_eq!(answers, [], "it waits for the first generation");
+}

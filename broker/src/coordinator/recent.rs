@@ -1,0 +1,74 @@
+//! Recent events of groups, for people who ask what happened. They are kept in memory, and lost when another broker coordinates the
+//! group.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use quire_engine::group::Overdue;
+use quire_protocol::{Offset, TopicPartition};
+
+/// How many of a kind are kept, over all groups.
+const EVENTS_MAX: usize = 1000;
+
+/// A member that missed a deadline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Departure {
+    pub(crate) member: Arc<str>,
+    pub(crate) why: Overdue,
+    pub(crate) at: Instant,
+}
+
+/// A member moved a committed offset back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Rewind {
+    pub(crate) partition: TopicPartition,
+    pub(crate) from: Offset,
+    pub(crate) to: Offset,
+    pub(crate) at: Instant,
+}
+
+/// The latest events of one kind.
+#[derive(Debug)]
+pub(super) struct Recent<T>(VecDeque<(Arc<str>, T)>);
+
+impl<T> Default for Recent<T> {
+    fn default() -> Recent<T> {
+        Recent(VecDeque::new())
+    }
+}
+
+impl<T: Clone> Recent<T> {
+    pub(super) fn add(&mut self, group: Arc<str>, event: T) {
+        if self.0.len() == EVENTS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((group, event));
+    }
+
+    /// Those of one group, the latest last.
+    pub(super) fn of(&self, group: &str) -> Vec<T> {
+        self.0.iter().filter(|(of, _)| **of == *group).map(|(_, event)| event.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_are_kept_by_group() {
+        let mut departures = Recent::default();
+        let departure =
+            |member: &str| Departure { member: member.into(), why: Overdue::Silent, at: Instant::now() };
+        departures.add("billing".into(), departure("a"));
+        departures.add("other".into(), departure("b"));
+        departures.add("billing".into(), departure("c"));
+        let members = |departures: &Recent<Departure>| {
+            departures.of("billing").iter().map(|departure| departure.member.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(members(&departures), ["a", "c"]);
+        (0..EVENTS_MAX - 2).for_each(|_| departures.add("other".into(), departure("b")));
+        assert_eq!(members(&departures), ["c"], "the oldest made room");
+    }
+}
