@@ -148,7 +148,8 @@ pub struct TopicDescription {
     pub partitions: Vec<PartitionDescription>,
     /// The configuration keys that were set.
     pub overrides: BTreeMap<String, String>,
-    /// Every configuration key with its effective value.
+    /// Every configuration key with its effective value. If a Kafka client set a value outside the key's range, that value is under
+    /// `KEY.requested`.
     pub config: BTreeMap<String, String>,
 }
 

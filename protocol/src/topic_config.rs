@@ -1,6 +1,8 @@
 //! A topic's configuration: the keys users set, their defaults, their bounds.
 
 pub mod inert;
+pub mod kafka;
+pub mod values;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +12,8 @@ use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
 
 const MILLION: u32 = 1_000_000;
+const MESSAGE_BYTES_MIN: u64 = 1024;
+const SEGMENT_MS_MIN: u64 = 1000;
 
 /// When an acknowledgement may leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -225,7 +229,10 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "max.message.bytes",
         doc: "Largest batch the topic accepts; larger costs memory in every client.",
-        set: |c, v| number(v, 1024, limits::BATCH_BYTES_MAX as u64).map(|n| c.message_bytes_max = n as usize),
+        set: |c, v| {
+            number(v, MESSAGE_BYTES_MIN, limits::BATCH_BYTES_MAX as u64)
+                .map(|n| c.message_bytes_max = n as usize)
+        },
         show: |c| c.message_bytes_max.to_string(),
     },
     Key {
@@ -282,7 +289,9 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "segment.ms",
         doc: "Age at which a segment is sealed even if it is not full, so that deletion and compaction reach it.",
-        set: |c, v| number(v, 1000, u64::MAX >> 1).map(|n| c.segment_age = Duration::from_millis(n)),
+        set: |c, v| {
+            number(v, SEGMENT_MS_MIN, u64::MAX >> 1).map(|n| c.segment_age = Duration::from_millis(n))
+        },
         show: |c| c.segment_age.as_millis().to_string(),
     },
     Key {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
 use quire_protocol::topic_config::inert;
+use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
@@ -362,6 +363,9 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP];
     let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));
     parts.extend(others.map(|(key, value)| format!("{key} {value}")));
+    let requested =
+        topic.config.iter().filter_map(|(key, value)| Some((key.strip_suffix(REQUESTED)?, value)));
+    parts.extend(requested.map(|(key, value)| format!("(requested: {key}={value})")));
     parts.join("   ")
 }
 
@@ -432,6 +436,8 @@ fn settings(topic: &TopicDescription, palette: Palette) -> String {
     for (key, value) in &topic.config {
         let origin = if topic.overrides.contains_key(key) {
             "set for this topic"
+        } else if key.ends_with(REQUESTED) {
+            "the nearest possible value is in effect"
         } else if inert::find(key).is_some() {
             "has no effect"
         } else {
@@ -652,6 +658,15 @@ pub(crate) mod tests {
             overrides: BTreeMap::from([("segment.bytes".to_owned(), "65536".to_owned())]),
             config: TopicConfig::default().entries().map(|(key, value)| (key.to_owned(), value)).collect(),
         }
+    }
+
+    #[test]
+    fn a_requested_value_is_shown_beside_the_one_in_effect() {
+        let mut topic = topic();
+        topic.config.insert("segment.bytes.requested".to_owned(), "100".to_owned());
+        let headline = headline(&topic, Palette::PLAIN);
+        assert!(headline.ends_with("segment.bytes 65536   (requested: segment.bytes=100)"), "{headline}");
+        assert!(settings(&topic, Palette::PLAIN).contains("the nearest possible value is in effect"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use quire_engine::SplitMix64;
 use quire_engine::controller::image::{Operation, Topic};
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Request, Response};
 use quire_engine::machine::Replicated;
+use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp, is_internal_topic, limits};
 use tokio::time::timeout;
 
@@ -87,7 +88,8 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
         check_own(&alter.name, "cannot get more partitions: groups are placed by their number")?;
     }
     let altered = alter.set_config.keys().chain(&alter.unset_config);
-    for key in altered.filter(|key| OWN_SETTINGS.contains(&key.as_str())) {
+    let altered = altered.map(|key| key.strip_suffix(REQUESTED).unwrap_or(key));
+    for key in altered.filter(|key| OWN_SETTINGS.contains(key)) {
         check_own(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
     }
     Ok(())

@@ -2,10 +2,14 @@
 //! they are checked, kept and shown.
 
 use super::TopicConfigError;
+use super::values::Values;
 
 /// Longest value (bytes).
 const VALUE_BYTES_MAX: usize = 1024;
 const LONG_MAX: &str = "9223372036854775807";
+
+/// Kafka has this setting for tests, and describes it only where it is set.
+pub const INTERNAL_SEGMENT_BYTES: &str = "internal.segment.bytes";
 
 /// One such setting.
 #[derive(Debug, Clone, Copy)]
@@ -18,47 +22,31 @@ pub struct InertKey {
     pub values: Values,
 }
 
-/// The values that a setting takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Values {
-    /// A number of 32 bits, from this one on.
-    Int(i32),
-    /// A number of 64 bits, from this one on.
-    Long(i64),
-    /// `true` or `false`.
-    Flag,
-    /// One of these words.
-    OneOf(&'static [&'static str]),
-    /// Any text.
-    Text,
-    /// Texts with commas between them.
-    List,
-}
-
 const fn key(name: &'static str, default: &'static str, values: Values) -> InertKey {
     InertKey { name, default, values }
 }
 
 /// All of them, in alphabetical order.
 pub const KEYS: &[InertKey] = &[
-    key("compression.gzip.level", "-1", Values::Int(-1)),
-    key("compression.lz4.level", "9", Values::Int(1)),
+    key("compression.gzip.level", "-1", Values::Int(-1, 9)),
+    key("compression.lz4.level", "9", Values::Int(1, 17)),
     key(
         "compression.type",
         "producer",
         Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
     ),
-    key("compression.zstd.level", "3", Values::Int(-131_072)),
+    key("compression.zstd.level", "3", Values::Int(-131_072, 22)),
     key("errors.deadletterqueue.group.enable", "false", Values::Flag),
     key("file.delete.delay.ms", "60000", Values::Long(0)),
     key("flush.messages", LONG_MAX, Values::Long(1)),
     key("flush.ms", LONG_MAX, Values::Long(0)),
-    key("follower.replication.throttled.replicas", "", Values::List),
-    key("index.interval.bytes", "4096", Values::Int(0)),
-    key("leader.replication.throttled.replicas", "", Values::List),
+    key("follower.replication.throttled.replicas", "", Values::Replicas),
+    key("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
+    key(INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX)),
+    key("leader.replication.throttled.replicas", "", Values::Replicas),
     key("local.retention.bytes", "-2", Values::Long(-2)),
     key("local.retention.ms", "-2", Values::Long(-2)),
-    key("max.decompressed.message.bytes", "2147483639", Values::Int(1)),
+    key("max.decompressed.message.bytes", "2147483639", Values::Int(1, 2_147_483_639)),
     key("message.downconversion.enable", "true", Values::Flag),
     key("message.format.version", "3.0-IV1", Values::Text),
     key("message.timestamp.after.max.ms", LONG_MAX, Values::Long(0)),
@@ -70,7 +58,7 @@ pub const KEYS: &[InertKey] = &[
     key("remote.log.copy.disable", "false", Values::Flag),
     key("remote.log.delete.on.disable", "false", Values::Flag),
     key("remote.storage.enable", "false", Values::Flag),
-    key("segment.index.bytes", "10485760", Values::Int(4)),
+    key("segment.index.bytes", "10485760", Values::Int(4, i32::MAX)),
     key("segment.jitter.ms", "0", Values::Long(0)),
 ];
 
@@ -80,32 +68,16 @@ pub fn find(name: &str) -> Option<&'static InertKey> {
 }
 
 impl InertKey {
-    /// Checks a value.
+    /// Returns the value as Kafka describes it.
     ///
     /// # Errors
-    /// If it is not of the setting's kind.
-    pub fn check(&self, value: &str) -> Result<(), TopicConfigError> {
-        let within = |min: i64, max: i64| {
-            (
-                value.parse().is_ok_and(|number| (min..=max).contains(&number)),
-                format!("a whole number from {min} to {max}"),
-            )
+    /// If it is not of the setting's type, or too long.
+    pub fn read(&self, value: &str) -> Result<String, TopicConfigError> {
+        let expected = match self.values.read(value) {
+            _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
+            Some(read) => return Ok(read),
+            None => self.values.expected(),
         };
-        let (fits, expected) = match self.values {
-            Values::Int(min) => within(min.into(), i32::MAX.into()),
-            Values::Long(min) => within(min, i64::MAX),
-            Values::Flag => (
-                ["true", "false"].iter().any(|flag| value.eq_ignore_ascii_case(flag)),
-                "true or false".to_owned(),
-            ),
-            Values::OneOf(words) => (words.contains(&value), format!("one of {}", words.join(", "))),
-            Values::Text | Values::List => {
-                (!value.contains(char::is_control), format!("one line of at most {VALUE_BYTES_MAX} bytes"))
-            }
-        };
-        if fits && value.len() <= VALUE_BYTES_MAX {
-            return Ok(());
-        }
         Err(TopicConfigError::Value { key: self.name, value: value.chars().take(64).collect(), expected })
     }
 }
@@ -117,12 +89,8 @@ mod tests {
     #[test]
     fn each_takes_its_default_and_hides_no_setting_with_an_effect() {
         for key in KEYS {
-            assert_eq!(key.check(key.default), Ok(()));
-            assert!(
-                key.check("two\nlines").is_err() && key.check(&"0".repeat(2000)).is_err(),
-                "{}",
-                key.name
-            );
+            assert_eq!(key.read(key.default).as_deref(), Ok(key.default));
+            assert!(key.read("two\nlines").is_err() && key.read(&"0".repeat(2000)).is_err(), "{}", key.name);
             assert!(super::super::KEYS.iter().all(|other| other.name != key.name));
         }
     }

@@ -4,6 +4,8 @@
 //! A topic has as many replicas as there were brokers when it was made. Users choose that for their topics. The brokers' own topics hold
 //! every group's offsets, and nobody thinks of them: each of their partitions grows to three replicas, on brokers that are there, one
 //! partition after the other.
+//!
+//! A topic of any kind whose `min.insync.replicas` was capped by its replicas gets a higher one when it has more replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::image::{BrokerState, Image, Partition, Topic};
+use super::settings::requested_name;
 use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS, REPLICAS_DEFAULT};
 use super::{AlterTopic, Reassign, Request};
 use crate::Time;
@@ -78,10 +81,26 @@ impl Reactive for InternalTopics {
     }
 }
 
-/// The next change that one of the brokers' own topics needs.
+/// The next change that a topic needs.
 fn next(image: &Image) -> Option<Request> {
     let mut own = image.topics().filter(|topic| is_internal_topic(&topic.name));
     own.find_map(|topic| grow(image, topic).or_else(|| demand(topic)))
+        .or_else(|| image.topics().find_map(|topic| raise(topic)))
+}
+
+/// Requests the capped minimum again once the topic has replicas for more of it.
+fn raise(topic: &Topic) -> Option<Request> {
+    if topic.notes.inert.is_empty() || topic.config.min_insync_replicas >= topic.replicas {
+        return None;
+    }
+    let requested = topic.requested(MIN_IN_SYNC)?;
+    topic.partitions.iter().all(|partition| !partition.is_reassigning()).then(|| {
+        Request::AlterTopic(AlterTopic {
+            name: topic.name.to_string(),
+            set_config: [(requested_name(MIN_IN_SYNC), requested.to_owned())].into(),
+            ..AlterTopic::default()
+        })
+    })
 }
 
 /// More replicas for one of its partitions.

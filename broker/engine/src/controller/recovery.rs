@@ -96,6 +96,7 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         let never_had: BTreeSet<_> = lost.iter().copied().filter(|index| index.0 < held.partitions).collect();
         held.missing.extend(never_had);
     }
+    topic.notes.inert.remove(&super::settings::requested_name(MIN_IN_SYNC));
     let min_in_sync = Some(before.config.min_insync_replicas).filter(|min| *min > 1);
     if min_in_sync.is_some() {
         topic.overrides.insert(MIN_IN_SYNC.to_owned(), "1".to_owned());

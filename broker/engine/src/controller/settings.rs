@@ -2,9 +2,13 @@
 //!
 //! A topic gets the defaults when it is created, and keeps them as its own settings: a later change of the defaults shortens no
 //! retention, and brokers and clients that know no defaults agree about the topic.
+//!
+//! Overrides are always in Quire's ranges, because released brokers and clients parse them. A value that only Kafka allows is stored
+//! among the settings without effect, as `NAME.requested`, and the override has the nearest effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_protocol::topic_config::kafka::{self, REQUESTED};
 use quire_protocol::topic_config::{self, TopicConfig, TopicConfigError, inert};
 use quire_protocol::{is_internal_topic, limits};
 
@@ -15,11 +19,14 @@ use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS,
 
 /// Most settings that a topic keeps is the number of keys there are; a request may not name more than this.
 const ENTRIES_MAX: usize = 64;
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const RETENTIONS: [&str; 2] = ["retention.bytes", "retention.ms"];
+const UNLIMITED: &str = "-1";
 
 /// What a topic keeps beside the settings that are in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfigNotes {
-    /// Kafka's settings that were set and have no effect.
+    /// Kafka's settings that were set and have no effect, and requested values that differ from those in effect.
     pub inert: BTreeMap<String, String>,
     /// The overrides that the topic got as defaults.
     pub inherited: BTreeSet<String>,
@@ -68,41 +75,101 @@ impl TopicDefaults {
     }
 }
 
+impl Topic {
+    /// The value that was requested for a setting, if another one is in effect.
+    pub fn requested(&self, name: &str) -> Option<&str> {
+        let requested = self.notes.inert.get(&requested_name(name))?;
+        let effect = self.overrides.get(name)?;
+        // A released controller changes an override and leaves the requested value behind.
+        let is_current = match name {
+            MIN_IN_SYNC => requested.parse().is_ok_and(|min: u32| min > self.config.min_insync_replicas),
+            _ if RETENTIONS.contains(&name) => effect == UNLIMITED,
+            _ => kafka::nearest_effect(name, requested, self.replicas) == *effect,
+        };
+        is_current.then_some(requested)
+    }
+
+    /// The settings without effect, and the requested values as `NAME.requested`.
+    pub fn noted(&self) -> impl Iterator<Item = (String, String)> {
+        let is_current =
+            |name: &str| name.strip_suffix(REQUESTED).is_none_or(|name| self.requested(name).is_some());
+        self.notes.inert.clone().into_iter().filter(move |(name, _)| is_current(name))
+    }
+}
+
 /// The settings of one topic while they are decided.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Settings {
-    pub(super) config: BTreeMap<String, String>,
-    pub(super) notes: ConfigNotes,
+    config: BTreeMap<String, String>,
+    notes: ConfigNotes,
+    replicas: u32,
 }
 
 impl Settings {
     pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> Settings {
         let config = defaults_for(image, name).of_new_topic(replicas);
         let notes = ConfigNotes { inert: BTreeMap::new(), inherited: config.keys().cloned().collect() };
-        Settings { config, notes }
+        Settings { config, notes, replicas }
     }
 
     pub(super) fn of(topic: &Topic) -> Settings {
-        Settings { config: topic.overrides.clone(), notes: topic.notes.clone() }
+        let notes = ConfigNotes { inert: topic.noted().collect(), inherited: topic.notes.inherited.clone() };
+        let mut settings = Settings { config: topic.overrides.clone(), notes, replicas: topic.replicas };
+        // `finish` turns retention off again if the cleanup policy is still empty.
+        for name in RETENTIONS {
+            if let Some(value) = topic.requested(name) {
+                settings.request(name, value.to_owned());
+            }
+        }
+        settings
     }
 
     pub(super) fn set(&mut self, set: BTreeMap<String, String>) -> Result<(), Refusal> {
         for (name, value) in topic_config::in_plain_numbers(set) {
             if let Some(key) = inert::find(&name) {
-                key.check(&value)?;
-                self.notes.inert.insert(name, value);
+                self.notes.inert.insert(name, key.read(&value)?);
+            } else if let Some(name) = name.strip_suffix(REQUESTED) {
+                self.notes.inherited.remove(name);
+                self.request(name, kafka::read(name, &value)?);
             } else {
                 self.notes.inherited.remove(&name);
+                self.notes.inert.remove(&requested_name(&name));
                 self.config.insert(name, value);
             }
         }
         Ok(())
     }
 
+    fn request(&mut self, name: &str, value: String) {
+        let effect = kafka::nearest_effect(name, &value, self.replicas);
+        match effect == value {
+            true => self.notes.inert.remove(&requested_name(name)),
+            false => self.notes.inert.insert(requested_name(name), value),
+        };
+        self.config.insert(name.to_owned(), effect);
+    }
+
+    /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
+    pub(super) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
+        let effective = check(&self.config, self.replicas)?;
+        if self.notes.inert.contains_key(&requested_name(CLEANUP_POLICY)) {
+            let limits =
+                effective.entries().filter(|(name, value)| RETENTIONS.contains(name) && value != UNLIMITED);
+            for (name, value) in limits {
+                self.notes.inert.insert(requested_name(name), value);
+                if self.config.insert(name.to_owned(), UNLIMITED.to_owned()).is_none() {
+                    self.notes.inherited.insert(name.to_owned());
+                }
+            }
+        }
+        Ok((self.config, self.notes))
+    }
+
     /// Returns settings of a topic to the cluster's defaults, or else to the built-in ones.
     pub(super) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
         let defaults = defaults_for(image, &topic.name).config(topic.replicas);
         for name in names {
+            self.notes.inert.remove(&requested_name(name));
             if inert::find(name).is_some() {
                 self.notes.inert.remove(name);
             } else if let Some(value) = defaults.get(name) {
@@ -156,7 +223,7 @@ pub(super) fn repeat_defaults(image: &Image) -> Option<Record> {
 }
 
 /// Checks the overrides of a topic with so many replicas.
-pub(super) fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<(), Refusal> {
+fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
     if config.len() > ENTRIES_MAX {
         return Err(Refusal::TooManySettings { given: config.len(), max: ENTRIES_MAX });
     }
@@ -165,7 +232,11 @@ pub(super) fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<
     if effective.min_insync_replicas > replicas {
         return Err(Refusal::MinInsyncReplicas { given: effective.min_insync_replicas, replicas });
     }
-    Ok(())
+    Ok(effective)
+}
+
+pub(super) fn requested_name(name: &str) -> String {
+    format!("{name}{REQUESTED}")
 }
 
 fn defaults_record(image: &Image, defaults: TopicDefaults) -> Option<Record> {

@@ -37,8 +37,7 @@ pub(super) fn create(
     let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
     let mut settings = Settings::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
-    let Settings { config, notes } = settings;
-    settings::check(&config, replicas)?;
+    let (config, notes) = settings.finish()?;
     let id = draw_id(image, random);
     let partitions = assign(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
@@ -57,9 +56,8 @@ pub(super) fn alter(
     let mut settings = Settings::of(topic);
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
-    if settings != Settings::of(topic) {
-        let Settings { config, notes } = settings;
-        settings::check(&config, topic.replicas)?;
+    let (config, notes) = settings.finish()?;
+    if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.after(&records);
         records.extend(resettled(&after, topic.id));

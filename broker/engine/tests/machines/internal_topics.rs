@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::internal_topics::{Action, Input, InternalTopics};
-use quire_engine::controller::{ChangeInSync, Controller, CreateTopic, RegisterBroker, Request};
+use quire_engine::controller::{ChangeInSync, Controller, CreateTopic, Reassign, RegisterBroker, Request};
 use quire_engine::machine::{Reactive, Replicated};
 use quire_engine::{SplitMix64, Time};
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, Timestamp, TopicPartition};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const PARTITIONS: u32 = 4;
@@ -79,7 +79,11 @@ impl Cluster {
 
     /// Every replica of the topic of offsets is in sync.
     fn catch_up(&mut self) {
-        let topic = Arc::clone(self.controller.image().topic_named(OFFSETS_TOPIC).expect("it exists"));
+        self.catch_up_with(OFFSETS_TOPIC);
+    }
+
+    fn catch_up_with(&mut self, name: &str) {
+        let topic = Arc::clone(self.controller.image().topic_named(name).expect("it exists"));
         for state in &topic.partitions {
             self.commit(Request::ChangeInSync(ChangeInSync {
                 partition: TopicPartition { topic: topic.id, partition: state.index },
@@ -117,6 +121,24 @@ fn offsets_have_three_replicas_once_there_are_three_brokers() {
     assert_eq!((topic.replicas, topic.config.min_insync_replicas), (3, 2));
     assert_eq!(cluster.settle(), 0);
     assert_eq!(cluster.replicas("orders"), vec![vec![1]; PARTITIONS as usize], "that is its user's choice");
+}
+
+#[test]
+fn a_capped_minimum_of_in_sync_replicas_rises_with_the_replicas() {
+    let mut cluster = Cluster::of_one();
+    let config = [("min.insync.replicas.requested".to_owned(), "2".to_owned())].into();
+    let topic = CreateTopic { name: "capped".into(), partitions: 1, config, ..CreateTopic::default() };
+    cluster.commit(Request::CreateTopic(topic));
+    cluster.join(2, "");
+    let topic =
+        |cluster: &Cluster| Arc::clone(cluster.controller.image().topic_named("capped").expect("it exists"));
+    let partition = TopicPartition { topic: topic(&cluster).id, partition: PartitionIndex(0) };
+    cluster.commit(Request::Reassign(Reassign { partition, replicas: Some(vec![BrokerId(1), BrokerId(2)]) }));
+    cluster.settle();
+    assert_eq!(topic(&cluster).config.min_insync_replicas, 1, "the second replica is still copied");
+    cluster.catch_up_with("capped");
+    cluster.settle();
+    assert_eq!((topic(&cluster).config.min_insync_replicas, topic(&cluster).noted().count()), (2, 0));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::image::{Operation, Topic};
 use quire_engine::controller::{CreateTopic, Image};
+use quire_protocol::topic_config::kafka;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, limits};
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -39,10 +40,11 @@ type Chosen = Option<Vec<Vec<BrokerId>>>;
 pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut results = Vec::new();
     for (name, topic) in once_each(asked.topics, |topic| topic.name.clone()) {
+        let written = topic.as_ref().map(|topic| topic.configs.clone()).unwrap_or_default();
         let creating = async { create_one(client, topic?, asked.validate_only).await };
         let result = CreatableTopicResult::default().with_name(name);
         results.push(match within(asked.timeout_ms, creating).await {
-            Ok(topic) => describe(result, &topic),
+            Ok(topic) => describe(result, &topic, &written),
             Err(failure) => {
                 result.with_error_code(failure.number).with_error_message(Some(text(&failure.message)))
             }
@@ -79,6 +81,9 @@ async fn create_one(
             setting.value.ok_or_else(|| Failure::new(errors::INVALID_CONFIG, "a setting has no value"))?;
         config.insert(setting.name.to_string(), value.to_string());
     }
+    let image = client.caller.context.metadata.image();
+    let count = replicas.unwrap_or_else(|| image.topic_defaults().replicas(image.brokers().len()));
+    let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
     let create = CreateTopic { name: asked.name.to_string(), partitions, replicas, config, validate_only };
     let is_chosen = chosen.is_some();
     create_usable(client, create, chosen).await.map_err(|error| failure(error, is_chosen))
@@ -150,11 +155,19 @@ async fn opened_everywhere(client: &Client, id: TopicId) {
     let _ = timeout(OPENING_TIME_MAX, changes.wait_for(is_open)).await;
 }
 
-fn describe(result: CreatableTopicResult, topic: &Topic) -> CreatableTopicResult {
+/// Kafka repeats the settings of the request as they were written.
+fn describe(
+    result: CreatableTopicResult,
+    topic: &Topic,
+    written: &[CreatableTopicConfig],
+) -> CreatableTopicResult {
     let configs = configs::of_topic(topic).into_iter().map(|entry| {
+        let written =
+            written.iter().rfind(|one| one.name.as_str() == entry.name).and_then(|one| one.value.clone());
         CreatableTopicConfigs::default()
+            .with_read_only(entry.is_read_only())
             .with_name(entry.name.into())
-            .with_value(Some(entry.value.into()))
+            .with_value(written.or_else(|| Some(entry.value.into())))
             .with_config_source(entry.source)
     });
     result

@@ -102,6 +102,46 @@ async fn a_topic_shows_as_its_own_exactly_what_was_set() -> Result<()> {
     Ok(())
 }
 
+/// MirrorMaker 2 got a topic with defaults when one setting was refused, so a compacted topic expired after a week.
+#[tokio::test]
+async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    let settings = [
+        ("cleanup.policy", " delete , compact", "delete,compact"),
+        ("max.message.bytes", "2147483647", "2147483647"),
+        ("min.cleanable.dirty.ratio", "0", "0.0"),
+        ("min.insync.replicas", "2", "2"),
+        ("preallocate", "TRUE", "true"),
+        ("segment.ms", "+100", "100"),
+    ];
+    let described = settings.map(|(key, _, value)| format!("{key}={value}"));
+    client.create_topic(TOPIC, &settings.map(|(key, value, _)| (key, value))).await?;
+    assert_eq!(client.settings(OF_TOPIC, 1).await?, described);
+    assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0, "one replica is enough");
+    client.replace(&[]).await?;
+    assert_eq!(client.settings(OF_TOPIC, 1).await?, [""; 0]);
+    client.replace(&settings.map(|(key, value, _)| format!("{key}={value}"))).await?;
+    assert_eq!(client.settings(OF_TOPIC, 1).await?, described);
+    Ok(())
+}
+
+/// MirrorMaker 2 copies every setting that is not read-only, and Kafka refuses a topic for one that it does not know.
+#[tokio::test]
+async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    let settings = [("sync", "interval"), ("segment.bytes", "65536"), ("max.compaction.lag.ms", "-1")];
+    client.create_topic(TOPIC, &settings).await?;
+    let configs = client.ask(4, &describe(OF_TOPIC)).await?.results.remove(0).configs;
+    let read_only: Vec<_> = configs.iter().filter(|one| one.read_only).map(|one| one.name.as_str()).collect();
+    let expected = "catch.up.bytes.per.second message.downconversion.enable message.format.version \
+                    message.timestamp.difference.max.ms segment.bytes sync sync.interval.ms";
+    assert_eq!(read_only.join(" "), expected);
+    assert_eq!(client.settings(OF_TOPIC, 1).await?[0], format!("max.compaction.lag.ms={}", i64::MAX));
+    Ok(())
+}
+
 #[tokio::test]
 async fn single_settings_are_changed_or_only_checked() -> Result<()> {
     let broker = start().await?;
@@ -109,7 +149,7 @@ async fn single_settings_are_changed_or_only_checked() -> Result<()> {
     client.create_topic(TOPIC, &[]).await?;
     let mut before = String::new();
     for (operation, key, value, error, after) in [
-        (2, "cleanup.policy", "compact", 0, "cleanup.policy=compact,delete"),
+        (2, "cleanup.policy", "compact", 0, "cleanup.policy=delete,compact"),
         (3, "cleanup.policy", "delete", 0, "cleanup.policy=compact"),
         (0, "preallocate", "true", 0, "cleanup.policy=compact preallocate=true"),
         (1, "cleanup.policy", "", 0, "preallocate=true"),
@@ -145,7 +185,7 @@ async fn defaults_are_read_from_a_broker_and_changed_elsewhere() -> Result<()> {
         assert_eq!(client.settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
     }
     assert_eq!(client.ask(9, &metadata_of(TOPIC, true)).await?.topics[0].partitions.len(), 3);
-    assert!(client.settings(OF_TOPIC, 5).await?.contains(&"retention.ms=3600000".to_owned()));
+    assert_eq!(client.settings(OF_TOPIC, 3).await?, ["retention.ms=3600000"], "MirrorMaker 2 copies it");
     for (key, hint) in [
         ("auto.create.topics.enable", "kafka.auto_create_topics in quire.toml"),
         ("log.retention.ms", "quire cluster defaults --set retention.ms="),

@@ -1,4 +1,7 @@
 """The cluster, topics and their settings."""
+from typing import Any
+
+from ..dialogue import Dialogue
 
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -63,6 +66,65 @@ def create_and_delete(talk):
             talk.ask("DeleteTopics", step, Topics=[dict(TopicId=id)], TimeoutMs=30_000)
 
 
+def odd_topics(talk: Dialogue) -> None:
+    def create(step: str, name: str = f"{talk.name}-odd", **fields: Any) -> None:
+        topic = dict(Name=name, NumPartitions=1, ReplicationFactor=1) | fields
+        (result,) = talk.ask("CreateTopics", None, Topics=[topic], validateOnly=True)["Topics"]
+        talk.record("CreateTopics", step, {"ErrorCode": result["ErrorCode"]})
+
+    def placed(step: str, *brokers: list[int], first: int = 0, **fields: Any) -> None:
+        assignments = [dict(PartitionIndex=index, BrokerIds=ids) for index, ids in enumerate(brokers, first)]
+        create(step, Assignments=assignments, **dict(NumPartitions=-1, ReplicationFactor=-1) | fields)
+
+    def grow_to(step: str, count: int, *brokers: list[int], name: str = talk.name, times: int = 1) -> None:
+        topic = dict(Name=name, Count=count, Assignments=[dict(BrokerIds=ids) for ids in brokers])
+        topic |= {} if brokers or step == "empty assignment" else dict(Assignments=None)
+        talk.ask("CreatePartitions", step, Topics=[topic] * times, TimeoutMs=30_000, ValidateOnly=True)
+
+    def delete(step: str, *names: str) -> None:
+        talk.ask("DeleteTopics", step, TopicNames=names, Topics=[dict(Name=name) for name in names], TimeoutMs=30_000)
+
+    id = talk.create(talk.name)
+    talk.create(f"{talk.name}.dot")
+    talk.ask("CreateTopics", "no topics", Topics=[])
+    for step, name in [("empty name", ""), ("dot", "."), ("longest name", "x" * 249), ("long name", "x" * 250)]:
+        create(step, name)
+    create("dot and underscore", f"{talk.name}_dot")
+    create("two underscores", "__mine")
+    create("metadata topic", "__cluster_metadata")
+    create("exists with no partitions", talk.name, NumPartitions=0)
+    create("exists with too many replicas", talk.name, ReplicationFactor=3)
+    create("negative partitions", NumPartitions=-2)
+    create("most partitions", NumPartitions=10_000)
+    create("too many partitions", NumPartitions=10_001)
+    create("no replicas", ReplicationFactor=0)
+    create("null value", Configs=[dict(Name="retention.ms", Value=None)])
+    create("setting twice", Configs=[dict(Name="retention.ms", Value=value) for value in ("long", "1")])
+    create("name with a space", Configs=[dict(Name=" retention.ms", Value="1")])
+    placed("placed with counts", [1], NumPartitions=1, ReplicationFactor=1)
+    placed("placed from 1", [1], first=1)
+    placed("placed on no broker", [])
+    placed("placed twice on a broker", [1, 1])
+    placed("placed on a negative broker", [-1])
+    grow_to("negative count", -1)
+    grow_to("too many", 200_000)
+    grow_to("named twice", 2, times=2)
+    grow_to("invalid name", 2, name="no spaces")
+    grow_to("empty assignment", 2)
+    grow_to("too few assignments", 3, [1])
+    grow_to("too many replicas", 2, [1, 1])
+    delete("no topics")
+    delete("invalid name", "no spaces")
+    delete("named twice", talk.name, talk.name)
+    if talk.versions["DeleteTopics"] >= 6:
+        for step, topics in {
+            "neither name nor id": [dict(Name=None)],
+            "name and id": [dict(Name=talk.name, TopicId=id)],
+            "id twice": [dict(Name=None, TopicId=id)] * 2,
+        }.items():
+            talk.ask("DeleteTopics", step, Topics=topics, TimeoutMs=30_000)
+
+
 def grow(talk):
     def to(step, count, name=talk.name, placed=None, **whole):
         topic = dict(Name=name, Count=count, Assignments=placed)
@@ -111,4 +173,4 @@ def settings(talk):
     describe("replaced")
 
 
-SCRIPTS = [cluster, needless_login, metadata, create_and_delete, grow, settings]
+SCRIPTS = [cluster, needless_login, metadata, create_and_delete, odd_topics, grow, settings]

@@ -61,6 +61,56 @@ fn defaults_reach_new_topics_and_no_others() {
     }
 }
 
+impl Cluster {
+    /// Changes the topic "flights", and returns its overrides and its notes.
+    fn configure(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
+        let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
+        let alter =
+            AlterTopic { name: "flights".into(), set_config: map(set), unset_config, partitions: None };
+        self.forward(Request::AlterTopic(alter)).expect("valid");
+        let topic = self.named("flights");
+        let all = topic.overrides.clone().into_iter().chain(topic.noted());
+        let all = all.filter(|(key, _)| key != "min.insync.replicas");
+        all.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[test]
+fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    let requested = [("segment.ms.requested", "100")];
+    assert_eq!(cluster.configure(&requested, &[]), "segment.ms=1000 segment.ms.requested=100");
+    assert_eq!(cluster.configure(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
+    cluster.configure(&requested, &[]);
+
+    // A released controller changes the override alone.
+    let (mut image, topic) = (cluster.image().clone(), cluster.named("flights"));
+    let config = map(&[("segment.ms", "5000")]);
+    image
+        .apply(&Record::TopicConfigChanged { id: topic.id, config, notes: topic.notes.clone() })
+        .expect("it fits");
+    assert_eq!(image.topic(topic.id).expect("it exists").noted().count(), 0);
+
+    assert_eq!(cluster.configure(&[], &["segment.ms"]), "");
+    assert_eq!(
+        cluster.configure(&[("min.insync.replicas.requested", "5")], &[]),
+        "min.insync.replicas.requested=5"
+    );
+    assert_eq!(cluster.named("flights").config.min_insync_replicas, 3);
+}
+
+#[test]
+fn an_empty_cleanup_policy_turns_retention_off_while_it_is_set() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    let kept = "cleanup.policy=delete retention.ms=-1 cleanup.policy.requested= retention.ms.requested=";
+    assert_eq!(cluster.configure(&[("cleanup.policy.requested", "")], &[]), format!("{kept}604800000"));
+    assert_eq!(cluster.configure(&[("retention.ms", "5")], &[]), format!("{kept}5"));
+    cluster.configure(&[("retention.bytes", "7")], &[]);
+    let config = &cluster.named("flights").config;
+    assert_eq!((config.retention, config.retention_bytes), (None, None));
+    assert_eq!(cluster.configure(&[], &["cleanup.policy"]), "retention.bytes=7 retention.ms=5");
+}
+
 #[test]
 fn chosen_replicas_are_checked_and_kept_in_their_order() {
     let (mut cluster, _) = Cluster::of_three("2");

@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::AlterTopic;
 use quire_engine::controller::image::Operation;
+use quire_protocol::topic_config::{kafka, values};
 
 use super::brokers;
 use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
@@ -84,7 +85,7 @@ async fn alter(
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => {}
-        BROKER => return Err(brokers::refusal(changes.first().map_or("", |first| &first.name))),
+        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::refusal(&first.name))),
         _ => return Err(entry::no_settings()),
     }
     let image = client.caller.context.metadata.image();
@@ -112,6 +113,11 @@ async fn alter(
     let implied =
         defaults.of_new_topic(topic.replicas).into_iter().filter(|(key, _)| !defaults.0.contains_key(key));
     alter.set_config.extend(implied.filter(|(key, _)| alter.unset_config.contains(key)));
+    alter.set_config = alter
+        .set_config
+        .into_iter()
+        .map(|(key, value)| kafka::to_request(key, value, topic.replicas))
+        .collect();
     match manner.validate_only {
         true => topics::preview(&client.caller, alter)?,
         false => topics::alter(&client.caller, alter).await?,
@@ -137,17 +143,17 @@ fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<Strin
     let list = list.ok_or_else(|| {
         Failure::new(errors::INVALID_CONFIG, "only lists can be appended to and subtracted from")
     })?;
-    let mut all: BTreeSet<&str> = items(&list.value).collect();
-    for item in items(value) {
-        if change.config_operation == APPEND {
-            all.insert(item);
-        } else {
-            all.remove(item);
-        }
+    let named: Vec<&str> = items(value).collect();
+    let mut all: Vec<&str> = items(&list.value).collect();
+    if change.config_operation == APPEND {
+        let mut seen: BTreeSet<&str> = all.iter().copied().collect();
+        all.extend(named.into_iter().filter(|item| seen.insert(item)));
+    } else {
+        all.retain(|item| !named.contains(item));
     }
-    Ok(Some(Vec::from_iter(all).join(",")))
+    Ok(Some(all.join(",")))
 }
 
 fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+    values::items(list).filter(|item| !item.is_empty())
 }

@@ -1,14 +1,17 @@
 //! One setting, as Kafka's clients are shown it.
 
+use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
-use quire_protocol::topic_config::inert::{self, Values};
-use quire_protocol::topic_config::{self, TopicConfig};
+use quire_protocol::topic_config::values::Values;
+use quire_protocol::topic_config::{self, TopicConfig, inert, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
 /// Kinds of resource.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+/// Loggers, client metrics and groups have settings in Kafka, and none here.
+pub(super) const WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
 /// Where a value comes from. Tools that compare a topic with a plan look only at the topic's own.
 pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) const SOURCE_CLUSTER: i8 = 3;
@@ -36,27 +39,62 @@ pub(super) enum Kind {
     List = 7,
 }
 
+impl Entry {
+    /// A topic's setting that Kafka 4 would refuse is described as read-only, although it can be changed. MirrorMaker 2 copies all
+    /// others, and one that is refused would cost the copy of the topic all its settings.
+    pub(in crate::listeners::kafka) fn is_read_only(&self) -> bool {
+        !kafka::is_portable(self.name, &self.value)
+    }
+
+    fn set(&mut self, value: String, source: i8) {
+        self.overridden = Some(std::mem::replace(&mut self.value, value));
+        self.source = source;
+    }
+}
+
+impl Kind {
+    fn of(values: Values) -> Kind {
+        match values {
+            Values::Int(..) => Kind::Int,
+            Values::Long(_) => Kind::Long,
+            Values::Ratio => Kind::Fraction,
+            Values::Flag => Kind::Flag,
+            Values::OneOf(_) | Values::Text => Kind::Text,
+            Values::AnyOf(_) | Values::Replicas => Kind::List,
+        }
+    }
+}
+
 /// Every setting of a topic, by name.
 pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
-    let is_own = |name: &str| topic.overrides.contains_key(name) && !topic.notes.inherited.contains(name);
-    let mut entries = in_effect(&topic.config, SOURCE_TOPIC, is_own);
-    entries.extend(inert::KEYS.iter().map(|key| {
-        let set = topic.notes.inert.get(key.name);
-        Entry {
-            name: key.name,
-            value: set.map_or(key.default, String::as_str).to_owned(),
-            source: if set.is_some() { SOURCE_TOPIC } else { SOURCE_DEFAULT },
-            kind: match key.values {
-                Values::Int(_) => Kind::Int,
-                Values::Long(_) => Kind::Long,
-                Values::Flag => Kind::Flag,
-                Values::OneOf(_) | Values::Text => Kind::Text,
-                Values::List => Kind::List,
-            },
-            doc: "Kept and shown; it has no effect.",
-            overridden: set.map(|_| key.default.to_owned()),
+    let built_in = TopicDefaults::default().of_new_topic(topic.replicas);
+    let mut entries = in_effect(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
+    for entry in &mut entries {
+        let Some(stored) = topic.overrides.get(entry.name) else { continue };
+        let value = kafka::describe(entry.name, topic.requested(entry.name).unwrap_or(stored));
+        match topic.notes.inherited.contains(entry.name) {
+            true if value == *built_in.get(entry.name).unwrap_or(&entry.value) => entry.value = value,
+            // As with Kafka's defaults for a cluster, MirrorMaker 2 copies these, and tools that compare a plan ignore them.
+            true => entry.set(value, SOURCE_CLUSTER),
+            false => entry.set(value, SOURCE_TOPIC),
         }
-    }));
+    }
+    for key in inert::KEYS {
+        let mut entry = Entry {
+            name: key.name,
+            value: key.default.to_owned(),
+            source: SOURCE_DEFAULT,
+            kind: Kind::of(key.values),
+            doc: "Kept and shown; it has no effect.",
+            overridden: None,
+        };
+        match topic.notes.inert.get(key.name) {
+            Some(value) => entry.set(kafka::describe(key.name, value), SOURCE_TOPIC),
+            None if key.name == inert::INTERNAL_SEGMENT_BYTES => continue,
+            None => {}
+        }
+        entries.push(entry);
+    }
     entries.sort_by_key(|entry| entry.name);
     entries
 }
@@ -67,18 +105,15 @@ pub(super) fn in_effect(config: &TopicConfig, source: i8, is_set: impl Fn(&str) 
     let all = topic_config::KEYS.iter().zip(config.entries()).zip(built_in.entries());
     let entries = all.map(|((key, (name, value)), (_, default))| Entry {
         name,
-        value,
+        value: kafka::describe(name, &value),
         source: if is_set(name) { source } else { SOURCE_DEFAULT },
-        kind: match name {
-            "cleanup.policy" => Kind::List,
-            "max.message.bytes" | "min.insync.replicas" | "segment.bytes" => Kind::Int,
-            _ if default.parse::<i64>().is_ok() => Kind::Long,
-            _ if default.parse::<f64>().is_ok() => Kind::Fraction,
-            _ if default.parse::<bool>().is_ok() => Kind::Flag,
-            _ => Kind::Text,
+        kind: match kafka::values(name) {
+            Some(values) => Kind::of(values),
+            None if default.parse::<i64>().is_ok() => Kind::Long,
+            None => Kind::Text,
         },
         doc: key.doc,
-        overridden: is_set(name).then_some(default),
+        overridden: is_set(name).then(|| kafka::describe(name, &default)),
     });
     entries.collect()
 }

@@ -31,9 +31,10 @@ pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> Descri
         match entries(client, resource) {
             Ok(mut entries) => {
                 entries.retain(|entry| keys.is_empty() || keys.iter().any(|key| key.as_str() == entry.name));
-                let written = entries
-                    .into_iter()
-                    .map(|entry| write(entry, &asked).with_read_only(resource.resource_type == BROKER));
+                let written = entries.into_iter().map(|entry| {
+                    let is_read_only = resource.resource_type == BROKER || entry.is_read_only();
+                    write(entry, &asked).with_read_only(is_read_only)
+                });
                 result.with_error_message(None).with_configs(written.collect())
             }
             Err(failure) => {
@@ -52,6 +53,7 @@ fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<En
         }
         TOPIC => image.topic_named(name).map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
         BROKER => brokers::entries(client, &image, name),
+        kind if entry::WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings()),
     }
 }

@@ -123,7 +123,7 @@ fn write(topic: &image::Topic, logs: Option<&Partitions>) -> control::Topic {
             .config
             .entries()
             .map(|(key, value)| (key.to_owned(), value))
-            .chain(topic.notes.inert.clone())
+            .chain(topic.noted())
             .collect(),
         suggestion: String::new(),
     }
