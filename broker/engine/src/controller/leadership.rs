@@ -11,6 +11,7 @@ use quire_protocol::{BrokerId, TopicId, TopicPartition};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
+use super::successors::Successors;
 use super::{Refusal, reassignment, topics};
 use crate::mutant::{self, Mutant};
 
@@ -157,14 +158,17 @@ fn first_of(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
     first(&|id| image.is_unfenced(id)).or_else(|| first(&|id| image.is_active(id)))
 }
 
-/// The records of what becomes of every partition; each topic's in one. `change` is only asked to be right, not cheap:
-/// see to it that most partitions are told apart at once.
+/// The records of a change that affects any partition, one for each topic. New leaders are spread over the brokers.
+/// `change` is called for every partition, so it must reject most of them cheaply.
 pub(super) fn changes(
     image: &Image,
     change: impl Fn(&Topic, &Partition) -> Option<Partition>,
 ) -> Vec<Record> {
+    let mut successors = Successors::new(image);
     let of_topic = |topic: &Arc<Topic>| {
-        let changed = topic.partitions.iter().filter_map(|partition| change(topic, partition)).collect();
+        let mut changed: Vec<_> =
+            topic.partitions.iter().filter_map(|partition| change(topic, partition)).collect();
+        successors.choose(topic, &mut changed);
         changed_in(topic.id, changed)
     };
     image.topics().filter_map(of_topic).collect()

@@ -34,6 +34,7 @@ mod refusal;
 pub mod removal;
 mod request;
 mod settings;
+mod successors;
 mod topics;
 pub mod usage;
 mod users;

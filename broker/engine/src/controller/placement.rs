@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex};
 
 use super::image::{BrokerState, Image, Partition};
-use crate::Random;
+use crate::{Random, SplitMix64};
 
 /// The load of each registered broker, counted up as partitions are placed.
 #[derive(Debug)]
 pub(super) struct Placement<'a> {
     candidates: Vec<Candidate<'a>>,
+    /// Partitions placed since the lots were drawn.
+    placed: usize,
 }
 
 #[derive(Debug)]
@@ -42,7 +44,7 @@ impl<'a> Placement<'a> {
             leaderships: leaderships.get(&broker.id).copied().unwrap_or(0),
             lot: random.next_u64(),
         };
-        Placement { candidates: image.brokers().map(candidate).collect() }
+        Placement { candidates: image.brokers().map(candidate).collect(), placed: 0 }
     }
 
     /// The most replicas any broker would hold after what was placed so far.
@@ -52,6 +54,13 @@ impl<'a> Placement<'a> {
 
     /// Places one partition. Gives fewer replicas than asked only if there are fewer brokers.
     pub fn place(&mut self, partition: PartitionIndex, replicas: u32) -> Option<Partition> {
+        // Each round of one partition for each broker has new lots. With the same lots the brokers would form fixed groups, and the
+        // leaderships of a broker that stops could go to its group alone.
+        if self.placed == self.candidates.len() {
+            self.placed = 0;
+            self.candidates.iter_mut().for_each(|it| it.lot = SplitMix64::new(it.lot).next_u64());
+        }
+        self.placed += 1;
         let mut chosen: Vec<usize> = Vec::new();
         while chosen.len() < replicas as usize {
             let Some(next) = self.next_replica(&chosen) else { break };

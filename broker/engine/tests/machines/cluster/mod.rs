@@ -8,6 +8,7 @@ mod recovery;
 mod relieved;
 mod rights;
 mod settings;
+mod spreading;
 mod unclean;
 mod users;
 

@@ -1,0 +1,86 @@
+//! The leaderships of a broker that stops go to all the others. They went to the next replica in order, which was always the same.
+
+use super::*;
+
+/// Each way in which a broker loses its leaderships.
+const STOPS: [fn(&mut Cluster, u32); 4] = [
+    Cluster::fence,
+    |cluster, broker| _ = cluster.drain(broker),
+    |cluster, broker| {
+        let epoch = cluster.epoch(broker);
+        cluster.ask(Request::RelieveBroker { broker: BrokerId(broker), epoch });
+    },
+    // It is killed, and registers again before it is fenced.
+    Cluster::start,
+];
+
+fn of(brokers: u32, seed: u64) -> Cluster {
+    let mut cluster = Cluster::empty(seed);
+    (0..brokers).for_each(|broker| cluster.start(broker));
+    cluster
+}
+
+fn topic(name: &str, partitions: u32, replicas: u32) -> CreateTopic {
+    CreateTopic { partitions, replicas: Some(replicas), ..one_partition(name) }
+}
+
+/// How many partitions of the topics with this prefix each broker leads.
+fn leads(cluster: &Cluster, prefix: &str) -> Vec<usize> {
+    let topics = || cluster.image().topics().filter(|topic| topic.name.starts_with(prefix));
+    let led = |id| topics().flat_map(|it| &it.partitions).filter(|it| it.leader == Some(id)).count();
+    cluster.image().brokers().map(|broker| led(broker.id)).collect()
+}
+
+#[test]
+fn each_topic_and_many_small_ones_are_shared_evenly() {
+    for stop in STOPS {
+        let mut cluster = of(3, 1);
+        cluster.create(topic("busy", 48, 3));
+        cluster.create(topic("idle", 12, 3));
+        for number in 0..30 {
+            // Broker 0 is always the next in order.
+            let partition = cluster.create(topic(&format!("small-{number}"), 1, 3));
+            let replicas = [[0, 1, 2], [1, 0, 2], [2, 0, 1]][number % 3];
+            cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&replicas)) }));
+        }
+        cluster.ask(Request::ElectPreferred { partitions: Vec::new() });
+        stop(&mut cluster, 2);
+        assert_eq!((leads(&cluster, "busy"), leads(&cluster, "idle")), (vec![24, 24, 0], vec![6, 6, 0]));
+        let small = leads(&cluster, "small");
+        assert!(small[0].abs_diff(small[1]) <= 2 && small[2] == 0, "{small:?}");
+    }
+}
+
+#[test]
+fn a_replica_that_is_behind_or_drains_is_not_chosen_for_leading_little() {
+    for stop in STOPS {
+        let (mut cluster, id) = Cluster::of_three("1");
+        let other = cluster.create(topic("other", 1, 1));
+        cluster.ask(Request::Reassign(Reassign { partition: other, replicas: Some(ids(&[1])) }));
+        cluster.change_in_sync(id, &[0, 1]);
+        stop(&mut cluster, 0);
+        assert_eq!(cluster.partition(id).leader, Some(BrokerId(1)));
+
+        let mut cluster = of(3, 1);
+        cluster.create(topic("t", 12, 3));
+        cluster.drain(1);
+        stop(&mut cluster, 2);
+        assert_eq!(leads(&cluster, "t"), [12, 0, 0]);
+    }
+}
+
+/// With four brokers and two replicas, the brokers formed two pairs, and one broker took all of its partner's leaderships.
+#[test]
+fn a_broker_shares_its_partitions_with_all_others() {
+    for (brokers, replicas) in [(4, 2), (5, 2), (6, 2), (6, 3)] {
+        for stopped in 0..brokers {
+            let mut cluster = of(brokers, stopped.into());
+            cluster.create(topic("t", 60 * brokers, replicas));
+            assert_eq!(leads(&cluster, "t"), vec![60; brokers as usize]);
+            cluster.fence(stopped);
+            let mut leads = leads(&cluster, "t");
+            leads.remove(stopped as usize);
+            assert!(leads.iter().all(|led| (61..=90).contains(led)), "{replicas} replicas: {leads:?}");
+        }
+    }
+}
