@@ -2,6 +2,8 @@
 
 mod snippets;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quire_broker::KafkaProbe;
@@ -10,13 +12,15 @@ use serde_json::json;
 
 use crate::choice::Choice;
 use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
+use crate::flags::{JsonArg, path};
 use crate::output;
 use crate::user::password;
 use snippets::Library;
 
 /// Stands in settings where the password belongs.
 const PLACEHOLDER: &str = "PASSWORD";
+
+const ADD_ROOT: &str = "give the root with --ca-file ROOT.pem, or append it to tls.certificate and to 'authority' in the profile";
 
 /// What to do for Kafka's clients.
 #[derive(Debug, Subcommand)]
@@ -39,6 +43,9 @@ struct Target {
     /// The user that logs in with a password
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// Certificates (PEM) to trust beside those of the profile, such as your company's root
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    ca_file: Option<PathBuf>,
 }
 
 /// Whose settings to print.
@@ -83,7 +90,13 @@ fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
         return Err(Failure::usage("these settings contain a profile's key")
             .hint("name the profile: --profile ./USER.toml"));
     }
-    let access = args.target.access(choice, || Ok(PLACEHOLDER.to_owned()))?;
+    let mut access = args.target.access(choice, || Ok(PLACEHOLDER.to_owned()))?;
+    if args.library.uses_openssl()
+        && let Some(issuer) = access.add_system_roots()
+    {
+        output::note(&format!("warning: {}", without_root(&issuer)));
+        output::note(ADD_ROOT);
+    }
     if access.login.is_some() {
         output::note(&format!("replace {PLACEHOLDER} with the user's password"));
     }
@@ -91,19 +104,27 @@ fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
 }
 
 async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
-    let (probe, first) = (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
+    let (mut probe, first) =
+        (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
+    // The chains that the brokers show decide whether a root is missing.
+    probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
         Failure::failed(format!("{first}: {why}")).hint("--security and --user choose how to connect")
     })?;
     let looks = join_all(view.brokers.iter().map(|(_, at)| probe.look(at))).await;
-    let mut exit = Exit::Done;
+    let (mut exit, mut lacks_root) = (Exit::Done, false);
     for ((id, at), look) in view.brokers.iter().zip(looks) {
         let problem = match look {
             Ok(other) if other.cluster != view.cluster => {
                 Some("a broker of another cluster answers there".to_owned())
             }
             Ok(other) if other.broker != *id => Some(format!("broker {} answers there", other.broker)),
-            look => look.err(),
+            // A bootstrap address may have a certificate of its own.
+            Ok(other) => other.missing_root.as_ref().or(view.missing_root.as_ref()).map(|issuer| {
+                lacks_root = true;
+                without_root(issuer)
+            }),
+            Err(why) => Some(why),
         };
         match args.output.json {
             true => {
@@ -117,12 +138,20 @@ async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
             exit = Exit::Failed;
         }
     }
-    if exit == Exit::Failed {
+    if lacks_root {
+        output::note(ADD_ROOT);
+    } else if exit == Exit::Failed {
         output::note(&format!(
             "{first} sends clients to these addresses; each broker sets its own in kafka.advertise"
         ));
     }
     Ok(exit)
+}
+
+fn without_root(issuer: &str) -> String {
+    format!(
+        "the root certificate is missing: the chain ends before \"{issuer}\", so librdkafka and Node.js cannot verify the broker"
+    )
 }
 
 impl Target {
@@ -141,6 +170,9 @@ impl Target {
                 "--user is needed for sasl_tls and sasl_plaintext, and for no other security",
             ));
         }
+        if self.ca_file.is_some() && !security.has_tls() {
+            return Err(Failure::usage("--ca-file needs TLS").hint("add --security tls, mtls or sasl_tls"));
+        }
         let mut access = KafkaProbe::default();
         if security.has_tls() {
             let profile = choice.load()?;
@@ -152,7 +184,7 @@ impl Target {
                 let text = text.ok_or_else(|| Failure::usage(format!("the profile has no {name}")))?;
                 Ok::<String, Failure>(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
             };
-            access.authority = Some(pem("authority")?);
+            access.authority = Some(pem("authority")? + &self.further_authorities()?);
             if security == KafkaSecurity::Mtls {
                 access.identity = Some((pem("certificate")?, pem("key")?));
             }
@@ -161,5 +193,22 @@ impl Target {
             access.login = Some((user.clone(), password()?));
         }
         Ok(access)
+    }
+
+    /// The certificates in `--ca-file`. Anything else in it, such as a key, must not reach the printed settings.
+    fn further_authorities(&self) -> Result<String, Failure> {
+        const BEGIN: &str = "-----BEGIN CERTIFICATE-----\n";
+        const END: &str = "-----END CERTIFICATE-----\n";
+        let Some(file) = &self.ca_file else { return Ok(String::new()) };
+        let bytes = std::fs::read(file).map_err(|error| Failure::file(file, &error))?;
+        let text: String =
+            String::from_utf8_lossy(&bytes).lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        let blocks = text.split_inclusive(END).filter(|block| block.ends_with(END));
+        let certificates: String = blocks.filter_map(|block| Some(&block[block.rfind(BEGIN)?..])).collect();
+        if certificates.is_empty() {
+            return Err(Failure::usage(format!("{} holds no certificate as PEM", file.display()))
+                .hint("convert DER with: openssl x509 -inform der -in FILE -out ROOT.pem"));
+        }
+        Ok(certificates)
     }
 }

@@ -145,8 +145,13 @@ impl Renewing {
 
     async fn reread(&self) -> Result<(), Failure> {
         if self.external != ExternalTls::default() {
-            let files = self.external.clone();
-            let external = blocking(move || External::load(&files)).await?;
+            let (files, before) = (self.external.clone(), self.certificates.tls.trust.external.load_full());
+            let warn_if_new = move |loaded: &External| {
+                if !loaded.has_chain_of(&before) {
+                    loaded.warn_of_incomplete_chain();
+                }
+            };
+            let external = blocking(move || External::load(&files).inspect(warn_if_new)).await?;
             self.certificates.tls.trust.external.store(Arc::new(external));
         }
         Ok(())

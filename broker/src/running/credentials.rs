@@ -113,13 +113,9 @@ pub(super) fn certificate_names(config: &Config) -> Vec<String> {
 
 pub(super) async fn set_up_tls(config: &Config, member: &Member) -> Result<Tls, StartError> {
     let (tls, files) = (Tls::new(member)?, config.additions().external_tls.clone());
-    tls.trust.external.store(Arc::new(blocking(move || External::load(&files)).await?));
-    let external = tls.trust.external.load_full();
-    if external.certificate().is_some() && external.issuers_pem.is_empty() {
-        tracing::warn!(
-            "tls.certificate lacks its issuer, so new profiles cannot verify it: append the issuer's certificate to the file"
-        );
-    }
+    let external =
+        blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
+    tls.trust.external.store(Arc::new(external));
     Ok(tls)
 }
 

@@ -14,6 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use super::certificates::CertificatesError;
 use super::issuers::{Issuers, provider};
 use super::parsed::Parsed;
+use super::roots::Bundle;
 
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -79,6 +80,30 @@ impl External {
                 Some(issuers.map_err(|_| unusable(path, "a certificate in it is damaged"))?);
         }
         Ok(external)
+    }
+
+    /// Warns if clients cannot verify the chain with the certificates of a new profile. Blocking.
+    pub(crate) fn warn_of_incomplete_chain(&self) {
+        let Some(identity) = &self.identity else { return };
+        let chain = Bundle::from_der(&identity.cert);
+        if self.issuers_pem.is_empty() {
+            tracing::warn!(
+                "tls.certificate lacks its issuer, so new profiles cannot verify it: append the certificates of its issuers to the \
+                 file, up to the root"
+            );
+        } else if let Some(issuer) = chain.missing_root(&chain)
+            && chain.missing_root(&Bundle::of_system()).is_some()
+        {
+            tracing::warn!(
+                "the chain in tls.certificate lacks its root certificate: it ends before \"{issuer}\". librdkafka and Node.js \
+                 cannot verify it without the root: append the root to the file"
+            );
+        }
+    }
+
+    /// Whether both show clients the same chain.
+    pub(crate) fn has_chain_of(&self, other: &External) -> bool {
+        self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }
 
     /// The certificate that clients are shown.

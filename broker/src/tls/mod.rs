@@ -12,6 +12,7 @@ pub(crate) mod parsed;
 pub(crate) mod password;
 pub(crate) mod peers;
 pub(crate) mod renewal;
+pub(crate) mod roots;
 pub(crate) mod seal;
 pub(crate) mod signer;
 pub(crate) mod tcp;

@@ -21,6 +21,11 @@ pub(super) enum Library {
 }
 
 impl Library {
+    /// Whether it verifies a chain only up to a self-signed root.
+    pub(super) fn uses_openssl(self) -> bool {
+        matches!(self, Library::Librdkafka | Library::Python | Library::Kafkajs)
+    }
+
     pub(super) fn settings(self, address: &str, access: &KafkaProbe) -> String {
         let text = match self {
             Library::Java => {

@@ -4,6 +4,7 @@
 mod bench;
 mod bench_compare;
 mod broker;
+mod chains;
 mod cluster;
 mod demo;
 mod drill;

@@ -15,6 +15,7 @@ use super::entry::Stream;
 use super::{api, errors, scram};
 use crate::config::HostPort;
 use crate::tls::password::Hash;
+use crate::tls::roots::Bundle;
 use crate::tls::tcp;
 
 const NOT_KAFKA: &str =
@@ -42,6 +43,8 @@ pub struct KafkaView {
     pub broker: i32,
     /// Where clients are sent to.
     pub brokers: Vec<(i32, HostPort)>,
+    /// The issuer at which the broker's chain breaks off, if it leads to no trusted root. Clients that use OpenSSL refuse it.
+    pub missing_root: Option<String>,
 }
 
 impl std::fmt::Debug for KafkaProbe {
@@ -52,13 +55,23 @@ impl std::fmt::Debug for KafkaProbe {
 }
 
 impl KafkaProbe {
+    /// Completes the trusted authorities with their roots, where this machine trusts those. Returns the name of an issuer that is
+    /// still missing: clients that use OpenSSL need the root. Blocking.
+    pub fn add_system_roots(&mut self) -> Option<String> {
+        let authority = self.authority.as_mut()?;
+        let trusted = Bundle::from_pem(authority);
+        trusted.any_missing_root()?;
+        authority.push_str(&trusted.roots_in(&Bundle::of_system()));
+        Bundle::from_pem(authority).any_missing_root()
+    }
+
     /// Connects, logs in, and asks for the brokers.
     ///
     /// # Errors
     /// A sentence about what failed, and what to do.
     pub async fn look(&self, at: &HostPort) -> Result<KafkaView, String> {
         let looking = async {
-            let mut stream = self.connect(at).await?;
+            let (mut stream, missing_root) = self.connect(at).await?;
             let closed = match (&self.authority, &self.identity) {
                 (None, _) => "the listener may need TLS",
                 (Some(_), None) => "the listener may need a client certificate",
@@ -72,27 +85,33 @@ impl KafkaProbe {
             let answer =
                 ask(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
                     .await?;
-            Ok(view(answer).ok_or(NOT_KAFKA)?)
+            let view = view(answer, missing_root).ok_or(NOT_KAFKA)?;
+            match view.broker {
+                0.. => Ok(view),
+                _ => Err("the broker is cut off from its cluster: see 'quire cluster status'".to_owned()),
+            }
         };
         timeout(limits::HELLO_TIME_MAX, looking)
             .await
             .unwrap_or_else(|_| Err("no answer in time: check the address and the firewall".to_owned()))
     }
 
-    async fn connect(&self, at: &HostPort) -> Result<Box<dyn Stream>, String> {
+    /// Also returns [`KafkaView::missing_root`].
+    async fn connect(&self, at: &HostPort) -> Result<(Box<dyn Stream>, Option<String>), String> {
         let socket = TcpStream::connect((at.host.as_str(), at.port))
             .await
             .map_err(|error| format!("cannot connect: {error}"))?;
-        let Some(authority) = &self.authority else { return Ok(Box::new(socket)) };
+        let Some(authority) = &self.authority else { return Ok((Box::new(socket), None)) };
         let identity = self.identity.as_ref().map(|(certificate, key)| (certificate.as_str(), key.as_str()));
         // The error could quote a key.
         let config = tcp::client_config(authority, identity)
             .map_err(|_| "the client's certificates or its key cannot be used")?;
         let name =
             ServerName::try_from(at.host.clone()).map_err(|_| "no certificate can have this host name")?;
-        Ok(Box::new(
-            TlsConnector::from(config).connect(name, socket).await.map_err(|error| about_tls(&error))?,
-        ))
+        let stream =
+            TlsConnector::from(config).connect(name, socket).await.map_err(|error| about_tls(&error))?;
+        let chain = Bundle::from_der(stream.get_ref().1.peer_certificates().unwrap_or_default());
+        Ok((Box::new(stream), chain.missing_root(&Bundle::from_pem(authority))))
     }
 }
 
@@ -103,7 +122,7 @@ fn about_tls(error: &io::Error) -> String {
         )) => "add the host to kafka.advertise or tls.names",
         Some(RustlsError::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "the profile is of another cluster, or lacks the certificate's authority",
+        )) => "the profile is of another cluster, or lacks the certificate's authority, which --ca-file adds",
         Some(RustlsError::InvalidCertificate(_)) => "check the clocks, and 'quire cluster status'",
         _ => "the listener may have no TLS",
     };
@@ -158,8 +177,8 @@ async fn ask(
     Ok(Bytes::copy_from_slice(answer.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
 }
 
-/// Reads version 2 of the answer to Metadata. Each broker names itself as the controller.
-fn view(mut answer: Bytes) -> Option<KafkaView> {
+/// Reads version 2 of the answer to Metadata. Each broker names itself as the controller, unless it is cut off.
+fn view(mut answer: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     let mut brokers = Vec::new();
     for _ in 0..answer.try_get_i32().ok()? {
         let (id, host, port) =
@@ -167,7 +186,12 @@ fn view(mut answer: Bytes) -> Option<KafkaView> {
         let _rack = take_text(&mut answer)?;
         brokers.push((id, HostPort { host, port: port.try_into().ok()? }));
     }
-    Some(KafkaView { cluster: take_text(&mut answer)?, broker: answer.try_get_i32().ok()?, brokers })
+    Some(KafkaView {
+        cluster: take_text(&mut answer)?,
+        broker: answer.try_get_i32().ok()?,
+        brokers,
+        missing_root,
+    })
 }
 
 /// Fit for a terminal. Null is empty.

@@ -1,0 +1,190 @@
+//! Finds chains that lack their root. rustls, Java and Go accept any trusted certificate as the end of a chain. OpenSSL, and with
+//! it librdkafka and Node.js, accepts only a self-signed one.
+//!
+//! Certificates are matched by names and key identifiers. Signatures are left to the client that verifies the chain.
+
+use std::path::PathBuf;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// Where systems keep their roots, unless `SSL_CERT_FILE` names a file.
+const SYSTEM_FILES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Certificates in any order. Those that cannot be read are left out.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Bundle(Vec<Entry>);
+
+#[derive(Debug, Clone)]
+struct Entry {
+    der: Vec<u8>,
+    subject: Name,
+    issuer: Name,
+}
+
+#[derive(Debug, Clone)]
+struct Name {
+    text: String,
+    key_id: Option<Vec<u8>>,
+}
+
+impl Bundle {
+    pub(crate) fn from_pem(pem: &str) -> Bundle {
+        Bundle::from_der(&CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<Vec<_>>())
+    }
+
+    pub(crate) fn from_der(certificates: &[CertificateDer<'_>]) -> Bundle {
+        Bundle(certificates.iter().filter_map(|der| Entry::read(der)).collect())
+    }
+
+    /// The roots that this machine trusts. Blocking.
+    pub(crate) fn of_system() -> Bundle {
+        let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
+        let mut files = named.into_iter().chain(SYSTEM_FILES.map(PathBuf::from));
+        Bundle::from_pem(&files.find_map(|file| std::fs::read_to_string(file).ok()).unwrap_or_default())
+    }
+
+    /// The issuer at which this chain breaks off, if it leads to no root in `trusted`. The server's certificate is the first.
+    pub(crate) fn missing_root(&self, trusted: &Bundle) -> Option<String> {
+        self.follow(self.0.first()?, trusted).err()
+    }
+
+    /// As [`Bundle::missing_root`], for any of these trusted certificates.
+    pub(crate) fn any_missing_root(&self) -> Option<String> {
+        self.0.iter().find_map(|entry| self.follow(entry, self).err())
+    }
+
+    /// The roots in `store` that complete the chains of these trusted certificates, as PEM.
+    pub(crate) fn roots_in(&self, store: &Bundle) -> String {
+        let open = self.0.iter().filter(|entry| self.follow(entry, self).is_err());
+        let mut roots: Vec<_> =
+            open.filter_map(|entry| self.follow(entry, store).ok()).map(Entry::pem).collect();
+        roots.sort();
+        roots.dedup();
+        roots.concat()
+    }
+
+    /// Follows issuers to a root in `trusted`. A root is looked for at each step, because a chain may go on with a cross-signed copy.
+    fn follow<'a>(&'a self, mut entry: &'a Entry, trusted: &'a Bundle) -> Result<&'a Entry, String> {
+        let all = || self.0.iter().chain(&trusted.0);
+        // Bounded, because authorities may sign each other.
+        for _ in all() {
+            let is_root = |it: &&Entry| {
+                it.is_self_signed()
+                    && (it.subject.matches(&entry.issuer) || it.subject.matches(&entry.subject))
+            };
+            if let Some(root) = trusted.0.iter().find(is_root) {
+                return Ok(root);
+            }
+            match all().find(|it| !it.is_self_signed() && it.subject.matches(&entry.issuer)) {
+                Some(issuer) => entry = issuer,
+                None => break,
+            }
+        }
+        Err(entry.issuer.text.replace(char::is_control, "?"))
+    }
+}
+
+impl Entry {
+    fn read(der: &[u8]) -> Option<Entry> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let mut subject = Name { text: parsed.subject().to_string(), key_id: None };
+        let mut issuer = Name { text: parsed.issuer().to_string(), key_id: None };
+        for extension in parsed.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => subject.key_id = Some(id.0.to_vec()),
+                ParsedExtension::AuthorityKeyIdentifier(id) => {
+                    issuer.key_id = id.key_identifier.as_ref().map(|id| id.0.to_vec());
+                }
+                _ => {}
+            }
+        }
+        Some(Entry { der: der.to_vec(), subject, issuer })
+    }
+
+    fn is_self_signed(&self) -> bool {
+        self.subject.matches(&self.issuer)
+    }
+
+    fn pem(&self) -> String {
+        let lines: String = self.der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+    }
+}
+
+impl Name {
+    fn matches(&self, other: &Name) -> bool {
+        let key_ids = self.key_id.as_ref().zip(other.key_id.as_ref());
+        self.text == other.text && key_ids.is_none_or(|(one, other)| one == other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+
+    use super::*;
+
+    type Authority = CertifiedIssuer<'static, KeyPair>;
+
+    fn certify(name: &str, key: KeyPair, issuer: Option<&Authority>) -> Authority {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.is_ca, params.use_authority_key_identifier_extension) =
+            (IsCa::Ca(BasicConstraints::Unconstrained), true);
+        match issuer {
+            Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer).expect("it can be signed"),
+            None => CertifiedIssuer::self_signed(params, key).expect("it can be signed"),
+        }
+    }
+
+    fn new(name: &str, issuer: Option<&Authority>) -> Authority {
+        certify(name, KeyPair::generate().expect("a key"), issuer)
+    }
+
+    fn bundle(certificates: &[&Authority]) -> Bundle {
+        Bundle::from_pem(&certificates.iter().map(|it| it.pem()).collect::<String>())
+    }
+
+    #[test]
+    fn a_chain_is_complete_only_with_a_trusted_self_signed_root() {
+        let (root, namesake) = (new("root", None), new("root", None));
+        let middle = new("middle", Some(&root));
+        let leaf = new("leaf", Some(&middle));
+        let missing =
+            |shown: &[&Authority], trusted: &[&Authority]| bundle(shown).missing_root(&bundle(trusted));
+        assert_eq!(missing(&[&leaf, &middle], &[&root]), None);
+        assert_eq!(missing(&[&leaf], &[&root, &middle]), None);
+        assert_eq!(missing(&[&leaf, &root, &middle], &[&root]), None, "in any order");
+        assert_eq!(missing(&[&root], &[&root]), None);
+        assert_eq!(missing(&[&leaf], &[&root]).as_deref(), Some("CN=middle"));
+        for trusted in [&[&middle][..], &[&middle, &namesake]] {
+            assert_eq!(missing(&[&leaf, &middle], trusted).as_deref(), Some("CN=root"));
+            assert_eq!(missing(&[&leaf, &middle, &root], trusted).as_deref(), Some("CN=root"));
+            assert_eq!(bundle(trusted).any_missing_root().as_deref(), Some("CN=root"));
+        }
+    }
+
+    #[test]
+    fn a_store_supplies_the_root_also_of_a_cross_signed_chain() {
+        let key = KeyPair::generate().expect("a key");
+        let same_key = KeyPair::from_pem(&key.serialize_pem()).expect("just written");
+        let (root, retired, unrelated) =
+            (certify("root", key, None), new("retired", None), new("other", None));
+        let (crossed, middle) = (certify("root", same_key, Some(&retired)), new("middle", Some(&root)));
+        let store = bundle(&[&unrelated, &root]);
+        assert_eq!(bundle(&[&middle, &crossed]).roots_in(&store), root.pem());
+        assert_eq!(bundle(&[&middle, &crossed, &root]).any_missing_root(), None);
+        assert_eq!(bundle(&[&middle, &root]).roots_in(&store), "");
+        assert_eq!(bundle(&[&middle]).roots_in(&bundle(&[&unrelated])), "");
+    }
+}
