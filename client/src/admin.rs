@@ -2,6 +2,7 @@
 
 mod cluster;
 mod defaults;
+mod each_broker;
 mod groups;
 mod logs;
 mod reports;
@@ -18,7 +19,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
-pub use reports::{BrokerDetails, BrokerLoad, Finding, RebalancePlan};
+pub use reports::{BrokerDetails, BrokerLoad, Finding, InSyncCheck, RebalancePlan};
 
 pub use users::{Authority, User};
 
@@ -307,14 +308,24 @@ impl Admin {
     }
 
     /// A topic with its configuration and the state of its partitions: of each log what its broker says. A broker that
-    /// does not answer within two seconds is left out; where it leads, the partition's error says so.
+    /// does not answer within two seconds, or a fenced one within 400 ms, is left out; where it leads, the partition's error says so.
     ///
     /// # Errors
     /// If there is no such topic, with the nearest name there is, or as every request.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
         let mut description = describe(&connection, Some(topic))?;
-        logs::look(self.client.metadata(), &mut description).await;
+        logs::look(self.client.metadata(), &mut description, |partition| &partition.replicas).await;
+        Ok(description)
+    }
+
+    /// As [`Admin::describe_topic`], but asks only brokers that lead one of its partitions, so that a follower delays nothing.
+    ///
+    /// # Errors
+    /// As [`Admin::describe_topic`].
+    pub async fn describe_topic_at_leaders(&self, name: &str) -> Result<TopicDescription, Error> {
+        let mut description = self.describe_topic_metadata(name).await?;
+        logs::look(self.client.metadata(), &mut description, |partition| partition.leader.as_slice()).await;
         Ok(description)
     }
 

@@ -63,7 +63,7 @@ impl Client {
         let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, transport, config));
         let addresses: Vec<_> = profile.parsed_addresses()?.iter().map(ToString::to_string).collect();
         let what = format!("waiting for a broker at {}", addresses.join(", "));
-        let connection = patience::with_warnings(&what, &Hindrance::default(), brokers.any()).await?;
+        let connection = patience::with_warnings(&what, &Hindrance::default(), brokers.connect()).await?;
         let shared = Shared {
             metadata: Metadata::new(Arc::clone(&brokers)),
             brokers,
@@ -83,7 +83,7 @@ impl Client {
         &self.shared.principal
     }
 
-    /// Closes every connection, and waits until the brokers were told. What still uses the client fails, or connects
+    /// Closes every connection, and notifies the brokers; takes at most 100 ms. What still uses the client fails, or connects
     /// again: close producers and drop consumers first.
     pub async fn close(&self) {
         self.shared.brokers.close().await;

@@ -9,8 +9,9 @@ mod staggered;
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use futures_util::future::select_ok;
 use prost::Message;
 use quinn::{ConnectionError, RecvStream, SendStream};
 use quire_protocol::rpc::PROTOCOL_VERSION;
@@ -25,6 +26,9 @@ use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
 use crate::transport::{ConnectError, Transport};
+
+/// How long a new client looks for another broker if the first one has lost the controller.
+const BETTER_BROKER_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// An established connection whose hello exchange is done.
 #[derive(Debug)]
@@ -264,14 +268,34 @@ impl Brokers {
         &self.config
     }
 
-    /// A connection to any broker: one that is open, else the first that can be made.
-    pub(crate) async fn any(&self) -> Result<Arc<Connection>, Error> {
-        let candidates = self.candidates();
-        if let Some(connection) = candidates.iter().find_map(|link| link.open_connection()) {
-            return Ok(connection);
+    /// The first connection of a client. A broker that has lost the controller is the last choice, because it may be cut off.
+    pub(crate) async fn connect(&self) -> Result<Arc<Connection>, Error> {
+        let attempts = self.bootstrap.iter().map(|link| link.connection()).collect();
+        let first = staggered::first(attempts, |_| false).await.expect("a profile names a broker")?;
+        if !first.greeting.has_lost_controller {
+            return Ok(first);
         }
-        let attempts = candidates.iter().map(|link| link.connection()).collect();
-        staggered::first(attempts, |_| false).await.expect("a profile names a broker")
+        let with_controller = self.bootstrap.iter().map(|link| {
+            Box::pin(async move {
+                link.connection().await.ok().filter(|it| !it.greeting.has_lost_controller).ok_or(())
+            })
+        });
+        match timeout(BETTER_BROKER_TIME_MAX, select_ok(with_controller)).await {
+            Ok(Ok((better, _))) => Ok(better),
+            _ => Ok(first),
+        }
+    }
+
+    /// A connection for a request that must not be sent twice. An open connection may lead to a broker that has died since, so
+    /// among several brokers this is one that has just answered.
+    pub(crate) async fn any(&self) -> Result<Arc<Connection>, Error> {
+        let has_no_choice = self.bootstrap.len() == 1 && self.known() <= 1;
+        if has_no_choice && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
+        {
+            return Ok(open);
+        }
+        let body = request::Body::DescribeCluster(control::DescribeClusterRequest {});
+        Ok(self.ask("describe cluster", body).await?.1)
     }
 
     /// Asks what any broker can answer, and what does no harm when it is asked twice. Where one takes long or cannot be
@@ -329,7 +353,10 @@ impl Brokers {
             is_new
         });
         // Keeps the order among those that are alike.
-        candidates.sort_by_key(|link| link.open_connection().is_none());
+        candidates.sort_by_cached_key(|link| {
+            let has_lost_controller = link.open_connection().map(|it| it.greeting.has_lost_controller);
+            (has_lost_controller.is_none(), has_lost_controller)
+        });
         candidates
     }
 

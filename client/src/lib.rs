@@ -135,7 +135,7 @@ mod transport;
 pub use admin::{
     Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
     ClusterDescription, ClusterReport, ClusterStatus, Finding, GroupDescription, GroupMember, GroupOffset,
-    GroupProgress, GroupReport, GroupState, GroupSummary, Groups, MemberPartition, NewTopic,
+    GroupProgress, GroupReport, GroupState, GroupSummary, Groups, InSyncCheck, MemberPartition, NewTopic,
     PartitionDescription, PartitionMove, ProgressLog, RebalancePlan, RemovedMember, ReplicaLog,
     RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
     UnwritableBroker, User, WrongClock,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::join_all;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
@@ -73,15 +74,15 @@ impl Transport {
         }
     }
 
-    /// Closes every connection, and waits until the peers were told.
+    /// Closes every connection. The packets that say so leave at once. QUIC then drains for a multiple of the round trip, which is
+    /// seconds after one slow answer, so that wait is cut short.
     pub(crate) async fn close(&self) {
-        for family in [&self.v4, &self.v6] {
-            let endpoint = family.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(endpoint) = endpoint {
-                endpoint.close(VarInt::from_u32(0), b"closed");
-                endpoint.wait_idle().await;
-            }
-        }
+        let take =
+            |family: &Mutex<Option<Endpoint>>| family.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let endpoints: Vec<_> = [&self.v4, &self.v6].into_iter().filter_map(take).collect();
+        endpoints.iter().for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b"closed"));
+        let drained = join_all(endpoints.iter().map(Endpoint::wait_idle));
+        let _ = timeout(limits::CLIENT_CLOSE_TIME_MAX, drained).await;
     }
 
     fn endpoint(&self, remote: SocketAddr) -> std::io::Result<Endpoint> {

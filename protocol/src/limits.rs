@@ -138,6 +138,8 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// A client closes a connection on which nothing arrives for so long, by default: sooner than a broker, since its
 /// records wait for their delivery meanwhile, and a broker that was killed says nothing.
 pub const CLIENT_IDLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a client that closes waits for its connections to drain.
+pub const CLIENT_CLOSE_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Frames that leaders sent and that are not appended yet, broker-wide, by default (bytes).
 pub const REPLICA_MEMORY_BYTES: usize = 128 * 1024 * 1024;

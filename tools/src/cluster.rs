@@ -5,6 +5,7 @@ pub mod defaults;
 mod details;
 pub mod elect;
 pub mod operations;
+pub mod ready;
 pub mod rebalance;
 pub mod recover;
 mod verdict;
@@ -37,6 +38,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 pub enum ClusterCommand {
     /// Say whether all is well, and show brokers and partitions; exit code 1 if something needs a person
     Status(JsonArg),
+    /// Say whether the next broker of a rolling restart may stop; exit code 1 if not
+    Ready(ready::ReadyArgs),
     /// Make a token with which one broker can join
     Token(TokenArgs),
     /// Write a profile that reaches the cluster through any of its brokers
@@ -97,7 +100,7 @@ pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Fail
     let work = async |client: &Client| match command {
         ClusterCommand::Token(args) => token(client, args).await,
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
-        ClusterCommand::Status(_) => Ok(()),
+        ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
         ClusterCommand::Defaults(args) => defaults::run(client, args).await,
         ClusterCommand::Drain(args) => operations::drain(client, args).await,
@@ -111,6 +114,9 @@ pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Fail
     if let ClusterCommand::Status(args) = command {
         return connect::with_client(choice, async |client| operations::status(client, args.json).await)
             .await;
+    }
+    if let ClusterCommand::Ready(args) = command {
+        return connect::with_client(choice, async |client| ready::run(client, args).await).await;
     }
     if let ClusterCommand::Profile(args) = command {
         let written = match &args.data {

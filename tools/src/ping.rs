@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures_util::future::join_all;
 use quire_client::{Broker, Client, Error, Profile};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -45,10 +46,7 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
         let name = choice.name()?;
         output::note(&format!("profile {name}   {}", profile.address()));
     }
-    let mut answers = Vec::new();
-    for broker in &brokers {
-        answers.push((broker, ping(&profile, broker).await));
-    }
+    let answers = join_all(brokers.iter().map(async |broker| (broker, ping(&profile, broker).await))).await;
     match args.output.json {
         true => answers.iter().try_for_each(|(broker, answer)| output::print_json(&json(broker, answer)))?,
         false => output::print(&page(&answers, Palette::stdout()))?,

@@ -223,7 +223,7 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
 
 /// Before anything is read, so that nobody types into the void.
 async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure> {
-    let described = client.admin().describe_topic(&args.topic).await;
+    let described = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = described.map_err(|error| connect::about_topic(&args.topic, error))?;
     let partitions = topic.partitions.len() as u32;
     match args.partition.filter(|partition| *partition >= partitions) {

@@ -259,7 +259,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     if is_asked || args.topics.len() > 1 {
         let mut found = Vec::new();
         for name in &args.topics {
-            match client.admin().describe_topic(name).await {
+            match client.admin().describe_topic_at_leaders(name).await {
                 Ok(topic) => found.push(format!("{} and its {}", topic.name, told_records(&topic))),
                 Err(error) if args.if_exists && is_unknown(&error) => {}
                 Err(error) => return Err(connect::about_unwanted_topic(name, error)),

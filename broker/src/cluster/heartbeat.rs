@@ -75,6 +75,11 @@ impl HeartbeatHandle {
         let _ = self.shared.standing.subscribe().wait_for(|standing| standing.may_stop).await;
     }
 
+    /// Whether the broker has begun to stop.
+    pub(super) fn wants_drain(&self) -> bool {
+        *self.shared.wants_drain.borrow()
+    }
+
     /// Whether the controller heard the broker within a session: if not, what it knows of the metadata may be old.
     pub(super) fn is_heard(&self) -> watch::Receiver<bool> {
         self.shared.is_heard.subscribe()

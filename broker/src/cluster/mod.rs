@@ -10,6 +10,7 @@ pub(crate) mod certificates;
 mod converting;
 mod entry;
 mod heartbeat;
+mod isolation;
 pub(crate) mod join;
 mod peer_port;
 pub(crate) mod peers;
@@ -23,6 +24,7 @@ mod renewing;
 mod returning;
 mod service;
 mod stalls;
+mod status;
 mod stopping;
 mod upkeep;
 mod usage;
@@ -265,7 +267,11 @@ impl Cluster {
             signer: Arc::new(Signer::new(identity.cluster_id.clone(), member.seal_key.clone())),
             metadata: Arc::new(metadata.clone()),
         });
+        let (registration, registered) = watch::channel(None);
+        let heartbeat = HeartbeatHandle::new();
         let service = Arc::new(Service {
+            heartbeat: heartbeat.clone(),
+            registration: registered.clone(),
             metadata: metadata.clone(),
             certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
@@ -274,8 +280,6 @@ impl Cluster {
         peers.serve(Arc::clone(&service) as _);
         let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
         let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), book);
-        let (registration, registered) = watch::channel(None);
-        let heartbeat = HeartbeatHandle::new();
         let heartbeats = Heartbeats {
             metadata: Arc::new(metadata.clone()),
             peers: peers.clone(),
@@ -290,8 +294,10 @@ impl Cluster {
             metadata: metadata.clone(),
             peers: peers.clone(),
             heartbeat: heartbeat.clone(),
+            isolation: watch::Sender::new(None),
         };
         let mut tasks = vec![
+            control.handle().spawn(isolation::watch(view.clone())),
             control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
             control.handle().spawn(removal::watch(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),

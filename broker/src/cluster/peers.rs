@@ -17,6 +17,7 @@ mod lane;
 mod link;
 mod lookup;
 mod message;
+mod probe;
 #[cfg(test)]
 mod tests;
 
@@ -157,6 +158,8 @@ struct Shared {
     broker: BrokerId,
     cluster_id: Arc<str>,
     address: SocketAddr,
+    /// Addresses of a test's network mean nothing to the operating system.
+    has_system_sockets: bool,
     control: Handle,
     data: Handle,
     listening: Endpoint,
@@ -208,6 +211,7 @@ impl Peers {
             broker: options.broker,
             cluster_id: options.cluster_id.into(),
             address: endpoint.local_addr().map_err(listening)?,
+            has_system_sockets: options.sockets == Sockets::default(),
             control: options.control,
             data: Handle::current(),
             listening: endpoint,

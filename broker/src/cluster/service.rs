@@ -11,12 +11,14 @@ use quire_engine::controller::{Request, Response};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::rpc::peer::{
     self, ClockState, Failure, HeartbeatRequest, HeartbeatResponse, KnownBroker, RenewRequest, RenewResponse,
-    request, response,
+    StatusResponse, request, response,
 };
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
+use tokio::sync::watch;
 
 use super::certificates::Certificates;
+use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinBook, NotRedeemed, check_names};
 use super::peers::PeerService;
 use super::usage;
@@ -36,6 +38,25 @@ pub(super) struct Service {
     /// What followers follow; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
     pub(super) data_dir: PathBuf,
+    pub(super) heartbeat: HeartbeatHandle,
+    /// The broker epoch of this process, once it has one.
+    pub(super) registration: watch::Receiver<Option<u64>>,
+}
+
+impl Service {
+    fn status(&self) -> StatusResponse {
+        let epoch = *self.registration.borrow();
+        StatusResponse {
+            broker_epoch: epoch.unwrap_or_default(),
+            applied: self.metadata.quorum().applied,
+            has_controller: epoch.is_some() && *self.heartbeat.is_heard().borrow(),
+            is_stopping: self.heartbeat.wants_drain(),
+            are_logs_open: self.partitions.get().is_some_and(|partitions| {
+                // Without this, tokio's budget would make a long list of open logs look pending.
+                tokio::task::unconstrained(partitions.all_opened()).now_or_never().is_some()
+            }),
+        }
+    }
 }
 
 impl PeerService for Service {
@@ -62,6 +83,7 @@ impl PeerService for Service {
             request::Body::Usage(_) => usage::report(self.data_dir.clone(), self.partitions.get().cloned())
                 .map(response::Body::Usage)
                 .boxed(),
+            request::Body::Status(_) => std::future::ready(response::Body::Status(self.status())).boxed(),
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()

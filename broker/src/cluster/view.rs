@@ -1,12 +1,15 @@
 //! The cluster as this broker sees it, beyond the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::usage::Usage;
 use quire_protocol::BrokerId;
+use tokio::sync::watch;
 
 use super::heartbeat::HeartbeatHandle;
+use super::isolation::Isolation;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
@@ -23,6 +26,7 @@ pub(crate) struct ClusterView {
     pub(super) metadata: RaftMetadata,
     pub(super) peers: Peers,
     pub(super) heartbeat: HeartbeatHandle,
+    pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
 }
 
 impl ClusterView {
@@ -34,6 +38,22 @@ impl ClusterView {
     /// Whether no controller has answered for several elections. One failover must not make all brokers unready.
     pub(crate) fn has_lost_controller(&self) -> bool {
         self.heartbeat.lapsed_for() > 7 * self.metadata.timing().election_max
+    }
+
+    /// Set while this broker has lost the controller, and the other brokers may have one.
+    pub(crate) fn isolation(&self) -> Option<Arc<Isolation>> {
+        self.isolation.borrow().clone()
+    }
+
+    /// Returns when this broker is next found to be cut off, or cut off from other brokers than before.
+    pub(crate) async fn newly_isolated(&self) {
+        let mut isolation = self.isolation.subscribe();
+        while isolation.changed().await.is_ok() && isolation.borrow().is_none() {}
+    }
+
+    /// The active controller, unless this broker has lost it.
+    pub(crate) fn controller(&self) -> Option<BrokerId> {
+        self.metadata.quorum().leader.map(|(_, broker)| broker).filter(|_| !self.has_lost_controller())
     }
 
     /// Reports a lost controller, with the age of this broker's metadata.

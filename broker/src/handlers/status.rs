@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Operation};
+use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
 
@@ -76,6 +77,17 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
         findings: context.cluster.findings.all(),
         image,
     })
+}
+
+/// Why the next broker of a rolling restart may not stop yet, if so, and what a stop interrupts in any case.
+///
+/// # Errors
+/// If the caller is not an administrator.
+pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Vec<String>), RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    let Context { cluster, metadata, .. } = &*caller.context;
+    let waiting_for = cluster.check_in_sync().await.err();
+    Ok((waiting_for, rolling::warnings(&metadata.image(), &metadata.quorum().voters)))
 }
 
 /// This broker's replicas that may lack what was acknowledged: those that say so themselves, those that do not know since their

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -152,9 +152,20 @@ async fn healthz(State(admin): State<Admin>) -> Result<&'static str, Unavailable
     admin.health().map(|()| "ok\n")
 }
 
-/// Whether clients should be sent to this broker.
-async fn readyz(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
-    admin.readiness().map(|()| "ready\n")
+/// Whether clients should be sent to this broker. With `?in_sync`, also whether the next broker of a rolling restart may stop.
+async fn readyz(State(admin): State<Admin>, uri: Uri) -> Result<&'static str, Unavailable> {
+    admin.readiness()?;
+    if !asks_in_sync(uri.query().unwrap_or_default()) {
+        return Ok("ready\n");
+    }
+    admin.context()?.cluster.check_in_sync().await.map_err(Unavailable)?;
+    Ok("ready and in sync: the next broker may stop\n")
+}
+
+/// Some HTTP clients cannot send a parameter without a value.
+fn asks_in_sync(query: &str) -> bool {
+    let mut parameters = query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")));
+    parameters.any(|(name, value)| name == "in_sync" && !matches!(value, "false" | "0"))
 }
 
 #[derive(Serialize)]

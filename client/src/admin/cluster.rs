@@ -1,20 +1,18 @@
 //! What operators ask: how the cluster is, who is to leave, what is to move, who may do what.
 
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::SystemTime;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::{join_all, select_ok};
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, PartitionIndex};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 use tokio::time::timeout;
 
-use super::reports::{BrokerDetails, BrokerLoad, Finding, RebalancePlan};
+use super::each_broker::{EACH_BROKER_TIME, in_time};
+use super::reports::{BrokerDetails, BrokerLoad, Finding, InSyncCheck, RebalancePlan};
 use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, other_answer};
 use crate::connection::Connection;
 use crate::error::Error;
-
-/// How long each broker is waited for that is asked about its own replicas.
-pub(super) const EACH_BROKER_TIME: Duration = Duration::from_secs(2);
 
 /// How a cluster is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -205,8 +203,8 @@ macro_rules! ask {
 }
 
 impl Admin {
-    /// How the cluster is. One broker says what the metadata holds. Each of the others is asked for its own replicas, for at most two
-    /// seconds, except fenced brokers that do not vote.
+    /// How the cluster is. Each broker is asked for its own replicas, for at most two seconds, or 400 ms if it is fenced. The
+    /// metadata are those of the broker that is closest to the active controller.
     ///
     /// # Errors
     /// If the principal is no administrator, or as every request.
@@ -219,74 +217,84 @@ impl Admin {
     /// # Errors
     /// As [`Admin::cluster_status`].
     pub async fn cluster_report(&self) -> Result<ClusterReport, Error> {
-        let (answer, connection) =
+        let (first, connection) =
             ask!(self, "cluster status", ClusterStatus, control::ClusterStatusRequest {});
-        let answered_by = BrokerId(answer.answered_by);
-        let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
-        let status = ClusterStatus {
-            controller: answer.controller_id.map(BrokerId),
-            controller_term: answer.controller_term,
-            voters: ids(&answer.voters),
-            learners: ids(&answer.learners),
-            partitions: answer.partitions,
-            under_replicated: answer.under_replicated,
-            offline: answer.offline,
-            recovering: answer.recovering,
-            reassigning: answer.reassigning,
-            unbalanced: answer.unbalanced,
-            suspect_count: 0,
-            suspects: Vec::new(),
-            unasked: Vec::new(),
-            cluster_id: answer.cluster_id.clone(),
-            brokers: answer
-                .brokers
-                .iter()
-                .map(|broker| status_of(&connection, broker.clone()))
-                .collect::<Result<_, _>>()?,
-        };
-        let mut report = ClusterReport::from(status);
-        report.take_own(answered_by, answer, SystemTime::now());
-        self.ask_the_others(&mut report, answered_by).await;
+        let mut answers = vec![(first, SystemTime::now())];
+        let mut asked = vec![answers[0].0.answered_by];
+        // A broker that is cut off may not know all of the others.
+        loop {
+            let known = newest(&answers).brokers.iter().filter_map(|status| Some(status.broker.as_ref()?.id));
+            let others: Vec<_> = known.filter(|id| !asked.contains(id)).collect();
+            if others.is_empty() {
+                break;
+            }
+            let answered = join_all(others.iter().map(|id| self.status_at(BrokerId(*id)))).await;
+            answers.extend(answered.into_iter().flatten());
+            asked.extend(others);
+        }
+        let mut report = ClusterReport::from(cluster_of(&connection, newest(&answers))?);
+        let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
+        let brokers = report.status.brokers.iter().map(|status| status.broker.id);
+        report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();
+        for (answer, received) in answers {
+            report.take_own(BrokerId(answer.answered_by), answer, received);
+        }
         Ok(report)
     }
 
-    /// A replica's state is known where it is. A broker that does not answer is named, and fails nothing.
-    async fn ask_the_others(&self, report: &mut ClusterReport, answered_by: BrokerId) {
-        let ClusterStatus { brokers, voters, .. } = &report.status;
-        let others: Vec<_> = brokers.iter().filter(|other| other.broker.id != answered_by).collect();
-        let mut asked: FuturesUnordered<_> = others
-            .into_iter()
-            .map(|other| {
-                let (id, is_there) = (
-                    other.broker.id,
-                    other.state != BrokerState::Fenced || voters.contains(&other.broker.id),
-                );
-                async move {
-                    let answer = async {
-                        let connection = self.client.metadata().broker(id).await.ok()?;
-                        let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
-                        match connection.rpc("cluster status", body).await.ok()? {
-                            response::Body::ClusterStatus(answer) => Some((answer, SystemTime::now())),
-                            _ => None,
-                        }
-                    };
-                    let answer = async { if is_there { answer.await } else { None } };
-                    (id, timeout(EACH_BROKER_TIME, answer).await.ok().flatten())
+    /// `None` if this broker does not answer.
+    async fn status_at(&self, broker: BrokerId) -> Option<StatusAnswer> {
+        let answer = async {
+            let connection = self.client.metadata().broker(broker).await.ok()?;
+            let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
+            match connection.rpc("cluster status", body).await.ok()? {
+                // Another broker may have taken its address.
+                response::Body::ClusterStatus(answer) if answer.answered_by == broker.0 => {
+                    Some((answer, SystemTime::now()))
                 }
-            })
-            .collect();
-        let mut answers = Vec::new();
-        while let Some(answer) = asked.next().await {
-            answers.push(answer);
+                _ => None,
+            }
+        };
+        in_time(self.client.metadata(), broker, answer).await.ok()?
+    }
+
+    /// Whether the next broker of a rolling restart may stop: every replica is in sync, and every voter follows the controller.
+    ///
+    /// # Errors
+    /// If the principal is no administrator, no broker that answers has this check, or as every request.
+    pub async fn check_in_sync(&self) -> Result<InSyncCheck, Error> {
+        let ask = async |connection: Arc<Connection>| {
+            let body = request::Body::CheckInSync(control::CheckInSyncRequest {});
+            match connection.rpc("check in sync", body).await? {
+                response::Body::CheckInSync(control::CheckInSyncResponse { waiting_for, warnings }) => {
+                    Ok(InSyncCheck { waiting_for, warnings })
+                }
+                _ => Err(other_answer(&connection, "check in sync")),
+            }
+        };
+        match ask(self.client.brokers().any().await?).await {
+            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {}
+            answered => return answered,
         }
-        drop(asked);
-        answers.sort_by_key(|(id, _)| *id);
-        for (id, answer) in answers {
-            match answer {
-                Some((answer, received)) => report.take_own(id, answer, received),
-                None => report.status.unasked.push(id),
+        // During an upgrade, only some brokers have the check.
+        let metadata = self.client.metadata();
+        let mut is_complete = true;
+        for broker in metadata.describe_cluster().await?.brokers.iter().map(|broker| BrokerId(broker.id)) {
+            let Ok(Ok(connection)) = in_time(metadata, broker, metadata.broker(broker)).await else {
+                is_complete = false;
+                continue;
+            };
+            match ask(connection).await {
+                Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {}
+                answered => return answered,
             }
         }
+        if is_complete {
+            let message =
+                "every broker runs an older version without this check: use the cluster's status".to_owned();
+            return Err(Error::Broker { code: ErrorCode::NotPossible, message, suggestion: None });
+        }
+        Ok(InSyncCheck { waiting_for: Some("a broker does not answer".to_owned()), warnings: Vec::new() })
     }
 
     /// Moves leaderships away from a broker; answers how many nobody else can take yet.
@@ -331,19 +339,20 @@ impl Admin {
 
     /// A broker cannot remove itself, because the cluster cuts it off before it has the answer. If no other one is reached, it is
     /// asked anyway and says so.
-    async fn other_than(&self, broker: BrokerId) -> Result<std::sync::Arc<Connection>, Error> {
+    async fn other_than(&self, broker: BrokerId) -> Result<Arc<Connection>, Error> {
         let (cluster, first) =
             ask!(self, "describe cluster", DescribeCluster, control::DescribeClusterRequest {});
         self.client.brokers().learn(&cluster.brokers);
-        for other in cluster.brokers {
-            if other.id != broker.0
-                && other.state() != control::BrokerState::Fenced
-                && let Ok(connection) = self.client.metadata().broker(BrokerId(other.id)).await
-            {
-                return Ok(connection);
-            }
+        let others = cluster
+            .brokers
+            .iter()
+            .filter(|it| it.id != broker.0 && it.state() != control::BrokerState::Fenced);
+        let attempts: Vec<_> =
+            others.map(|it| Box::pin(self.client.metadata().broker(BrokerId(it.id)))).collect();
+        if attempts.is_empty() {
+            return Ok(first);
         }
-        Ok(first)
+        Ok(select_ok(attempts).await.map_or(first, |(connection, _)| connection))
     }
 
     /// What would have to move for brokers to hold and lead equally much, those in `without` nothing. Changes nothing.
@@ -476,12 +485,42 @@ impl ClusterReport {
         }
         let wrong = answer.clock_ahead_ms.map(|ahead_ms| WrongClock::new(broker, ahead_ms));
         self.wrong_clocks.extend(wrong);
-        // Whoever asks the controller itself hears of it first.
-        if answer.controller_id == Some(broker.0) && answer.controller_term >= self.status.controller_term {
-            self.status.controller = Some(broker);
-            self.status.controller_term = answer.controller_term;
-        }
     }
+}
+
+/// A broker's answer, and when it arrived.
+type StatusAnswer = (control::ClusterStatusResponse, SystemTime);
+
+/// The answer with the most recent metadata; the first of equals.
+fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
+    let rank = |it: &&control::ClusterStatusResponse| {
+        (!it.has_lost_controller, it.controller_term, it.controller_id == Some(it.answered_by))
+    };
+    answers.iter().rev().map(|(answer, _)| answer).max_by_key(rank).expect("one broker has answered")
+}
+
+/// The part of an answer that comes from the metadata.
+fn cluster_of(
+    connection: &Connection,
+    answer: &control::ClusterStatusResponse,
+) -> Result<ClusterStatus, Error> {
+    let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
+    let brokers = answer.brokers.iter().map(|broker| status_of(connection, broker.clone()));
+    Ok(ClusterStatus {
+        cluster_id: answer.cluster_id.clone(),
+        controller: answer.controller_id.map(BrokerId),
+        controller_term: answer.controller_term,
+        voters: ids(&answer.voters),
+        learners: ids(&answer.learners),
+        brokers: brokers.collect::<Result<_, _>>()?,
+        partitions: answer.partitions,
+        under_replicated: answer.under_replicated,
+        offline: answer.offline,
+        recovering: answer.recovering,
+        reassigning: answer.reassigning,
+        unbalanced: answer.unbalanced,
+        ..ClusterStatus::default()
+    })
 }
 
 fn status_of(connection: &Connection, status: control::BrokerStatus) -> Result<BrokerStatus, Error> {

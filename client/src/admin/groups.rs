@@ -8,11 +8,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
-    BrokerId, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name,
+    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+    group_name,
 };
 use tokio::time::timeout;
 
-use super::cluster::EACH_BROKER_TIME;
+use super::each_broker::{EACH_BROKER_TIME, in_time};
 use super::{Admin, other_answer};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, unexpected};
@@ -224,8 +225,8 @@ impl Admin {
         let coordinators = self.coordinators(&mut groups.unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
-                let answer = timeout(EACH_BROKER_TIME, self.groups_of(id)).await;
-                (id, answer.unwrap_or_else(|_| Err(no_answer(id))))
+                let answer = in_time(self.client.metadata(), id, self.groups_of(id)).await;
+                (id, answer.unwrap_or_else(|after| Err(no_answer(id, after))))
             })
             .collect();
         while let Some((broker, answer)) = asked.next().await {
@@ -247,10 +248,16 @@ impl Admin {
 
     /// Who leads a part of the topic that groups are kept in; adds what of it nobody leads to what is not known.
     async fn coordinators(&self, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
-        let Ok(topic) = self.describe_topic_metadata(OFFSETS_TOPIC).await else {
-            // It is not there yet, or not this client's to see: any broker may coordinate groups.
-            let cluster = self.client.metadata().describe_cluster().await?;
-            return Ok(cluster.brokers.iter().map(|broker| BrokerId(broker.id)).collect());
+        let topic = match self.describe_topic_metadata(OFFSETS_TOPIC).await {
+            Ok(topic) => topic,
+            // It is not there yet, or this client may not see it: any broker may coordinate groups. A fenced broker can hold
+            // none of a topic that is new.
+            Err(error) => {
+                let is_new = error.code() == Some(ErrorCode::UnknownTopic);
+                let mut brokers = self.client.metadata().describe_cluster().await?.brokers;
+                brokers.retain(|broker| !is_new || broker.state() != control::BrokerState::Fenced);
+                return Ok(brokers.iter().map(|broker| BrokerId(broker.id)).collect());
+            }
         };
         let led = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
         if led < topic.partitions.len() {
@@ -519,8 +526,8 @@ fn no_log() -> Error {
     }
 }
 
-fn no_answer(broker: BrokerId) -> Error {
-    Error::TimedOut { address: format!("broker {broker}"), what: "list groups", after: EACH_BROKER_TIME }
+fn no_answer(broker: BrokerId, after: Duration) -> Error {
+    Error::TimedOut { address: format!("broker {broker}"), what: "list groups", after }
 }
 
 fn deleted(name: &str) -> Error {

@@ -1,29 +1,33 @@
 //! How a topic's logs stand, asked where they are.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::control;
-use tokio::time::timeout;
 
-use super::cluster::EACH_BROKER_TIME;
+use super::each_broker::{EACH_BROKER_TIME, in_time};
 use super::{PartitionDescription, ReplicaLog, TopicDescription, describe_partition};
 use crate::error::Error;
 use crate::metadata::Metadata;
 
-/// Asks every broker that holds a partition, all at once, and puts together what they say.
-pub(super) async fn look(metadata: &Metadata, topic: &mut TopicDescription) {
-    let mut brokers: Vec<_> = topic.partitions.iter().flat_map(|p| p.replicas.iter().copied()).collect();
+/// Asks the brokers that `asked` names for each partition, all at once, and combines their answers.
+pub(super) async fn look(
+    metadata: &Metadata,
+    topic: &mut TopicDescription,
+    asked: fn(&PartitionDescription) -> &[BrokerId],
+) {
+    let mut brokers: Vec<_> = topic.partitions.iter().flat_map(asked).copied().collect();
     brokers.sort();
     brokers.dedup();
     let name = topic.name.as_str();
     let mut asked: FuturesUnordered<_> = brokers
         .into_iter()
         .map(|broker| async move {
-            let answer = timeout(EACH_BROKER_TIME, metadata.describe_at(broker, name)).await;
-            (broker, answer.unwrap_or_else(|_| Err(no_answer(broker))))
+            let answer = in_time(metadata, broker, metadata.describe_at(broker, name)).await;
+            (broker, answer.unwrap_or_else(|after| Err(no_answer(broker, after))))
         })
         .collect();
     let mut answers = BTreeMap::new();
@@ -73,13 +77,13 @@ fn put_together(partition: &mut PartitionDescription, answers: &Answers) {
         }
         None => {
             let failure = answers.get(&leader).and_then(|answer| answer.as_ref().err().cloned());
-            partition.error = Some(failure.unwrap_or_else(|| no_answer(leader)));
+            partition.error = Some(failure.unwrap_or_else(|| no_answer(leader, EACH_BROKER_TIME)));
         }
     }
 }
 
-fn no_answer(broker: BrokerId) -> Error {
-    Error::TimedOut { address: format!("broker {broker}"), what: "describe topics", after: EACH_BROKER_TIME }
+fn no_answer(broker: BrokerId, after: Duration) -> Error {
+    Error::TimedOut { address: format!("broker {broker}"), what: "describe topics", after }
 }
 
 #[cfg(test)]
@@ -108,7 +112,7 @@ mod tests {
         BTreeMap::from([
             (BrokerId(1), answered(40)),
             (BrokerId(2), answered(52)),
-            (BrokerId(3), Err(no_answer(BrokerId(3)))),
+            (BrokerId(3), Err(no_answer(BrokerId(3), EACH_BROKER_TIME))),
         ])
     }
 

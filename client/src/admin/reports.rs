@@ -41,6 +41,16 @@ pub struct Finding {
     pub needs_action: bool,
 }
 
+/// Whether the next broker of a rolling restart may stop. The texts are for people and may change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InSyncCheck {
+    /// Why no broker may stop yet; `None` if any one may.
+    pub waiting_for: Option<String>,
+    /// What a stop interrupts in any case, such as topics with one replica.
+    pub warnings: Vec<String>,
+}
+
 /// The moves that even out a cluster, and their result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

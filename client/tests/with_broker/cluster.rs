@@ -314,3 +314,15 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
     };
     timeout(PATIENCE, everywhere).await.expect("followers hear of it");
 }
+
+/// An open connection to a broker that had fallen silent took every change, until it timed out.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_is_not_sent_to_a_broker_that_has_fallen_silent() {
+    let trio = Trio::start().await;
+    let relay = crate::support::Relay::start(trio.address(LAST)).await;
+    let profile = trio.profile_of(&[0]).at(format!("{},{}", relay.address, trio.address(0)));
+    let client = Client::connect_with(profile).await.expect("it connects");
+    client.admin().list_topics().await.expect("listed");
+    relay.cut(true);
+    client.admin().create_topic(NewTopic::new("t").replicas(1)).await.expect("another broker creates it");
+}

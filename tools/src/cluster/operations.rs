@@ -204,8 +204,10 @@ fn row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<String> 
         thousands(status.in_sync.into()),
         thousands(status.replicas.into()),
     ];
-    if is_silent || status.state == BrokerState::Fenced {
+    if is_silent {
         cells.push(palette.warning("! does not answer").into_owned());
+    } else if status.state == BrokerState::Fenced {
+        cells.push(palette.warning("! starting or cut off").into_owned());
     } else if status.in_sync < status.replicas {
         let behind = status.replicas - status.in_sync;
         cells.push(palette.warning(&format!("! {} behind", thousands(behind.into()))).into_owned());

@@ -1,6 +1,6 @@
 //! The first sentence of `quire cluster status`: whether the cluster is well, and if not, what is wrong.
 
-use quire_client::{BrokerId, BrokerState, ClusterReport, ClusterStatus};
+use quire_client::{BrokerState, ClusterReport, ClusterStatus};
 
 use crate::output::{counted, list};
 
@@ -19,7 +19,7 @@ pub(super) fn verdict(report: &ClusterReport) -> Verdict {
     if let Some(answering) = lost_quorum(status) {
         let (voters, verb) = (status.voters.len(), if answering == 1 { "answers" } else { "answer" });
         let text = format!(
-            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down"
+            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down, or check the network"
         );
         return Verdict { text, is_well: false };
     }
@@ -55,15 +55,18 @@ fn faults(report: &ClusterReport) -> Vec<String> {
             verb(status.offline, "has", "have")
         ));
     }
-    let is_silent = |id: &BrokerId, state| state == BrokerState::Fenced || status.unasked.contains(id);
-    let brokers = status.brokers.iter().map(|status| (status.broker.id, status.state));
-    let silent: Vec<_> = brokers.filter(|(id, state)| is_silent(id, *state)).map(|(id, _)| id).collect();
+    let silent = &status.unasked;
     match silent.as_slice() {
         [] => {}
         [broker] => faults.push(format!("broker {broker} does not answer")),
         brokers => faults.push(format!("brokers {} do not answer", list(brokers))),
     }
-    if status.under_replicated > 0 && !(silent.is_empty() && report.unwritable.is_empty()) {
+    let fenced = status.brokers.iter().filter(|it| it.state == BrokerState::Fenced).map(|it| it.broker.id);
+    let fenced: Vec<_> = fenced.filter(|id| !silent.contains(id)).collect();
+    faults.extend(fenced.iter().map(|id| format!("broker {id} is starting or cut off from the controller")));
+    if status.under_replicated > 0
+        && !(silent.is_empty() && fenced.is_empty() && report.unwritable.is_empty())
+    {
         let behind = status.under_replicated;
         faults.push(format!("{} {} replicas in sync", partitions(behind), verb(behind, "lacks", "lack")));
     }
@@ -89,7 +92,7 @@ fn verb(count: u32, one: &'static str, more: &'static str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quire_client::{Broker, BrokerStatus, WrongClock};
+    use quire_client::{Broker, BrokerId, BrokerStatus, WrongClock};
 
     use super::*;
 
@@ -142,9 +145,16 @@ mod tests {
     }
 
     #[test]
+    fn a_fenced_broker_that_answers_is_not_called_silent() {
+        let (text, is_well) = told(|report| report.status.brokers[0].state = BrokerState::Fenced);
+        assert_eq!((text.as_str(), is_well), ("broker 1 is starting or cut off from the controller", false));
+    }
+
+    #[test]
     fn every_fault_is_named_the_worst_first() {
         let (text, is_well) = told(|report| {
             report.status.brokers[1].state = BrokerState::Fenced;
+            report.status.unasked = vec![BrokerId(2)];
             report.status.offline = 1;
             report.status.under_replicated = 2;
             report.status.suspect_count = 2;

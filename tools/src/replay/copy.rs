@@ -36,7 +36,7 @@ impl Copy {
     /// # Errors
     /// If it is not, or can not be asked about.
     pub async fn start(client: &Client, topic: &str) -> Result<Copy, Failure> {
-        let described = client.admin().describe_topic(topic).await;
+        let described = client.admin().describe_topic_metadata(topic).await;
         let topic = described.map_err(|error| connect::about_topic(topic, error))?.name;
         let producer = client.producer().build();
         Ok(Copy { topic, producer, outstanding: VecDeque::new(), acknowledged: 0, failed: 0 })

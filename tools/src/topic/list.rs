@@ -65,7 +65,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     let until = Instant::now() + LOOK_TIME;
     let looks = topics.into_iter().map(async |summary| {
         let description =
-            timeout_at(until, admin.describe_topic(&summary.name)).await.ok().and_then(Result::ok);
+            timeout_at(until, admin.describe_topic_at_leaders(&summary.name)).await.ok().and_then(Result::ok);
         Listed { summary, description }
     });
     let topics: Vec<Listed> = stream::iter(looks).buffered(LOOKS).collect().await;

@@ -14,6 +14,7 @@ mod help;
 mod kafka;
 mod logs;
 mod operations;
+mod outages;
 mod profiles;
 mod records;
 mod recover;

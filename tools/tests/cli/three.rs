@@ -1,9 +1,11 @@
 //! The drill's cluster of three processes in a user's home, with a profile for each broker.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
+use quire::drill::relay::Conditions;
 use quire_client::BrokerId;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -29,6 +31,15 @@ impl Three {
 
     /// With these environment variables, each as `NAME=value`.
     pub fn start_with(environment: &[&str]) -> Three {
+        Three::start_by(environment, None)
+    }
+
+    /// With relays between the brokers, for [`Three::cut_off`].
+    pub fn start_with_relays() -> Three {
+        Three::start_by(&[], Some(1))
+    }
+
+    fn start_by(environment: &[&str], peer_relays: Option<u64>) -> Three {
         let home = Home::new();
         let wrapper = |broker: u32| {
             let rack = format!("QUIRE_BROKER_RACK=rack-{broker}");
@@ -43,9 +54,15 @@ impl Three {
         };
         let setup = ClusterSetup {
             wrappers: (1..=3).map(wrapper).collect(),
+            peer_relays,
             ..ClusterSetup::new(Path::new(env!("CARGO_BIN_EXE_quire")), home.path(), 3)
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        // Relays run while the test waits for a command.
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let cluster = runtime.block_on(Cluster::start(setup)).expect("they start");
         let three = Three { cluster, runtime, home };
         three.home.stdout(&["cluster", "profile", "--data", path(&three.data(1))]);
@@ -58,6 +75,26 @@ impl Three {
 
     pub fn data(&self, broker: u32) -> PathBuf {
         self.cluster.nodes()[broker as usize - 1].data()
+    }
+
+    pub fn address(&self, broker: u32) -> SocketAddr {
+        self.cluster.nodes()[broker as usize - 1].address()
+    }
+
+    pub fn admin(&self, broker: u32) -> SocketAddr {
+        self.cluster.nodes()[broker as usize - 1].admin()
+    }
+
+    /// Cuts a broker off from the other brokers, but not from clients.
+    pub fn cut_off(&self, broker: u32) {
+        for other in (1..=3).filter(|other| *other != broker).map(BrokerId) {
+            self.cluster.set_link(BrokerId(broker), other, Conditions::CUT);
+            self.cluster.set_link(other, BrokerId(broker), Conditions::CUT);
+        }
+    }
+
+    pub fn pause(&mut self, broker: u32) {
+        self.node(broker).pause().expect("it runs");
     }
 
     pub fn kill(&mut self, broker: u32) {

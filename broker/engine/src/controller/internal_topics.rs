@@ -81,6 +81,11 @@ impl Reactive for InternalTopics {
     }
 }
 
+/// Whether an internal topic is about to get more replicas.
+pub(super) fn lacks_replicas(image: &Image) -> bool {
+    image.topics().any(|topic| is_internal_topic(&topic.name) && grow(image, topic).is_some())
+}
+
 /// The next change that a topic needs.
 fn next(image: &Image) -> Option<Request> {
     let mut own = image.topics().filter(|topic| is_internal_topic(&topic.name));

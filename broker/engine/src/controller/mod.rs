@@ -8,7 +8,7 @@
 //! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
 //! more replicas; [`recovery`] makes a cluster of the one broker that is left of it.
 //!
-//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`]. `features` says which stored forms it may use.
+//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`]; [`rolling`] says when a broker may stop. `features` says which stored forms it may use.
 
 mod access;
 mod brokers;
@@ -33,6 +33,7 @@ pub mod recovery;
 mod refusal;
 pub mod removal;
 mod request;
+pub mod rolling;
 mod settings;
 mod successors;
 mod topics;

@@ -364,7 +364,6 @@ impl RaftMetadata {
     }
 
     /// Entries of the log that are applied here; follows.
-    #[cfg(test)]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.node.applied.clone()
     }

@@ -54,6 +54,7 @@ impl Client {
         if !matches!(error, errors::NOT_LEADER_OR_FOLLOWER | errors::FENCED_LEADER_EPOCH) {
             return None;
         }
+        self.check_leader_known(id).ok()?;
         let image = self.caller.context.metadata.image();
         let partition = image.partition(id)?;
         Some(NewLeader {

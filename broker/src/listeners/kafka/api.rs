@@ -12,7 +12,7 @@ use super::frames::{Close, Request};
 use super::outcomes::{Errors, HasErrors};
 use super::shape::{self, Shape};
 use super::{
-    commits, configs, delete_records, epochs, fetch, group_admin, groups, members, metadata, offsets,
+    commits, configs, cut_off, delete_records, epochs, fetch, group_admin, groups, members, offsets,
     producers, replicas, sasl, shapes, topics, versions,
 };
 use crate::handlers::reading::ColdRead;
@@ -223,8 +223,8 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
             Err(Close::refused(format!("{} version {} is not served", head.api.name, head.version)))
         }
         SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::out_of_place(asked),
-        METADATA => head.encode(&metadata::describe(client, decode(asked)?, head.version).await),
-        DESCRIBE_CLUSTER => head.encode(&metadata::describe_cluster(client, &decode(asked)?)),
+        METADATA => head.encode(&cut_off::metadata(client, decode(asked)?, head.version).await),
+        DESCRIBE_CLUSTER => head.encode(&cut_off::describe_cluster(client, &decode(asked)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(asked)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(asked)?, head.version).await),
         DELETE_RECORDS => head.encode(&delete_records::delete(client, decode(asked)?).await),

@@ -59,6 +59,8 @@ pub(super) struct Client {
     pub(super) arrived_at: String,
     /// Whether another request waits for the current one to be answered.
     pub(super) hurry: Hurry,
+    /// Notified when the client must ask another broker.
+    pub(super) must_leave: Notify,
     pub(super) interest: Mutex<Interest>,
     pub(super) first_batches: Mutex<FirstBatches>,
 }
@@ -78,6 +80,7 @@ impl Client {
             address,
             arrived_at,
             hurry: Hurry::default(),
+            must_leave: Notify::new(),
             interest: Mutex::default(),
             first_batches: Mutex::default(),
         }

@@ -74,6 +74,7 @@ async fn run(
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client) => ended,
         () = context.cluster.removed() => Ok(()),
+        () = client.sent_away() => Ok(()),
         why = login.ended(context) => Err(Close::refused(why)),
     };
     // TLS says goodbye, if that needs no waiting.

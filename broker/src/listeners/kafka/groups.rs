@@ -41,7 +41,10 @@ pub(super) async fn find(
 async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
     let coordinator = Coordinator::default().with_node_id((-1).into()).with_port(-1).with_error_message(None);
     let found = match key_type {
-        OF_GROUP => groups::coordinator_of(&client.caller, &key).await,
+        OF_GROUP => match client.check_coordinator_known(&key) {
+            Ok(()) => groups::coordinator_of(&client.caller, &key).await,
+            Err(error) => Err(error),
+        },
         // At once and for good: a producer that is told "later" waits for ever.
         _ => Err(RequestError::new(ErrorCode::InvalidRequest, "transactions are not supported")),
     };

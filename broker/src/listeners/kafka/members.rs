@@ -210,6 +210,7 @@ pub(super) async fn ask_group(client: &Client, group: &str, request: Request) ->
     if !access::may_join(&client.caller.context.metadata.image(), &client.caller.principal, group) {
         return Err(Refused::NotAuthorized);
     }
+    client.check_coordinator_known(group).map_err(|_| Refused::Refusal(GroupRefusal::NotCoordinator))?;
     client.caller.context.coordinators.ask_group(group, request).await.map_err(Refused::Refusal)
 }
 

@@ -11,6 +11,7 @@
 //! | `shape.rs`, `shapes/` | checks bytes from strangers before they are decoded |
 //! | `errors.rs` | Kafka's numbers for our errors |
 //! | `addresses.rs` | where clients find each broker |
+//! | `cut_off.rs` | sends clients away from a broker that is cut off |
 //! | all others | one kind of request each |
 
 mod addresses;
@@ -20,6 +21,7 @@ mod commits;
 mod configs;
 mod connection;
 mod consumer_protocol;
+mod cut_off;
 mod delete_records;
 mod entry;
 mod epochs;

@@ -73,6 +73,7 @@ pub(super) fn partition(topic: TopicId, index: i32) -> TopicPartition {
 
 /// A partition that this broker leads, in the leadership that the client knows.
 pub(super) fn led(client: &Client, id: TopicPartition, known_epoch: i32) -> Result<PartitionHandle, i16> {
+    client.check_leader_known(id).map_err(|_| errors::NOT_LEADER_OR_FOLLOWER)?;
     let partition = client
         .caller
         .context

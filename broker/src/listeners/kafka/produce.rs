@@ -181,7 +181,10 @@ impl Checker<'_, '_> {
         produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send anything there.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
-        let found = id.map_err(Refusal::from).and_then(|id| Ok(caller.context.partitions.find(id)?));
+        let found = id.map_err(Refusal::from).and_then(|id| {
+            self.client.check_leader_known(id)?;
+            Ok(caller.context.partitions.find(id)?)
+        });
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
         {

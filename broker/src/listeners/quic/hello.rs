@@ -44,6 +44,7 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
         broker_id: identity.broker.0,
         broker_version: env!("CARGO_PKG_VERSION").to_owned(),
         principal: session.caller.principal.clone(),
+        has_lost_controller: session.caller.context.cluster.has_lost_controller(),
         renewed: renewed.ok().flatten().map(Into::into),
         certificate_expires_at: login.expires_at().filter(|_| request.renews_certificate).map(|at| at.0),
     })

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod configs;
+mod cut_off;
 mod delete_records;
 mod group_admin;
 mod groups;

@@ -7,6 +7,7 @@ mod moving;
 mod recovery;
 mod relieved;
 mod rights;
+mod rolling;
 mod settings;
 mod spreading;
 mod unclean;

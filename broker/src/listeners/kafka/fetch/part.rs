@@ -107,6 +107,7 @@ impl Part {
 
     fn look(&mut self, fetch: &mut Fetch<'_, '_>, id: TopicPartition) -> Result<PartitionHandle, i16> {
         let context = &fetch.client.caller.context;
+        fetch.client.check_leader_known(id).map_err(number)?;
         let partition = context.partitions.find_replica(id).map_err(number)?;
         fetch.interest.watch(&partition);
         let (reader, is_leading) = (partition.reader(), partition.standing().is_leading);

@@ -31,7 +31,7 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     DescribeClusterResponse {
         cluster_id: context.identity.cluster_id.clone(),
         // 0 while nobody leads the metadata.
-        controller_id: context.metadata.quorum().leader.map_or(0, |(_, broker)| broker.0),
+        controller_id: context.cluster.controller().map_or(0, |broker| broker.0),
         brokers: brokers.collect(),
     }
 }
@@ -55,7 +55,8 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
         |Finding { summary, detail, needs_action }| control::Finding { summary, detail, needs_action };
     Ok(ClusterStatusResponse {
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
-        controller_id: quorum.leader.map(|(_, broker)| broker.0),
+        controller_id: caller.context.cluster.controller().map(|broker| broker.0),
+        has_lost_controller: caller.context.cluster.has_lost_controller(),
         controller_term: quorum.term,
         voters: brokers_of(&quorum.voters),
         learners: brokers_of(&quorum.learners),
@@ -74,6 +75,11 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
         details: Some(details(&caller.context, disk.unwrap_or_default())),
         findings: findings.into_iter().map(finding).collect(),
     })
+}
+
+pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse, RequestError> {
+    let (waiting_for, warnings) = status::check_in_sync(caller).await?;
+    Ok(control::CheckInSyncResponse { waiting_for, warnings })
 }
 
 pub(super) async fn create_token(

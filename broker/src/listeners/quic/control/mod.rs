@@ -34,6 +34,7 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
         }
         Asked::ListOffsets(asked) => Answered::ListOffsets(offsets::list(caller, asked).await?),
         Asked::ClusterStatus(_) => Answered::ClusterStatus(cluster::status(caller).await?),
+        Asked::CheckInSync(_) => Answered::CheckInSync(cluster::check_in_sync(caller).await?),
         Asked::DrainBroker(asked) => Answered::DrainBroker(cluster::drain(caller, asked).await?),
         Asked::RemoveBroker(asked) => Answered::RemoveBroker(cluster::remove(caller, asked).await?),
         Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked).await?),
@@ -78,6 +79,7 @@ pub(super) fn kind(asked: Option<&Asked>) -> &'static str {
         Asked::CreateJoinToken(_) => "create_join_token",
         Asked::ListOffsets(_) => "list_offsets",
         Asked::ClusterStatus(_) => "cluster_status",
+        Asked::CheckInSync(_) => "check_in_sync",
         Asked::DrainBroker(_) => "drain_broker",
         Asked::RemoveBroker(_) => "remove_broker",
         Asked::PlanRebalance(_) => "plan_rebalance",

@@ -1,0 +1,131 @@
+//! Whether the next broker of a rolling restart may stop, as far as the metadata show it.
+//!
+//! An [`Obstacle`] ends when brokers return and catch up. A topic with too few replicas is never safe, so it is a warning: a restart
+//! that waited for it would never end.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::{BrokerId, limits};
+
+use super::image::{BrokerState, Image, Partition, Topic};
+use super::internal_topics;
+
+/// Most topics that a warning names.
+const TOPICS_NAMED: usize = 5;
+
+/// The broker of each node that votes in the metadata log.
+pub type Voters = BTreeMap<u64, BrokerId>;
+
+/// Why no broker may stop yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// A broker that holds replicas or votes is fenced.
+    #[error("broker {0} is down, cut off or still starting")]
+    Fenced(BrokerId),
+    /// Partitions have no leader.
+    #[error("{} no leader", subject(first, *more))]
+    Offline {
+        /// The name of one.
+        first: String,
+        /// How many others.
+        more: usize,
+    },
+    /// Partitions lack in-sync replicas.
+    #[error("{} replicas that are not in sync", subject(first, *more))]
+    Behind {
+        /// The name of one.
+        first: String,
+        /// How many others.
+        more: usize,
+    },
+    /// The controller is about to add replicas to an internal topic.
+    #[error("an internal topic is still getting its replicas")]
+    InternalTopic,
+    /// The controller is about to add or replace a voter.
+    #[error("broker {0} does not vote in the metadata log yet")]
+    Learner(BrokerId),
+}
+
+/// The first reason to wait, if there is one.
+pub fn obstacle(image: &Image, voters: &Voters) -> Option<Obstacle> {
+    let is_needed = |id: BrokerId| {
+        voters.values().any(|voter| *voter == id)
+            || partitions(image).any(|(_, partition)| partition.target().any(|replica| replica == id))
+    };
+    if let Some(broker) = image.brokers().find(|broker| !broker.is_active() && is_needed(broker.id)) {
+        return Some(Obstacle::Fenced(broker.id));
+    }
+    if let Some((first, more)) = find(image, |_, partition| partition.leader.is_none()) {
+        return Some(Obstacle::Offline { first, more });
+    }
+    if let Some((first, more)) = find(image, is_behind) {
+        return Some(Obstacle::Behind { first, more });
+    }
+    if internal_topics::lacks_replicas(image) {
+        return Some(Obstacle::InternalTopic);
+    }
+    missing_voter(image, voters).map(Obstacle::Learner)
+}
+
+/// What a stop interrupts even though every replica is in sync, a sentence each.
+pub fn warnings(image: &Image, voters: &Voters) -> Vec<String> {
+    let is_fragile = |topic: &Topic| topic.partitions.iter().any(|it| it.target().count() <= needed(topic));
+    let mut fragile: Vec<_> = image.topics().filter(|topic| is_fragile(topic)).map(|it| &*it.name).collect();
+    fragile.sort_unstable();
+    let (named, others) = fragile.split_at(fragile.len().min(TOPICS_NAMED));
+    let mut warnings = Vec::new();
+    if !named.is_empty() {
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        warnings.push(format!(
+            "these topics have no spare replica, and take no records while a broker that holds them is down: {}{more}",
+            named.join(", ")
+        ));
+    }
+    if voters.len() < limits::CONTROLLERS_MAX && image.brokers().len() > 1 {
+        warnings
+            .push("with fewer than three voters, the cluster has no controller while one is down".to_owned());
+    }
+    warnings
+}
+
+/// The copies of a reassignment may take hours, and matter only if the partition has no spare replica without them.
+fn is_behind(topic: &Topic, partition: &Partition) -> bool {
+    let has_spare = partition.in_sync.len() > needed(topic);
+    let is_awaited = |id: &BrokerId| !(has_spare && partition.adding.contains(id));
+    partition.target().filter(is_awaited).any(|id| !partition.in_sync.contains(&id))
+}
+
+/// How many in-sync replicas a partition needs to accept records.
+fn needed(topic: &Topic) -> usize {
+    topic.config.min_insync_replicas.max(1) as usize
+}
+
+/// A broker that is due to vote: it has returned as a new node, or the voters are too few.
+fn missing_voter(image: &Image, voters: &Voters) -> Option<BrokerId> {
+    let is_voter = |id: BrokerId| voters.values().any(|voter| *voter == id);
+    let is_due = |id, state| {
+        is_voter(id)
+            || (voters.len() < limits::CONTROLLERS_MAX
+                && matches!(state, BrokerState::Unfenced | BrokerState::Relieved))
+    };
+    let mut learners = image.brokers().filter(|broker| !voters.contains_key(&broker.node));
+    learners.find(|broker| image.brokers().len() > 1 && is_due(broker.id, broker.state)).map(|it| it.id)
+}
+
+fn partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
+    image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (&**topic, &**partition)))
+}
+
+/// The name of the first affected partition, and the number of the others.
+fn find(image: &Image, is_affected: fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
+    let mut affected = partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
+    let (topic, partition) = affected.next()?;
+    Some((format!("{}-{}", topic.name, partition.index), affected.count()))
+}
+
+fn subject(first: &str, more: usize) -> String {
+    match more {
+        0 => format!("partition {first} has"),
+        _ => format!("partition {first} and {more} more have"),
+    }
+}

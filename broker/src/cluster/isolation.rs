@@ -1,0 +1,118 @@
+//! Whether a broker without a controller is cut off from a working cluster, or the whole cluster has lost its quorum.
+//!
+//! Without a quorum no leader changes, so the broker's metadata stay true. With one, other brokers may lead by now. The broker
+//! collects the brokers that certainly follow no controller: itself, those that say so, and those whose port is closed. A silent
+//! broker may be alive behind a broken link. If the remaining voters are a majority, the broker counts as cut off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::controller::image::{Partition, Topic};
+use quire_protocol::BrokerId;
+use tokio::time::{Instant, sleep};
+
+use super::ClusterView;
+use super::status::{self, PeerStatus};
+use crate::metadata_log::Metadata;
+
+/// Between two rounds of questions, and how long a probe of a port waits.
+const ROUND_TIME: Duration = Duration::from_millis(500);
+/// How long an answer counts, so that one lost answer changes nothing.
+const ANSWER_VALID_FOR: Duration = Duration::from_secs(3);
+/// How long a closed port counts. Hosts limit such reports to about one a second, and other packets use them up.
+const CLOSED_PORT_VALID_FOR: Duration = Duration::from_secs(30);
+
+/// The state of a broker that may be cut off from an active controller.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Isolation {
+    /// No controller can have made one of these brokers a leader.
+    without_controller: BTreeSet<BrokerId>,
+}
+
+impl Isolation {
+    /// `None` if the other voters are too few to elect a controller.
+    fn of(voters: &BTreeMap<u64, BrokerId>, without_controller: BTreeSet<BrokerId>) -> Option<Isolation> {
+        let others = voters.values().filter(|voter| !without_controller.contains(voter)).count();
+        (2 * others > voters.len()).then_some(Isolation { without_controller })
+    }
+
+    /// Whether a broker on the other side may lead this partition by now.
+    pub(crate) fn may_have_moved(&self, topic: &Topic, partition: &Partition) -> bool {
+        let is_electable = |id: &&BrokerId| {
+            topic.config.is_unclean_election_enabled
+                || partition.in_sync.contains(id)
+                || partition.eligible.contains(id)
+        };
+        partition.replicas.iter().filter(is_electable).any(|id| !self.without_controller.contains(id))
+    }
+}
+
+/// Keeps [`ClusterView::isolation`] up to date. Sends nothing while the controller answers.
+pub(super) async fn watch(view: ClusterView) {
+    let mut is_heard = view.heartbeat.is_heard();
+    while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() {
+        tokio::select! {
+            () = survey(&view) => {}
+            _ = is_heard.wait_for(|is_heard| *is_heard) => {}
+        }
+        publish(&view, None);
+    }
+}
+
+async fn survey(view: &ClusterView) {
+    // Until when each broker counts as following no controller.
+    let mut valid_until = BTreeMap::new();
+    while !view.is_removed() {
+        let image = view.metadata.image();
+        let others = image.brokers().map(|broker| broker.id).filter(|id| *id != view.broker);
+        let asked = join_all(others.map(|id| async move { (id, evidence(view, id).await) }));
+        let (found, ()) = tokio::join!(asked, sleep(ROUND_TIME));
+        let now = Instant::now();
+        valid_until.extend(found.into_iter().filter_map(|(id, valid_for)| Some((id, now + valid_for?))));
+        valid_until.retain(|_, until| *until > now);
+        if view.has_lost_controller() {
+            let without_controller = valid_until.keys().copied().chain([view.broker]).collect();
+            publish(view, Isolation::of(&view.metadata.quorum().voters, without_controller));
+        }
+    }
+    std::future::pending().await
+}
+
+/// How long a broker counts as following no controller from now on; `None` if it is silent.
+async fn evidence(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
+    match tokio::join!(status::ask(view, broker), view.peers.is_port_closed(broker, ROUND_TIME)) {
+        (PeerStatus::Reported(status), _) if !status.has_controller => Some(ANSWER_VALID_FOR),
+        (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
+        (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),
+    }
+}
+
+fn publish(view: &ClusterView, isolation: Option<Isolation>) {
+    if view.isolation().as_deref() == isolation.as_ref() {
+        return;
+    }
+    let is_cut_off = isolation.is_some();
+    if view.isolation.send_replace(isolation.map(Arc::new)).is_none() && is_cut_off {
+        tracing::warn!(
+            "this broker may be cut off from the others: it sends Kafka's clients away from partitions that another broker may lead"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_is_cut_off_only_if_the_other_voters_can_elect_a_controller() {
+        let is_cut_off = |voters: u32, without_controller: &[u32]| {
+            let voters = (1..=voters).map(|id| (u64::from(id), BrokerId(id))).collect();
+            Isolation::of(&voters, without_controller.iter().copied().map(BrokerId).collect()).is_some()
+        };
+        assert!(is_cut_off(3, &[1]) && is_cut_off(3, &[4]) && is_cut_off(3, &[1, 4, 5]));
+        assert!(!is_cut_off(3, &[1, 2]) && !is_cut_off(3, &[2, 3, 4]));
+        assert!(!is_cut_off(2, &[1]) && !is_cut_off(1, &[1]));
+    }
+}

@@ -1,0 +1,36 @@
+//! Tells a broker that has stopped from one that cannot be reached. QUIC ignores a host's report that a port is closed.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_protocol::BrokerId;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+use super::{Peers, lookup};
+
+impl Peers {
+    /// Whether the broker's host reports within `patience` that nothing listens, at each of the broker's addresses.
+    pub(crate) async fn is_port_closed(&self, broker: BrokerId, patience: Duration) -> bool {
+        let own = self.shared.address.ip();
+        let probing = async {
+            let name = self.shared.address_of(broker).filter(|_| self.shared.has_system_sockets)?;
+            let addresses = lookup::resolve(&name, own).await.ok()?;
+            let errors = join_all(addresses.into_iter().map(|to| probe(SocketAddr::new(own, 0), to))).await;
+            Some(errors.iter().all(|it| matches!(it, Ok(Some(io::ErrorKind::ConnectionRefused)))))
+        };
+        matches!(timeout(patience, probing).await, Ok(Some(true)))
+    }
+}
+
+/// Sends one byte, which a broker drops, and waits for the error that it causes.
+async fn probe(from: SocketAddr, to: SocketAddr) -> io::Result<Option<io::ErrorKind>> {
+    let socket = UdpSocket::bind(from).await?;
+    socket.connect(to).await?;
+    socket.send(&[0]).await?;
+    socket.ready(Interest::ERROR).await?;
+    Ok(socket.take_error()?.map(|error| error.kind()))
+}

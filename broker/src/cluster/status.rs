@@ -1,0 +1,118 @@
+//! Brokers ask each other for their status, because the metadata show a stop or a restart only a session later.
+
+use futures_util::future::join_all;
+use quire_engine::controller::{Image, rolling};
+use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
+use quire_protocol::{BrokerId, ErrorCode};
+use tokio::time::timeout;
+
+use super::ClusterView;
+use super::peers::PeerError;
+use crate::metadata_log::Metadata;
+
+/// A broker that has applied this many entries fewer is behind in the metadata log.
+const ENTRIES_BEHIND_MAX: u64 = 64;
+
+/// The outcome of asking a broker.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum PeerStatus {
+    Reported(StatusResponse),
+    /// It runs, in a version that reports no status.
+    Older,
+    Silent,
+}
+
+pub(super) async fn ask(view: &ClusterView, broker: BrokerId) -> PeerStatus {
+    let patience = view.metadata.timing().election_max;
+    match view.peers.call(broker, request::Body::Status(StatusRequest {}), patience).await {
+        Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
+        Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => PeerStatus::Older,
+        _ => PeerStatus::Silent,
+    }
+}
+
+impl ClusterView {
+    /// Whether any one broker may stop now. Asks every broker that is not fenced, this one included.
+    ///
+    /// # Errors
+    /// What to wait for.
+    pub(crate) async fn check_in_sync(&self) -> Result<(), String> {
+        let applied = self.metadata.quorum().applied;
+        let image = self.image_without_obstacle()?;
+        let active: Vec<_> =
+            image.brokers().filter(|it| it.is_active()).map(|it| (it.id, it.epoch)).collect();
+        let answers = join_all(active.iter().map(|(broker, _)| ask(self, *broker))).await;
+        let mut newest = applied;
+        for ((broker, epoch), answer) in active.into_iter().zip(answers) {
+            if let Some(why) = fault(&answer, epoch, applied) {
+                return Err(format!("broker {broker} {why}"));
+            }
+            if let PeerStatus::Reported(status) = answer {
+                newest = newest.max(status.applied);
+            }
+        }
+        let mut own = self.metadata.applied();
+        let caught_up = async { own.wait_for(|own| *own >= newest).await.is_ok() };
+        match timeout(self.metadata.timing().election_max, caught_up).await {
+            Ok(true) => self.image_without_obstacle().map(drop),
+            _ => Err(format!("broker {} is behind in the metadata log", self.broker)),
+        }
+    }
+
+    fn image_without_obstacle(&self) -> Result<std::sync::Arc<Image>, String> {
+        let image = self.metadata.image();
+        if !image.is_active(self.broker) {
+            return Err(rolling::Obstacle::Fenced(self.broker).to_string());
+        }
+        if !*self.heartbeat.is_heard().borrow() {
+            return Err(format!("broker {} reaches no controller", self.broker));
+        }
+        rolling::obstacle(&image, &self.metadata.quorum().voters)
+            .map_or(Ok(image), |why| Err(why.to_string()))
+    }
+}
+
+/// Why a broker cannot be relied on, although the metadata show it as active in `epoch`.
+fn fault(answer: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
+    match answer {
+        PeerStatus::Silent => Some("does not answer"),
+        PeerStatus::Older => None,
+        PeerStatus::Reported(status) if status.is_stopping => Some("is stopping"),
+        PeerStatus::Reported(status) if status.broker_epoch != epoch => Some("is starting"),
+        PeerStatus::Reported(status) if !status.has_controller => Some("reaches no controller"),
+        PeerStatus::Reported(status) if !status.are_logs_open => Some("is opening its logs"),
+        PeerStatus::Reported(status) if status.applied.saturating_add(ENTRIES_BEHIND_MAX) < applied => {
+            Some("is behind in the metadata log")
+        }
+        PeerStatus::Reported(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_is_relied_on_only_if_its_status_confirms_the_metadata() {
+        let well = StatusResponse {
+            broker_epoch: 7,
+            applied: 990,
+            has_controller: true,
+            is_stopping: false,
+            are_logs_open: true,
+        };
+        for (status, expected) in [
+            (well, None),
+            (StatusResponse { broker_epoch: 0, ..well }, Some("is starting")),
+            (StatusResponse { broker_epoch: 8, ..well }, Some("is starting")),
+            (StatusResponse { is_stopping: true, ..well }, Some("is stopping")),
+            (StatusResponse { has_controller: false, ..well }, Some("reaches no controller")),
+            (StatusResponse { are_logs_open: false, ..well }, Some("is opening its logs")),
+            (StatusResponse { applied: 900, ..well }, Some("is behind in the metadata log")),
+        ] {
+            assert_eq!(fault(&PeerStatus::Reported(status), 7, 1000), expected);
+        }
+        assert_eq!(fault(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
+        assert_eq!(fault(&PeerStatus::Older, 7, 1000), None, "an upgrade begins beside older brokers");
+    }
+}

@@ -1,0 +1,101 @@
+//! Sends clients away from a broker that may be cut off from its cluster (`cluster/isolation.rs`).
+//!
+//! The broker names no leader or coordinator that may have been replaced, and serves no such partition or group. That alone moves
+//! few clients: librdkafka and Java ask again on a connection that is open. So the connection is closed soon after such an answer.
+//! The answer comes first, because it lists the other brokers for a client that knows only this one.
+
+use std::time::Duration;
+
+use kafka_protocol::messages::{
+    BrokerId as NodeId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest, MetadataResponse,
+};
+use quire_protocol::{ErrorCode, TopicPartition};
+
+use super::client::Client;
+use super::{errors, metadata, partitions};
+use crate::error::RequestError;
+
+/// From the first such answer to the close. Requests that the client has sent meanwhile are answered.
+const CLOSE_AFTER: Duration = Duration::from_millis(500);
+const NO_BROKER: NodeId = NodeId(-1);
+
+impl Client {
+    /// Returns when the connection must be closed. Requests that were waiting when the broker was cut off would never be answered.
+    pub(super) async fn sent_away(&self) {
+        let delayed = async {
+            self.must_leave.notified().await;
+            tokio::time::sleep(CLOSE_AFTER).await;
+        };
+        tokio::select! {
+            () = self.caller.context.cluster.newly_isolated() => {}
+            () = delayed => {}
+        }
+    }
+
+    /// # Errors
+    /// If this broker cannot know the partition's leader. The client is then sent away.
+    pub(super) fn check_leader_known(&self, id: TopicPartition) -> Result<(), RequestError> {
+        let context = &self.caller.context;
+        let Some(isolation) = context.cluster.isolation() else { return Ok(()) };
+        let image = context.metadata.image();
+        let known = image.topic(id.topic).zip(image.partition(id));
+        if known.is_some_and(|(topic, partition)| !isolation.may_have_moved(topic, partition)) {
+            return Ok(());
+        }
+        self.must_leave.notify_one();
+        let message =
+            format!("broker {} is cut off from the cluster: ask another one", context.identity.broker);
+        Err(RequestError::new(ErrorCode::NotLeader, message))
+    }
+
+    /// # Errors
+    /// If this broker cannot know the group's coordinator. The client is then sent away.
+    pub(super) fn check_coordinator_known(&self, group: &str) -> Result<(), RequestError> {
+        if !self.is_cut_off() {
+            return Ok(());
+        }
+        let place = self.caller.context.coordinators.place(group);
+        self.check_leader_known(place.inspect_err(|_| self.must_leave.notify_one())?.partition)
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.caller.context.cluster.isolation().is_some()
+    }
+}
+
+/// Answers Metadata. A client stays only if it names its topics, and their leaders are all known.
+pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
+    if !client.is_cut_off() {
+        return metadata::describe(client, asked, version).await;
+    }
+    if asked.topics.as_ref().is_none_or(Vec::is_empty) {
+        client.must_leave.notify_one();
+    }
+    let mut answer = metadata::describe(client, asked.with_allow_auto_topic_creation(false), version).await;
+    for topic in &mut answer.topics {
+        // The topic, or the permission, may be newer than this broker's metadata.
+        if topic.error_code != errors::NONE {
+            client.must_leave.notify_one();
+        }
+        if topic.error_code == errors::UNKNOWN_TOPIC_OR_PARTITION {
+            topic.error_code = errors::LEADER_NOT_AVAILABLE;
+        }
+        let id = metadata::topic_id(topic.topic_id);
+        for partition in &mut topic.partitions {
+            if client.check_leader_known(partitions::partition(id, partition.partition_index)).is_err() {
+                (partition.error_code, partition.leader_id) = (errors::LEADER_NOT_AVAILABLE, NO_BROKER);
+            }
+        }
+    }
+    answer.with_controller_id(NO_BROKER)
+}
+
+/// Answers DescribeCluster.
+pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
+    let answer = metadata::describe_cluster(client, asked);
+    if !client.is_cut_off() {
+        return answer;
+    }
+    client.must_leave.notify_one();
+    answer.with_controller_id(NO_BROKER)
+}

@@ -1,0 +1,221 @@
+//! A broker without a controller. One that was cut off from its peers told clients forever that it led, and they never asked another.
+
+use std::io::{self, IoSliceMut};
+use std::net::{SocketAddr, UdpSocket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use anyhow::Result;
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::{
+    BrokerId, CreateTopicsRequest, DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest,
+};
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use quire_broker::{Builder, Sockets};
+use quire_protocol::rpc::control::{HelloRequest, request, response};
+use uuid::Uuid;
+
+use super::groups::{GROUP, committed};
+use super::records::{TOPIC, batch, fetch, one, produce, values};
+use super::{Client, metadata_of, name, text, until};
+use crate::embedded::Embedded;
+use crate::support::{RawClient, TestBroker};
+
+const LEADER_NOT_AVAILABLE: i16 = 5;
+const NOT_LEADER: i16 = 6;
+const COORDINATOR_NOT_AVAILABLE: i16 = 15;
+const NOT_COORDINATOR: i16 = 16;
+
+/// A UDP socket that loses every datagram while it is cut. Kafka's clients use TCP, and still reach the broker.
+#[derive(Debug)]
+struct Severable {
+    socket: Arc<dyn AsyncUdpSocket>,
+    is_cut: Arc<AtomicBool>,
+}
+
+impl AsyncUdpSocket for Severable {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Arc::clone(&self.socket).create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.is_cut.load(Ordering::Relaxed) { Ok(()) } else { self.socket.try_send(transmit) }
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let received = ready!(self.socket.poll_recv(context, buffers, meta));
+            if !self.is_cut.load(Ordering::Relaxed) {
+                return Poll::Ready(received);
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.socket.max_receive_segments()
+    }
+}
+
+fn severable(is_cut: &Arc<AtomicBool>) -> Sockets {
+    let is_cut = Arc::clone(is_cut);
+    Sockets::new(move |address| {
+        let bound = UdpSocket::bind(address)?;
+        bound.set_nonblocking(true)?;
+        Ok(Arc::new(Severable { socket: quire_quic::socket(bound)?, is_cut: Arc::clone(&is_cut) }))
+    })
+}
+
+async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Vec<TestBroker>> {
+    let free = "127.0.0.1:0".parse()?;
+    let Embedded { brokers, dirs } =
+        Embedded::start(count, |place, builder| adjust(place, builder.kafka(Some(free)))).await?;
+    let brokers: Vec<_> =
+        brokers.into_iter().zip(dirs).map(|(broker, dir)| TestBroker { broker, dir }).collect();
+    let client = RawClient::connect(&brokers[0].broker).await?;
+    until("all serve, and three vote", async || {
+        let checked = client.rpc(request::Body::CheckInSync(Default::default())).await?;
+        Ok(matches!(checked, response::Body::CheckInSync(checked) if checked.waiting_for.is_none()))
+    })
+    .await?;
+    Ok(brokers)
+}
+
+impl Client {
+    async fn create_on(&mut self, topic: &str, replicas: &[i32]) -> Result<Uuid> {
+        let replicas = replicas.iter().copied().map(BrokerId).collect();
+        let topic = CreatableTopic::default()
+            .with_name(name(topic))
+            .with_num_partitions(-1)
+            .with_replication_factor(-1)
+            .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)]);
+        let created = self.ask(7, &CreateTopicsRequest::default().with_topics(vec![topic])).await?;
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
+        Ok(created.topics[0].topic_id)
+    }
+
+    /// The error and the leader of a topic's first partition.
+    async fn leader_of(&mut self, topic: &str) -> Result<(i16, i32)> {
+        let partition = self.topic(topic).await?.partitions.remove(0);
+        Ok((partition.error_code, partition.leader_id.0))
+    }
+
+    /// The error of a record that all in-sync replicas must have.
+    async fn write_to(&mut self, topic: Uuid) -> Result<i16> {
+        let answer = self.ask(13, &produce(13, topic, -1, batch(1, &["a"]))).await?;
+        Ok(answer.responses[0].partition_responses[0].error_code)
+    }
+}
+
+/// Waits until the broker reports that it has lost the controller, and then until it has judged whether it is cut off.
+async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
+    let client = RawClient::connect(&broker.broker).await?;
+    let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
+    until("it misses the controller", async || {
+        let greeting = client.rpc(request::Body::Hello(hello.clone())).await?;
+        Ok(matches!(greeting, response::Body::Hello(greeting) if greeting.has_lost_controller))
+    })
+    .await?;
+    // A broker that is not cut off gives no sign of its verdict.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back() -> Result<()> {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let brokers =
+        start(3, |place, builder| if place == 0 { builder.sockets(severable(&is_cut)) } else { builder })
+            .await?;
+    let connect = async || Client::connect(&brokers[0]).await;
+    let mut open = connect().await?;
+    let (shared, own) = (open.create_on(TOPIC, &[1, 2, 3]).await?, open.create_on("own", &[1]).await?);
+    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
+    until("groups are served", async || Ok(open.ask(3, &find).await?.error_code == 0)).await?;
+    assert_eq!(open.write_to(shared).await?, 0);
+
+    is_cut.store(true, Ordering::Relaxed);
+    assert!(open.is_closed().await, "a connection from before");
+
+    let mut client = connect().await?;
+    let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
+    let partition = &answer.topics[0].partitions[0];
+    assert_eq!((partition.error_code, partition.leader_id.0), (LEADER_NOT_AVAILABLE, -1));
+    assert_eq!((answer.brokers.len(), answer.controller_id.0), (3, -1), "the client learns the others");
+    assert!(client.is_closed().await);
+
+    let mut client = connect().await?;
+    assert_eq!(client.ask(3, &find).await?.error_code, COORDINATOR_NOT_AVAILABLE);
+    assert!(client.is_closed().await);
+    let mut client = connect().await?;
+    assert_eq!(client.ask(0, &DescribeClusterRequest::default()).await?.controller_id.0, -1);
+    assert!(client.is_closed().await);
+    let mut client = connect().await?;
+    client.ask(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
+    assert!(client.is_closed().await, "an administrator's client asks for no topics");
+    assert_eq!(connect().await?.topic("newer").await?.error_code, LEADER_NOT_AVAILABLE);
+
+    // With acks=1 the record would be acknowledged, and truncated when the broker returns.
+    let answer = connect().await?.ask(13, &produce(13, shared, 1, batch(1, &["lost"]))).await?;
+    let refused = &answer.responses[0].partition_responses[0];
+    assert_eq!((refused.error_code, refused.current_leader.leader_id.0), (NOT_LEADER, -1));
+    assert_eq!(one(connect().await?.ask(16, &fetch(16, shared, 1)).await?)?.error_code, NOT_LEADER);
+    assert_eq!(connect().await?.offset_of(7, -1).await?.0, NOT_LEADER);
+    assert_eq!(committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
+
+    let mut client = connect().await?;
+    assert_eq!(
+        (client.leader_of("own").await?, client.write_to(own).await?),
+        ((0, 1), 0),
+        "no other can lead it"
+    );
+
+    is_cut.store(false, Ordering::Relaxed);
+    until("it knows the leader again", async || Ok(connect().await?.leader_of(TOPIC).await?.0 == 0)).await?;
+    assert_eq!(client.write_to(own).await?, 0, "this connection was never closed");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_broker_serves_its_records_if_the_others_have_stopped() -> Result<()> {
+    let mut brokers = start(3, |_, builder| builder).await?;
+    let mut client = Client::connect(&brokers[0]).await?;
+    let topic = client.create_on(TOPIC, &[1, 2, 3]).await?;
+    assert_eq!(client.write_to(topic).await?, 0);
+    brokers.truncate(1);
+    has_lost_controller(&brokers[0]).await?;
+    assert_eq!(client.leader_of(TOPIC).await?, (0, 1));
+    assert_eq!(values(&client.fetch(0).await?)?.len(), 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partitions_whose_replicas_all_lost_the_controller_are_still_served() -> Result<()> {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    // Brokers 1 and 2 are two of the three voters.
+    let brokers =
+        start(4, |place, builder| if place < 2 { builder.sockets(severable(&is_cut)) } else { builder })
+            .await?;
+    let mut client = Client::connect(&brokers[2]).await?;
+    let near = client.create_on("near", &[3, 4]).await?;
+    client.create_on(TOPIC, &[3, 1]).await?;
+    is_cut.store(true, Ordering::Relaxed);
+    assert!(client.is_closed().await);
+    let connect = async || Client::connect(&brokers[2]).await;
+    until("broker 4 has answered", async || Ok(connect().await?.leader_of("near").await? == (0, 3))).await?;
+    let mut client = connect().await?;
+    assert_eq!(client.write_to(near).await?, 0);
+    assert_eq!(client.leader_of(TOPIC).await?, (LEADER_NOT_AVAILABLE, -1));
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! Commands beside a broker that restarts, is paused or is cut off.
+
+use std::io::Write;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::support::Dev;
+use crate::three::Three;
+
+/// Whether a page of an admin server has status 200, and its body.
+fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
+    let mut stream = TcpStream::connect(admin).ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
+    let answer = std::io::read_to_string(stream).ok()?;
+    Some((answer.starts_with("HTTP/1.1 200"), answer.split_once("\r\n\r\n")?.1.to_owned()))
+}
+
+/// `/readyz` answered 200 while the broker was still copying, and stopping the next broker then stopped all writes.
+#[test]
+fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
+    let mut three = Three::start();
+    three.home.stdout(&["topic", "create", "single", "--replicas", "1"]);
+    three.home.stdout(&[
+        "topic",
+        "create",
+        "t",
+        "--replicas",
+        "3",
+        "--config",
+        "catch.up.bytes.per.second=65536",
+    ]);
+    let ready = three.home.json(&["cluster", "ready", "--wait", "50s", "--json"]).remove(0);
+    assert!(ready["warnings"][0].as_str().is_some_and(|it| it.ends_with(": single")), "{ready}");
+
+    three.kill(3);
+    // Before the controller has noticed.
+    let (is_ok, why) = page(three.admin(1), "/readyz?in_sync").expect("it runs");
+    assert!(!is_ok, "{why}");
+    three.wait_for_status(1, "broker 3 is fenced", |status| status["brokers"][2]["state"] == "fenced");
+    three.home.pipe(&["produce", "t"], format!("{}\n", "x".repeat(1000)).repeat(20_000));
+    three.restart(3);
+    three.wait_for_status(1, "broker 3 is ready", |_| page(three.admin(3), "/readyz").is_some_and(|it| it.0));
+    three.wait_for_status(1, "broker 3 serves", |status| status["brokers"][2]["state"] == "serving");
+    let behind = "partition t-0 has replicas that are not in sync\n";
+    for path in ["/readyz?in_sync", "/readyz?verbose&in_sync=true"] {
+        assert_eq!(page(three.admin(3), path), Some((false, behind.to_owned())));
+    }
+    let refused = three.home.quire(&["cluster", "ready", "--wait", "300ms"]).assert().code(1);
+    refused.stdout(format!("no broker may stop yet: {behind}"));
+
+    three.home.stdout(&["topic", "alter", "t", "--unset", "catch.up.bytes.per.second"]);
+    assert_eq!(three.home.stdout(&["cluster", "ready", "--wait", "50s"]), "the next broker may stop\n");
+    three.wait_for_status(1, "in sync", |_| page(three.admin(3), "/readyz?in_sync").is_some_and(|it| it.0));
+    three.kill(2);
+    three.home.stdout(&["produce", "t", "written"]);
+}
+
+/// The status showed the old metadata of the broker that was asked first, in which that broker served and led.
+#[test]
+fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
+    let three = Three::start_with_relays();
+    three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
+    three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    three.cut_off(1);
+    let only = three.address(1).to_string();
+    three.wait_for_status(2, "it misses the controller", |status| {
+        status["findings"].to_string().contains("broker 1 reaches no quorum")
+    });
+    let status = three.home.status(&["--broker", &only]);
+    let first = &status["brokers"][0];
+    assert!(first["state"] == "fenced" && first["leads"] == 0 && status["controller"] != 1, "{status}");
+    let verdict = status["verdict"].as_str().expect("a sentence");
+    assert!(verdict.starts_with("broker 1 is starting or cut off from the controller"), "{verdict}");
+    three.home.stdout(&["--profile", "broker-1", "topic", "create", "newer", "--replicas", "2"]);
+}
+
+/// Each of these waited two seconds for the answer of a broker that the cluster had given up.
+#[test]
+fn no_command_waits_for_a_fenced_broker() {
+    let mut three = Three::start();
+    three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
+    three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    three.pause(1);
+    three.wait_for_status(2, "broker 1 is fenced", |status| status["brokers"][0]["state"] == "fenced");
+    for (command, code) in [
+        (&["produce", "t", "one"][..], 0),
+        (&["topic", "list"], 0),
+        (&["topic", "describe", "t"], 0),
+        (&["group", "list"], 0),
+        (&["cluster", "status"], 1),
+    ] {
+        let took = || {
+            let began = Instant::now();
+            three.home.quire(&[&["--profile", "broker-1"], command].concat()).assert().code(code);
+            began.elapsed()
+        };
+        // The fastest counts, so that a busy machine does not.
+        assert!((0..5).any(|_| took() < Duration::from_secs(2)), "{command:?}");
+    }
+}
+
+/// QUIC drains a connection for a multiple of its round trip, and the first round trip included the broker's pause.
+#[test]
+fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
+    let dev = Dev::start();
+    dev.home.stdout(&["topic", "create", "t"]);
+    dev.broker.signal(Signal::STOP);
+    let mut list = dev.home.spawn(&["topic", "list", "--json"]);
+    assert!(list.error_line().contains("waiting for a broker"));
+    dev.broker.signal(Signal::CONT);
+    assert!(list.line().contains("\"t\""));
+    let answered = Instant::now();
+    assert!(list.end().status.success());
+    assert!(answered.elapsed() < Duration::from_millis(1500), "{:?}", answered.elapsed());
+
+    let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
+    while !page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n") {
+        assert!(
+            answered.elapsed() < Duration::from_secs(8),
+            "the broker waits for the connection to time out"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
