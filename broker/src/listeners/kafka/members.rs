@@ -16,6 +16,7 @@ use quire_engine::group::classic::request::{
 };
 use quire_engine::group::records::{Generation, MemberProtocol};
 use quire_engine::group::request::{Asker, Request, Response};
+use quire_protocol::group_name::GroupNameError;
 use quire_protocol::limits;
 
 use super::client::Client;
@@ -30,6 +31,7 @@ const NAMES_PROTOCOL_TYPE: i16 = 7;
 const SKIPS_ASSIGNMENT: i16 = 9;
 /// From this version on several members leave at once.
 const LEAVES_MANY: i16 = 3;
+const INCONSISTENT_GROUP_PROTOCOL: i16 = 23;
 const INVALID_SESSION_TIMEOUT: i16 = 26;
 
 /// Waits for the group's next generation.
@@ -73,6 +75,9 @@ pub(super) async fn join(
     // The answer has no place for another session than the member asked for.
     if !(limits::GROUP_SESSION_MIN..=limits::GROUP_SESSION_MAX).contains(&session) {
         return failed(INVALID_SESSION_TIMEOUT, member);
+    }
+    if request.protocol_type.is_empty() || request.protocols.is_empty() {
+        return failed(INCONSISTENT_GROUP_PROTOCOL, member);
     }
     match ask(client, &asked.group_id, ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
@@ -196,6 +201,10 @@ impl Refused {
 }
 
 async fn ask(client: &Client, group: &str, request: ClassicRequest) -> Result<ClassicResponse, Refused> {
+    // Clients join again after "unknown member", which cannot help here.
+    if group.is_empty() {
+        return Err(Refused::Refusal(GroupRefusal::InvalidName(GroupNameError::Empty)));
+    }
     match ask_group(client, group, Request::Classic(request)).await? {
         Response::Classic(response) => Ok(response),
         _ => Err(Refused::Refusal(GroupRefusal::Unknown)),

@@ -1,9 +1,12 @@
 """Classic groups and their offsets."""
 import struct
+from typing import Any
 
 from harness.processes import wait_for
 
-REBALANCE_IN_PROGRESS = 27
+from ..dialogue import Dialogue
+
+REBALANCE_IN_PROGRESS, MEMBER_ID_REQUIRED = 27, 79
 
 
 class Group:
@@ -133,6 +136,78 @@ def static_members(talk):
     group.leave("by instance", "", **instance)
 
 
+def absent_members(talk: Dialogue) -> None:
+    """Each absence takes a rebalance timeout, so only the newest version is used."""
+    if talk.versions["JoinGroup"] < 9:
+        return
+    group, quick = Group(talk), dict(RebalanceTimeoutMs=3000)
+    one, two = dict(GroupInstanceId="one"), dict(GroupInstanceId="two")
+    first = group.join("static leader", **one, **quick)()["MemberId"]
+    group.sync(None, first, 1, [first], **one)
+    second = group.join("the static leader is absent", **two, **quick)()["MemberId"]
+    group.sync("for the absent member too", second, 2, [first, second], **two)
+    group.heartbeat("after its absence", first, 1, **one)
+    group.join("after its absence", first, **one, **quick)()
+    group.sync("after its absence", first, 2, **one)
+
+    group.join("a static follower is absent", second, **two, **quick)()
+    group.sync(None, second, 3, [first, second], **two)
+    first = group.join("restarted after its absence", **one, **quick)()["MemberId"]
+    group.sync("restarted after its absence", first, 3, **one)
+
+    # The leader of a new generation never assigns.
+    joining = group.join(None, second, **two, **quick)
+    wait_for("the rebalance", lambda: group.heartbeat(None, first, 3, **one) == REBALANCE_IN_PROGRESS)
+    group.join(None, first, **one, **quick)()
+    joining()
+    group.sync("the leader does not assign", first, 4, **one)
+    group.heartbeat("leader that did not assign", second, 4, **two)
+
+
+def odd_members(talk: Dialogue) -> None:
+    group = Group(talk)
+
+    def join(step: str, **fields: Any) -> None:
+        """Joins a group of its own, with the member id that the broker asks for."""
+        protocols = [dict(Name="range", Metadata=b"")]
+        body = dict(GroupId=f"{group.name} {step}", SessionTimeoutMs=6000, ProtocolType="other", Protocols=protocols) | fields
+        answer = talk.ask("JoinGroup", None, **body)
+        if answer["ErrorCode"] == MEMBER_ID_REQUIRED:
+            answer = talk.ask("JoinGroup", None, **body | dict(MemberId=answer["MemberId"]))
+        talk.record("JoinGroup", step, {"ErrorCode": answer["ErrorCode"]})
+
+    join("longest session", SessionTimeoutMs=1_800_000)
+    join("too long a session", SessionTimeoutMs=1_800_001)
+    join("negative session", SessionTimeoutMs=-1)
+    join("no rebalance timeout", RebalanceTimeoutMs=0)
+    join("negative rebalance timeout", RebalanceTimeoutMs=-5)
+    join("longest rebalance timeout", RebalanceTimeoutMs=2**31 - 1)
+    join("no protocols", Protocols=[])
+    join("no protocol type", ProtocolType="")
+    join("protocol without a name", Protocols=[dict(Name="", Metadata=b"")])
+    join("33 protocols", Protocols=[dict(Name=str(number), Metadata=b"") for number in range(33)])
+    join("not a subscription", ProtocolType="consumer")
+    join("long group name", GroupId=group.name.ljust(256, "x"))
+    join("tab in the group name", GroupId=f"{group.name}\t")
+    join("long member id", MemberId="x" * 200)
+    join("long reason", Reason="x" * 1000)
+    if talk.versions["JoinGroup"] >= 5:
+        join("empty instance id", GroupInstanceId="")
+        join("longest instance id of Java", GroupInstanceId="x" * 249)
+        join("long instance id", GroupInstanceId="x" * 256)
+        join("unknown static member", GroupInstanceId="instance", MemberId="nobody")
+    for step, name in [("no group name", ""), ("group that never was", f"{group.name}-never")]:
+        talk.ask("Heartbeat", step, GroupId=name, MemberId="nobody")
+        talk.ask("SyncGroup", step, GroupId=name, MemberId="nobody", ProtocolType="consumer", ProtocolName="range")
+        talk.ask("LeaveGroup", step, GroupId=name, MemberId="nobody", Members=[dict(MemberId="nobody")])
+    member = group.enter("only member")()["MemberId"]
+    group.sync("assignment of a stranger", member, 1, ["nobody"])
+    group.sync("again with an assignment", member, 1, [member])
+    if talk.versions["LeaveGroup"] >= 3:
+        group.ask("LeaveGroup", "no members", Members=[])
+        group.ask("LeaveGroup", "named twice", Members=[dict(MemberId=member)] * 2)
+
+
 def administration(talk):
     group = Group(talk)
     for request in (group.describe, group.delete, group.forget):
@@ -158,4 +233,4 @@ def administration(talk):
     group.committed("group deleted")
 
 
-SCRIPTS = [commits, membership, static_members, administration]
+SCRIPTS = [commits, membership, static_members, absent_members, odd_members, administration]

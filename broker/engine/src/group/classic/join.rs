@@ -188,18 +188,26 @@ impl Turn<'_> {
         self.put_member(before, None);
     }
 
-    /// Begins the next generation once every member has joined.
+    /// Begins the next generation once every member has joined, or the time is over and only static members are missing.
     pub(super) fn end_joining_if_complete(&mut self) {
         let Some(protocol) = self.protocol().filter(|protocol| protocol.phase == Phase::Joining).cloned()
         else {
             return;
         };
-        let is_complete = self.members().keys().all(|member| self.round.has_joined(member));
-        if !is_complete || self.now.time < self.round.joins_until {
+        let is_over = self.now.time >= self.round.joins_deadline(self.members());
+        let is_awaited = |(id, member): (&Arc<str>, &ClassicMember)| {
+            !(self.round.has_joined(id) || (is_over && member.instance.is_some()))
+        };
+        if self.members().iter().any(is_awaited) || self.now.time < self.round.joins_until {
             return;
         }
-        let Some(first) = self.members().keys().next().cloned() else { return };
-        let leader = if self.members().contains_key(&protocol.leader) { protocol.leader } else { first };
+        let Some(first) = self.members().keys().find(|member| self.round.has_joined(member)).cloned() else {
+            self.round.joins_since = self.now.time;
+            return;
+        };
+        let is_back =
+            self.members().contains_key(&protocol.leader) && self.round.has_joined(&protocol.leader);
+        let leader = if is_back { protocol.leader } else { first };
         let selected = select(self.members().values());
         let selected = selected.expect("a member joins only with a protocol that all others support");
         let generation = self.generation().next();
@@ -278,7 +286,6 @@ fn described(request: &JoinGroup) -> ClassicMember {
 
 fn check(request: &JoinGroup) -> Result<(), GroupRefusal> {
     group_name::check(&request.group)?;
-    check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
     check_text("instance id", request.instance.as_deref().unwrap_or_default(), limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("client name", &request.client, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("host", &request.host, limits::GROUP_TEXT_BYTES_MAX)?;

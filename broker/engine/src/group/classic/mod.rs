@@ -284,6 +284,7 @@ impl<'a> Turn<'a> {
         let delay =
             if is_empty { self.change.groups.settings.first_rebalance_delay } else { Default::default() };
         self.round.since = self.now.time;
+        self.round.joins_since = self.now.time;
         self.round.joins_until = self.now.time + delay;
         let refusal = self.rebalancing();
         if !mutant::is_on(Mutant::RefuseParkedAssignments) {
@@ -352,11 +353,12 @@ impl<'a> Turn<'a> {
     /// Checks that a request comes from a member, in its current generation.
     fn check_asker(&mut self, asker: &Asker) -> Result<(), GroupRefusal> {
         self.change.groups.check_classic_member(&self.change.id, asker)?;
-        self.round.hear(self.now.time, &asker.member);
         let (have, given) = (self.generation(), asker.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnSync) {
             return Err(GroupRefusal::StaleMemberEpoch { member: asker.member.clone(), have, given });
         }
+        // Only now: a static member that never rejoins must not keep its partitions by heartbeats of an old generation.
+        self.round.hear(self.now.time, &asker.member);
         Ok(())
     }
 }

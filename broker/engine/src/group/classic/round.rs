@@ -1,6 +1,9 @@
 //! The members of one classic group, as far as the log does not contain them: their parked requests, and when each was alive last.
 //!
 //! A member with a parked request is alive: it sends nothing else meanwhile.
+//!
+//! A dynamic member that misses a rebalance is removed. A static one stays until its session ends, and the next generation begins
+//! without its join: the leader assigns to it by the metadata that it sent last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,6 +56,8 @@ pub(super) struct Round {
     pub(super) members: BTreeMap<Arc<str>, Presence>,
     /// When the rebalance or the generation began.
     pub(super) since: Time,
+    /// When the current wait for joins began. A wait in which no member joins is repeated.
+    pub(super) joins_since: Time,
     /// No generation begins before.
     pub(super) joins_until: Time,
     /// What the table of all groups has as the next deadline of this one.
@@ -65,7 +70,7 @@ impl Round {
         let syncs_since = (phase == Phase::Syncing).then_some(now);
         let presence = || Presence { syncs_since, ..Presence::of(now) };
         let members = members.map(|member| (member.clone(), presence())).collect();
-        Round { members, since: now, joins_until: now, due: None }
+        Round { members, since: now, joins_since: now, joins_until: now, due: None }
     }
 
     pub(super) fn hear(&mut self, now: Time, member: &str) {
@@ -107,7 +112,14 @@ impl Round {
         self.members.get(member).is_some_and(|presence| presence.join.is_some())
     }
 
+    /// When the next generation begins at the latest, if any member has joined.
+    pub(super) fn joins_deadline(&self, members: &BTreeMap<Arc<str>, ClassicMember>) -> Time {
+        (self.joins_since + longest(members)).max(self.joins_until)
+    }
+
+    /// Takes the parked joins for a new generation. Members without one are not expected to ask for an assignment.
     pub(super) fn take_joins(&mut self) -> Vec<(Arc<str>, RequestId)> {
+        self.members.values_mut().for_each(|presence| presence.syncs_since = None);
         let take =
             |(member, presence): (&Arc<str>, &mut Presence)| Some((member.clone(), presence.join.take()?.id));
         self.members.iter_mut().filter_map(take).collect()
@@ -132,7 +144,7 @@ impl Round {
     ) -> BTreeMap<Arc<str>, Overdue> {
         let longest = longest(members);
         let overdue = |(member, presence): (&Arc<str>, &Presence)| {
-            let (due, why) = presence.due(members.get(member)?, phase, self.since, longest)?;
+            let (due, why) = presence.due(members.get(member)?, phase, self.joins_since, longest)?;
             (due <= now).then(|| (member.clone(), why))
         };
         self.members.iter().filter_map(overdue).collect()
@@ -147,9 +159,10 @@ impl Round {
     ) -> Option<Time> {
         let longest = longest(members);
         let of_members = self.members.iter().filter_map(|(member, presence)| {
-            presence.due(members.get(member)?, phase, self.since, longest).map(|(due, _)| due)
+            presence.due(members.get(member)?, phase, self.joins_since, longest).map(|(due, _)| due)
         });
-        let begins = (phase == Phase::Joining && now < self.joins_until).then_some(self.joins_until);
+        let begins = (phase == Phase::Joining)
+            .then(|| if now < self.joins_until { self.joins_until } else { self.joins_deadline(members) });
         of_members.chain(begins).min()
     }
 }
@@ -170,7 +183,10 @@ impl Presence {
             return None;
         }
         let silent = (self.heard + member.session, Overdue::Silent);
-        let awaited_since = if phase == Phase::Joining { Some(since) } else { self.syncs_since };
+        let awaited_since = match phase {
+            Phase::Joining => member.instance.is_none().then_some(since),
+            Phase::Syncing | Phase::Stable => self.syncs_since,
+        };
         Some(awaited_since.map_or(silent, |since| silent.min((since + longest, Overdue::Late))))
     }
 }

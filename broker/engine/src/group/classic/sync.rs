@@ -113,8 +113,10 @@ impl Turn<'_> {
         let mut gone = BTreeSet::new();
         let outcomes = request.members.iter().map(|leaver| {
             let member = self.leaving(leaver)?;
-            gone.extend(member);
-            Ok(())
+            match member.is_some_and(|member| !gone.insert(member)) {
+                true => Err(self.unknown(&leaver.member)),
+                false => Ok(()),
+            }
         });
         let outcomes = outcomes.collect();
         if !gone.is_empty() {

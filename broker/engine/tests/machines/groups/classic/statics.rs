@@ -1,12 +1,13 @@
 //! Static members: another process takes the place of one with the same instance id.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_engine::group::GroupRefusal;
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup, Leaver};
 use quire_protocol::ErrorCode;
 
-use super::desk::{Office, SESSION, asker, protocols, rebalancing, static_consumer, subscription};
+use super::desk::{Office, REBALANCE, SESSION, asker, protocols, rebalancing, static_consumer, subscription};
 use crate::groups::desk::{offset, partition, topics};
 
 /// A stable group of two static members: the leader, and the other one.
@@ -149,4 +150,67 @@ fn a_static_member_that_is_away_for_a_session_is_removed() {
     assert!(office.answer(back).is_none(), "it is a new member");
     let rejoins = office.join(JoinGroup { member: leader, ..static_consumer("i0") });
     assert_eq!((office.joined(back).generation.0, office.joined(rejoins).members.len()), (generation + 1, 2));
+}
+
+/// Its session outlasts several rebalances.
+fn patient(instance: &str) -> JoinGroup {
+    JoinGroup { session: 5 * REBALANCE, ..static_consumer(instance) }
+}
+
+/// The leader `i0` has missed the rebalance in which `i1` joined. Returns both, and `i1` has assigned in generation 2.
+fn with_absent_member() -> (Office, [Arc<str>; 2]) {
+    let mut office = Office::with(topics(&[("a", 4)]));
+    let first = office.join(patient("i0"));
+    let absent = office.joined(first).member;
+    office.sync(&absent, 1, &[(&absent, "all")]);
+    let second = office.join(patient("i1"));
+    office.wait(REBALANCE - Duration::from_millis(1));
+    assert!(office.answer(second).is_none(), "it has the whole rebalance timeout");
+    office.wait(Duration::from_millis(1));
+    let joined = office.joined(second);
+    assert_eq!((joined.generation.0, &joined.leader, joined.members.len()), (2, &joined.member, 2));
+    office.sync(&joined.member, 2, &[(&absent, "a0"), (&joined.member, "a1")]);
+    (office, [absent, joined.member])
+}
+
+/// It was removed at the rebalance timeout, so a restart that met a rebalance moved its partitions twice.
+#[test]
+fn a_static_member_that_misses_a_rebalance_finds_its_assignment_when_it_returns() {
+    for has_restarted in [false, true] {
+        let (mut office, [absent, leader]) = with_absent_member();
+        office.wait(2 * REBALANCE);
+        let member = if has_restarted { Arc::default() } else { absent };
+        let back = office.join(JoinGroup { member, ..patient("i0") });
+        let back = office.joined(back);
+        assert_eq!((back.generation.0, &back.leader), (2, &leader));
+        let own = office.sync(&back.member, 2, &[]);
+        assert_eq!(office.synced(own), "a0");
+        assert!(office.desk.removed.is_empty());
+    }
+}
+
+#[test]
+fn heartbeats_of_an_old_generation_do_not_extend_a_session() {
+    let (mut office, [absent, leader]) = with_absent_member();
+    for _ in 0..4 {
+        office.beat(&leader, 2).expect("no member is removed");
+        assert_eq!(office.beat(&absent, 1).expect_err("it is over").code(), ErrorCode::StaleMemberEpoch);
+        office.wait(REBALANCE);
+    }
+    assert_eq!(office.desk.removed, [format!("{absent} Silent")]);
+    assert_eq!(office.beat(&leader, 2), rebalancing());
+}
+
+#[test]
+fn a_rebalance_that_no_static_member_joins_waits_again() {
+    let (mut office, [absent, leader]) = with_absent_member();
+    let third = office.join(patient("i2"));
+    office.leave(vec![Leaver { member: Arc::default(), instance: Some("i2".into()) }]);
+    office.answer(third);
+    office.wait(REBALANCE);
+    let first = office.join(JoinGroup { member: leader, ..patient("i1") });
+    assert!(office.answer(first).is_none(), "the other member has another rebalance timeout");
+    office.join(JoinGroup { member: absent, ..patient("i0") });
+    assert_eq!(office.joined(first).generation.0, 3);
+    assert!(office.desk.removed.is_empty());
 }
