@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{Image, Refusal, Request, Response};
-use quire_protocol::BrokerId;
-use tokio::sync::watch;
+use quire_protocol::{BrokerId, limits};
+use tokio::sync::{Semaphore, watch};
 
 /// The cluster's metadata.
 pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
@@ -23,6 +23,29 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 
     /// Who keeps the metadata, as far as this node knows. Cheap.
     fn quorum(&self) -> Quorum;
+}
+
+/// Bounds the proposals of one kind that are under way, so that thousands of topics leave room for heartbeats and elections.
+#[derive(Debug)]
+pub(crate) struct Throttle(Semaphore);
+
+impl Default for Throttle {
+    fn default() -> Throttle {
+        Throttle(Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE))
+    }
+}
+
+impl Throttle {
+    /// Waits for its turn, and then calls [`Metadata::propose`].
+    pub(crate) async fn propose(
+        &self,
+        metadata: &dyn Metadata,
+        request: Request,
+    ) -> Result<Response, ProposeError> {
+        let weight = if metadata.quorum().is_leader() { 1 } else { limits::FORWARDED_PROPOSAL_WEIGHT };
+        let _permit = self.0.acquire_many(weight).await;
+        metadata.propose(request).await
+    }
 }
 
 /// Who keeps the metadata: the nodes of its log.
@@ -81,4 +104,49 @@ pub enum ProposeError {
     /// The broker is shutting down.
     #[error("the broker is shutting down")]
     Stopped,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Counts proposals, and answers none.
+    #[derive(Debug)]
+    struct Stalled(Quorum, AtomicUsize);
+
+    impl Metadata for Stalled {
+        fn propose(&self, _: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::pending())
+        }
+
+        fn image(&self) -> Arc<Image> {
+            Arc::default()
+        }
+
+        fn changes(&self) -> watch::Receiver<Arc<Image>> {
+            watch::channel(self.image()).1
+        }
+
+        fn quorum(&self) -> Quorum {
+            self.0.clone()
+        }
+    }
+
+    #[test]
+    fn a_throttle_forwards_fewer_proposals_than_it_gives_to_its_own_controller() {
+        for (leader, expected) in [(0, 64), (1, 21)] {
+            let quorum = Quorum { leader: Some((leader, BrokerId(1))), ..Quorum::default() };
+            let (metadata, throttle) = (Stalled(quorum, AtomicUsize::new(0)), Throttle::default());
+            let propose =
+                |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
+            let mut all: Vec<_> = (0..100).map(propose).collect();
+            assert!(all.iter_mut().all(|proposal| proposal.now_or_never().is_none()));
+            assert_eq!(metadata.1.load(Ordering::Relaxed), expected);
+        }
+    }
 }

@@ -35,6 +35,8 @@ pub const KAFKA_PRODUCE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most elements in the lists of one request of a Kafka client: its answer has about as many, and each takes more memory there.
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
+/// Topics or groups of one request of a Kafka client that a broker works on at once.
+pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
 /// Connections from Kafka clients that a broker holds at once.
 pub const KAFKA_CONNECTIONS_MAX: usize = 8192;
 /// A connection without requests is closed after so long; clients close theirs a minute earlier.
@@ -220,6 +222,11 @@ pub const BUSY_ROUNDS: u8 = 4;
 pub const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 /// Requests waiting for the metadata log.
 pub const METADATA_QUEUE_REQUESTS: usize = 256;
+/// Changes of topics that the active controller's broker proposes for its clients at once, and as many reports of opened or
+/// removed topics. Further ones wait in the order of their arrival.
+pub const TOPIC_PROPOSALS_AT_ONCE: usize = 64;
+/// On other brokers each of those counts so many times, because it also takes a stream to the controller.
+pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 /// Largest snapshot of the cluster's metadata that is read (bytes): a partition takes some 50.
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Longest principal that is given a right (bytes).
@@ -464,6 +471,10 @@ const _: () = {
     assert!(RAFT_HEARTBEAT_INTERVAL.as_millis() * 3 < RAFT_ELECTION_TIME_MIN.as_millis());
     assert!(RAFT_ELECTION_TIME_MIN.as_millis() < RAFT_ELECTION_TIME_MAX.as_millis());
     assert!(SEGMENT_BYTES_MIN <= METADATA_SEGMENT_BYTES);
+    // Heartbeats and changes of in-sync replicas use the same connection and the same queue.
+    let forwarded = 2 * TOPIC_PROPOSALS_AT_ONCE / FORWARDED_PROPOSAL_WEIGHT as usize;
+    assert!(forwarded < PEER_REQUESTS_MAX as usize);
+    assert!(2 * TOPIC_PROPOSALS_AT_ONCE + (CONTROLLERS_MAX - 1) * forwarded < METADATA_QUEUE_REQUESTS);
     assert!(BATCH_BYTES_MAX < INPUT_LINE_BYTES_MAX && INPUT_LINE_BYTES_MAX <= INPUT_BYTES_AHEAD);
     assert!(INPUT_BYTES_AHEAD <= u32::MAX as usize);
     assert!(TOPIC_PARTITIONS_MAX as usize <= RPC_REQUEST_ITEMS_MAX);

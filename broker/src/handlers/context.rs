@@ -15,7 +15,7 @@ use crate::cluster::join::admit::Gate;
 use crate::config::Config;
 use crate::coordinator::Coordinators;
 use crate::identity::BrokerIdentity;
-use crate::metadata_log::Metadata;
+use crate::metadata_log::{Metadata, Throttle};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
 use crate::shutdown::{Stopping, Underway};
@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
+    /// For the changes of topics that clients request.
+    pub(crate) topic_changes: Throttle,
     pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
     pub(crate) producer_ids: ProducerIds,

@@ -110,7 +110,7 @@ async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, Request
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
     access::check(caller, Operation::Manage, name)?;
     check_own(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
-    let response = caller.context.metadata.propose(Request::DeleteTopic { name: name.to_owned() }).await?;
+    let response = propose(&caller.context, Request::DeleteTopic { name: name.to_owned() }).await?;
     match response {
         Response::TopicDeleted { id } => {
             tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
@@ -159,8 +159,12 @@ fn note_compression(topic: &Topic) {
     }
 }
 
+async fn propose(context: &Context, request: Request) -> Result<Response, ProposeError> {
+    context.topic_changes.propose(&*context.metadata, request).await
+}
+
 async fn propose_topic(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
-    match context.metadata.propose(request).await? {
+    match propose(context, request).await? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected(&other)),
     }

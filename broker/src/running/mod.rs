@@ -328,6 +328,7 @@ fn context(
     );
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
+        topic_changes: Default::default(),
         memory: Memory::new(&config),
         config,
         identity: logs.directory.identity.clone(),

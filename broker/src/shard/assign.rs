@@ -26,7 +26,7 @@ use super::missing;
 use super::partitions::{Held, Partitions};
 use super::router::{WayIn, shard_of};
 use crate::clock::Clock;
-use crate::metadata_log::{Metadata, ProposeError};
+use crate::metadata_log::{Metadata, ProposeError, Throttle};
 
 /// A replica that is held elsewhere now stays at least so long.
 const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -45,6 +45,8 @@ pub(super) struct Assigner {
     pub(super) retry_interval: Duration,
     /// See [`super::ShardsOptions::registration`].
     pub(super) registration: watch::Receiver<Option<u64>>,
+    /// For the reports of opened and removed topics.
+    pub(super) reports: Throttle,
 }
 
 /// What partitions were told.
@@ -136,9 +138,9 @@ impl Assigner {
                 changed = changes.changed() => if changed.is_err() { return },
                 // One that will never change again is the last.
                 Ok(()) = registration.changed() => {}
-                Some(done) = under_way.join_next(), if !under_way.is_empty() => match done {
-                    Ok(Done::Found(found)) => leaving.found.extend(found),
-                    Ok(Done::Waited(id)) => {
+                Some(done) = next_outcome(&mut under_way) => match done {
+                    Done::Found(found) => leaving.found.extend(found),
+                    Done::Waited(id) => {
                         leaving.waiting.remove(&id);
                         if assigned.as_ref().is_some_and(|now| is_over(assigner.broker, &now.image, now.registration, id)) {
                             leaving.found.remove(&id);
@@ -146,15 +148,15 @@ impl Assigner {
                             under_way.spawn(assigner.clone().leave(id, leaving.failed.remove(&id)));
                         }
                     }
-                    Ok(Done::Left(id)) => {
+                    Done::Left(id) => {
                         leaving.removing.remove(&id);
                     }
-                    Ok(Done::Stayed(id)) => {
+                    Done::Stayed(id) => {
                         leaving.removing.remove(&id);
                         leaving.found.insert(id);
                         leaving.failed.insert(id);
                     }
-                    Ok(Done::Other) | Err(_) => {}
+                    Done::Other => {}
                 },
             }
         }
@@ -299,7 +301,7 @@ impl Assigner {
     /// Proposes a fact about a topic until it is recorded, or can never be. Returns whether it is recorded.
     async fn record(&self, topic: &str, fact: &str, request: Request) -> bool {
         loop {
-            let error = match self.metadata.propose(request.clone()).await {
+            let error = match self.reports.propose(&*self.metadata, request.clone()).await {
                 Ok(_) => return true,
                 Err(error) => error,
             };
@@ -370,12 +372,12 @@ impl Assigner {
     /// Replicas that are here and are to be elsewhere, and of which nothing is done yet.
     fn left(&self, now: &Assigned, leaving: &Leaving) -> Vec<TopicPartition> {
         let held = self.partitions.held();
-        let here = held.keys().chain(&leaving.found).copied().collect::<HashSet<_>>();
         let is_new = |id: &TopicPartition| !leaving.waiting.contains(id) && !leaving.removing.contains(id);
         let is_elsewhere = |id: &TopicPartition| {
             now.image.partition(*id).is_some_and(|partition| !partition.replicas.contains(&self.broker))
         };
-        here.into_iter().filter(|id| is_elsewhere(id) && is_new(id)).collect()
+        let here = held.keys().chain(&leaving.found).copied();
+        Vec::from_iter(here.filter(|id| is_elsewhere(id) && is_new(id)).collect::<HashSet<_>>())
     }
 
     async fn wait_to_leave(self: Arc<Self>, id: TopicPartition) -> Done {
@@ -427,6 +429,16 @@ impl Assigner {
             }
         }
         true
+    }
+}
+
+/// Skips the tasks from which nothing follows, because each turn of the assigner's loop looks at every partition.
+async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
+    loop {
+        match tasks.join_next().await? {
+            Ok(Done::Other) | Err(_) => {}
+            Ok(done) => return Some(done),
+        }
     }
 }
 

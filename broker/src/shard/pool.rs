@@ -108,6 +108,7 @@ impl Shards {
             deletion_grace: options.deletion_grace,
             retry_interval: options.retention_interval,
             registration: options.registration,
+            reports: Default::default(),
         };
         Ok(Shards {
             partitions,

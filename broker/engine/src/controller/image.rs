@@ -532,6 +532,12 @@ impl Image {
         self.revoked.iter()
     }
 
+    /// An image with the brokers and at most one topic. Copying it does not take longer as the cluster gets more topics.
+    pub(super) fn with_only(&self, id: TopicId) -> Image {
+        let topics = self.topic(id).map(|topic| (id, Arc::clone(topic))).into_iter().collect();
+        Image { brokers: self.brokers.clone(), topics, ..Image::default() }
+    }
+
     /// What this image becomes by these records, which were decided on it.
     pub(super) fn after(&self, records: &[Record]) -> Image {
         let mut after = self.clone();

@@ -95,8 +95,8 @@ impl Controller {
         if records.is_empty() {
             return;
         }
-        let image = Image::clone(&self.applied);
-        let pending = self.pending.get_or_insert(Pending { image, records: 0 });
+        let pending =
+            self.pending.get_or_insert_with(|| Pending { image: Image::clone(&self.applied), records: 0 });
         for record in records {
             pending.image.apply(record).expect("a record decided on an image fits that image");
         }
@@ -109,7 +109,7 @@ impl Controller {
         records: Vec<Record>,
         validate_only: bool,
     ) -> Decision<Record, Response> {
-        let after = self.latest().after(&records);
+        let after = self.latest().with_only(id).after(&records);
         let topic = after.topic(id).expect("the topic was found or created").clone();
         let records = if validate_only { Vec::new() } else { records };
         Decision { records, response: Response::Topic(topic) }

@@ -32,7 +32,7 @@ impl<'a> Placement<'a> {
     pub fn new(image: &'a Image, random: &mut dyn Random) -> Placement<'a> {
         let replicas = image.replica_counts();
         let mut leaderships: BTreeMap<BrokerId, u32> = BTreeMap::new();
-        let partitions = image.topics().flat_map(|topic| &topic.partitions);
+        let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
         for leader in partitions.filter_map(|partition| partition.leader) {
             *leaderships.entry(leader).or_default() += 1;
         }

@@ -37,6 +37,8 @@ pub(super) struct Driver {
     /// Decisions on their way to the log.
     appends: mpsc::Sender<Entry>,
     image: watch::Sender<Arc<Image>>,
+    /// Answers that wait until the image that shows their change is published.
+    unpublished: Vec<(oneshot::Sender<Answer>, Answer)>,
     /// Entries applied.
     applied: watch::Sender<u64>,
     /// The leadership in which this node decides, if it does.
@@ -56,6 +58,7 @@ impl Driver {
             random: SplitMix64::new(seed),
             clock,
             answers: BTreeMap::new(),
+            unpublished: Vec::new(),
             asked: 0,
             appends,
             deciding: watch::Sender::new(None),
@@ -107,7 +110,8 @@ impl Driver {
         Some(is_answered)
     }
 
-    /// Takes the next entry of the log.
+    /// Takes the next entry of the log. The caller calls [`Driver::publish`] before it releases the lock: the first change after
+    /// each publication copies the image, so entries that are committed together are published together.
     pub(super) fn commit(
         &mut self,
         id: LogId,
@@ -119,9 +123,7 @@ impl Driver {
         if let Some(entry) = &entry {
             self.registrations.note(&entry.records, applied);
         }
-        self.give(Input::Committed { leadership, entry })?;
-        self.applied.send_replace(applied);
-        Ok(())
+        self.take(Input::Committed { leadership, entry })
     }
 
     pub(super) fn set_membership(&mut self, membership: StoredMembership) {
@@ -141,7 +143,6 @@ impl Driver {
         let applied = last.map_or(0, |last| last.index + 1);
         self.registrations.replace(&image, applied);
         self.give(Input::Installed { position, image }).expect("a snapshot takes the place of everything");
-        self.applied.send_replace(applied);
     }
 
     /// Nothing more comes from the log: nobody is left to wait for it.
@@ -152,6 +153,26 @@ impl Driver {
     /// # Errors
     /// If a committed entry does not fit: this node must not go on.
     pub(super) fn give(&mut self, input: Input) -> Result<(), Conflict> {
+        self.take(input)?;
+        self.publish();
+        Ok(())
+    }
+
+    /// Publishes the image, and then everything that refers to it.
+    pub(super) fn publish(&mut self) {
+        let image = self.proposals.image();
+        self.image.send_if_modified(|shown| !Arc::ptr_eq(&std::mem::replace(shown, image.clone()), image));
+        let deciding = self.proposals.deciding();
+        self.deciding.send_if_modified(|known| std::mem::replace(known, deciding) != deciding);
+        let applied = self.last_applied.map_or(0, |last| last.index + 1);
+        self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
+        for (sender, answer) in self.unpublished.drain(..) {
+            // The caller may have gone; the change is made all the same.
+            let _ = sender.send(answer);
+        }
+    }
+
+    fn take(&mut self, input: Input) -> Result<(), Conflict> {
         let mut inputs = VecDeque::from([input]);
         let mut actions = Vec::new();
         while let Some(input) = inputs.pop_front() {
@@ -160,8 +181,6 @@ impl Driver {
                 inputs.extend(self.carry_out(action));
             }
         }
-        let deciding = self.proposals.deciding();
-        self.deciding.send_if_modified(|known| std::mem::replace(known, deciding) != deciding);
         Ok(())
     }
 
@@ -172,12 +191,12 @@ impl Driver {
                 let refused = self.appends.try_send(entry).err()?.into_inner();
                 return Some(Input::NotTaken { leadership: refused.leadership, serial: refused.serial });
             }
-            Action::Show(image) => drop(self.image.send_replace(image)),
+            // `publish` reads the newest one.
+            Action::Show(_) => {}
             Action::Answer { proposal, result } => {
                 let applied = self.last_applied.map_or(0, |last| last.index + 1);
                 if let Some(answer) = self.answers.remove(&proposal) {
-                    // Who asked may have gone; the change is made all the same.
-                    let _ = answer.send(Answer { result, applied });
+                    self.unpublished.push((answer, Answer { result, applied }));
                 }
             }
         }

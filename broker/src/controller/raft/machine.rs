@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::LogIdOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use quire_engine::controller::Image;
 use quire_engine::controller::proposals::Leadership;
+use quire_protocol::limits;
 use quire_storage::lack_of;
 
 use super::driver::SharedDriver;
@@ -80,31 +81,32 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok((last, membership))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let (decision, membership) = match entry.payload {
-                EntryPayload::Normal(Decision(decision)) => (Some(Arc::unwrap_or_clone(decision)), None),
-                EntryPayload::Membership(membership) => (None, Some(membership)),
-                EntryPayload::Blank => (None, None),
-            };
-            {
-                let mut driver = self.driver.lock().expect("nobody panics while holding it");
-                if let Some(membership) = membership {
-                    driver.set_membership(StoredMembership::new(Some(entry.log_id), membership));
-                }
+        let mut chunks = entries.ready_chunks(limits::METADATA_QUEUE_REQUESTS);
+        while let Some(chunk) = chunks.next().await {
+            let (entries, responders): (Vec<_>, Vec<_>) = chunk.into_iter().collect::<Result<_, _>>()?;
+            let mut driver = self.driver.lock().expect("nobody panics while holding it");
+            for entry in entries {
+                let decision = match entry.payload {
+                    EntryPayload::Normal(Decision(decision)) => Some(Arc::unwrap_or_clone(decision)),
+                    EntryPayload::Membership(membership) => {
+                        driver.set_membership(StoredMembership::new(Some(entry.log_id), membership));
+                        None
+                    }
+                    EntryPayload::Blank => None,
+                };
                 let leadership = Leadership(term_of(&entry.log_id));
                 driver.commit(entry.log_id, leadership, decision).map_err(|conflict| {
                     let what = format!("entry {} contradicts those before it: {conflict}", entry.log_id);
                     io::Error::other(what)
                 })?;
             }
-            // Without an answer whoever waits would wait for ever.
-            if let Some(responder) = responder {
-                responder.send(());
-            }
+            driver.publish();
+            // Without an answer, a writer would wait forever.
+            responders.into_iter().flatten().for_each(|responder| responder.send(()));
         }
         Ok(())
     }

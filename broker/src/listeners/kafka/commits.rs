@@ -9,7 +9,9 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestTopic, OffsetFetchRequestTopics};
+use kafka_protocol::messages::offset_fetch_request::{
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+};
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
@@ -28,6 +30,7 @@ use quire_engine::group::request::{
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::client::Client;
+use super::concurrently::concurrently;
 use super::errors;
 use super::members::{Refused, ask_group, asker};
 use super::metadata::text;
@@ -154,12 +157,11 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 /// What is committed. A partition without a committed offset has −1, whether it exists or not.
 pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     if version >= FETCHES_OF_MANY {
-        let mut groups = Vec::with_capacity(asked.groups.len());
         // What is named twice is answered once, or a short request could have a very long answer.
         let mut seen = BTreeSet::new();
-        for group in asked.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())) {
-            groups.push(fetch_of(client, group.group_id, group.topics).await);
-        }
+        let groups = asked.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
+        let fetch = |group: OffsetFetchRequestGroup| fetch_of(client, group.group_id, group.topics);
+        let groups = concurrently(groups, fetch).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let named = |topic: OffsetFetchRequestTopic| {

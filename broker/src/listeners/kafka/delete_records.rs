@@ -10,6 +10,7 @@ use quire_engine::controller::image::Operation;
 use quire_protocol::{ErrorCode, Offset, is_internal_topic};
 
 use super::client::Client;
+use super::concurrently::concurrently;
 use super::errors::{self, About};
 use super::partitions::{self, Named};
 use crate::error::RequestError;
@@ -26,8 +27,7 @@ pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> Dele
         let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
         wanted.entry(topic.name).or_default().extend(offsets);
     }
-    let mut topics = Vec::with_capacity(wanted.len());
-    for (name, offsets) in wanted {
+    let topics = concurrently(Vec::from_iter(wanted), |(name, offsets)| async move {
         let starts = delete_in(client, &name, &offsets).await;
         let starts = starts.unwrap_or_else(|number| vec![Err(number); offsets.len()]);
         let partitions = offsets.keys().zip(starts).map(|(index, start)| {
@@ -36,10 +36,9 @@ pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> Dele
                 .with_low_watermark(start.map_or(-1, |start| start.0 as i64))
                 .with_error_code(start.err().unwrap_or(errors::NONE))
         });
-        topics
-            .push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions.collect()));
-    }
-    DeleteRecordsResponse::default().with_topics(topics)
+        DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions.collect())
+    });
+    DeleteRecordsResponse::default().with_topics(topics.await)
 }
 
 /// Returns the new log start of each partition, or Kafka's error code.

@@ -24,6 +24,7 @@ use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Respon
 use quire_protocol::ErrorCode;
 
 use super::client::Client;
+use super::concurrently::concurrently;
 use super::errors::{self, About};
 use super::members::{Refused, ask_group};
 use super::metadata::text;
@@ -65,8 +66,8 @@ pub(super) async fn describe(
 ) -> DescribeGroupsResponse {
     let mut seen = BTreeSet::new();
     asked.groups.retain(|group| seen.insert(group.clone()));
-    let mut answers = Vec::new();
-    for group in asked.groups {
+    let with_operations = asked.include_authorized_operations;
+    let answers = concurrently(asked.groups, |group| async move {
         let mut answer = DescribedGroup::default();
         match groups::describe(&client.caller, &group).await {
             Ok(description) => answer = write(&client.caller.context.metadata.image(), &description),
@@ -81,12 +82,12 @@ pub(super) async fn describe(
                 answer.error_message = (version >= REPORTS_UNKNOWN).then(|| error.message.into());
             }
         }
-        if asked.include_authorized_operations && answer.error_code == errors::NONE {
+        if with_operations && answer.error_code == errors::NONE {
             answer.authorized_operations = operations::ON_GROUP;
         }
-        answers.push(answer.with_group_id(group));
-    }
-    DescribeGroupsResponse::default().with_groups(answers)
+        answer.with_group_id(group)
+    });
+    DescribeGroupsResponse::default().with_groups(answers.await)
 }
 
 /// While a classic group rebalances it has no protocol, and its members own nothing.
@@ -140,13 +141,12 @@ fn protocol_type(group: &GroupSummary) -> &str {
 
 /// Each group is answered by itself.
 pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let mut results = Vec::new();
-    for group in asked.groups_names {
+    let results = concurrently(asked.groups_names, |group| async move {
         let refused = groups::delete(&client.caller, &group).await.err();
         let number = refused.map_or(errors::NONE, |error| errors::number(error.code, About::Group));
-        results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(number));
-    }
-    DeleteGroupsResponse::default().with_results(results)
+        DeletableGroupResult::default().with_group_id(group).with_error_code(number)
+    });
+    DeleteGroupsResponse::default().with_results(results.await)
 }
 
 /// Removes committed offsets, except those of topics that members subscribe to.

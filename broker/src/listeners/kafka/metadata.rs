@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::addresses::Endpoint;
 use super::client::Client;
+use super::concurrently::concurrently;
 use super::errors::{self, About};
 use super::{operations, topics};
 use crate::handlers::access;
@@ -38,16 +39,11 @@ const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
     let may_create = asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION;
     let mut topics = match asked.topics {
-        Some(topics) if version > 0 || !topics.is_empty() => {
+        Some(mut topics) if version > 0 || !topics.is_empty() => {
             // A name repeated thousands of times is answered once, or the answer would be far longer than the request.
             let mut seen = BTreeSet::new();
-            let mut described = Vec::new();
-            for topic in topics {
-                if seen.insert(name_of(&topic).ok_or(topic.topic_id)) {
-                    described.push(describe_one(client, topic, may_create, version).await);
-                }
-            }
-            described
+            topics.retain(|topic| seen.insert(name_of(topic).ok_or(topic.topic_id)));
+            concurrently(topics, |topic| describe_one(client, topic, may_create, version)).await
         }
         _ => {
             let image = client.caller.context.metadata.image();

@@ -18,6 +18,7 @@ mod addresses;
 mod api;
 mod client;
 mod commits;
+mod concurrently;
 mod configs;
 mod connection;
 mod consumer_protocol;

@@ -22,8 +22,9 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::client::Client;
+use super::concurrently::concurrently;
 use super::configs;
-use super::errors::{self, About, Failure, once_each};
+use super::errors::{self, Failure, once_each};
 use super::metadata::{text, topic_id, uuid};
 use crate::error::RequestError;
 use crate::handlers::{access, topics};
@@ -33,24 +34,28 @@ const DELETES_BY_ID: i16 = 6;
 /// How long an answer waits for other brokers to open new partitions. One that has just died never does.
 const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// A shorter timeout would abandon proposals faster than the controller decides them.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// The replicas of each new partition, if the client chose them.
 type Chosen = Option<Vec<Vec<BrokerId>>>;
 
 /// Each topic is answered by itself, once all its partitions can be used.
 pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> CreateTopicsResponse {
-    let mut results = Vec::new();
-    for (name, topic) in once_each(asked.topics, |topic| topic.name.clone()) {
+    let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
+    let topics = once_each(asked.topics, |topic| topic.name.clone());
+    let results = concurrently(topics, |(name, topic)| async move {
         let written = topic.as_ref().map(|topic| topic.configs.clone()).unwrap_or_default();
-        let creating = async { create_one(client, topic?, asked.validate_only).await };
+        let creating = async { create_one(client, topic?, validate_only).await };
         let result = CreatableTopicResult::default().with_name(name);
-        results.push(match within(asked.timeout_ms, creating).await {
+        match within(timeout_ms, creating).await {
             Ok(topic) => describe(result, &topic, &written),
             Err(failure) => {
                 result.with_error_code(failure.number).with_error_message(Some(text(&failure.message)))
             }
-        });
-    }
-    CreateTopicsResponse::default().with_topics(results)
+        }
+    });
+    CreateTopicsResponse::default().with_topics(results.await)
 }
 
 async fn create_one(
@@ -62,18 +67,12 @@ async fn create_one(
     let partitions = match (&chosen, asked.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
         (None, -1) => default_partitions(client),
-        (None, count @ 1..) => count as u32,
-        _ => return Err(Failure::new(errors::INVALID_PARTITIONS, "a topic has at least one partition")),
+        // The controller refuses 0, after it has looked whether the topic exists.
+        (None, count) => count.max(0) as u32,
     };
     let replicas = match asked.replication_factor {
         -1 => chosen.iter().flatten().next().map(|first| first.len() as u32),
-        count @ 1.. => Some(count as u32),
-        _ => {
-            return Err(Failure::new(
-                errors::INVALID_REPLICATION_FACTOR,
-                "a partition has at least one replica",
-            ));
-        }
+        count => Some(count.max(0) as u32),
     };
     let mut config = BTreeMap::new();
     for setting in asked.configs {
@@ -180,18 +179,17 @@ fn describe(
 
 /// Adds partitions. Each topic is answered by itself, once they can be used.
 pub(super) async fn grow(client: &Client, asked: CreatePartitionsRequest) -> CreatePartitionsResponse {
-    let mut results = Vec::new();
-    for (name, topic) in once_each(asked.topics, |topic| topic.name.clone()) {
-        let growing = async { grow_one(client, topic?, asked.validate_only).await };
-        let (number, message) = Failure::fields(within(asked.timeout_ms, growing).await.err());
-        results.push(
-            CreatePartitionsTopicResult::default()
-                .with_name(name)
-                .with_error_code(number)
-                .with_error_message(message),
-        );
-    }
-    CreatePartitionsResponse::default().with_results(results)
+    let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
+    let topics = once_each(asked.topics, |topic| topic.name.clone());
+    let results = concurrently(topics, |(name, topic)| async move {
+        let growing = async { grow_one(client, topic?, validate_only).await };
+        let (number, message) = Failure::fields(within(timeout_ms, growing).await.err());
+        CreatePartitionsTopicResult::default()
+            .with_name(name)
+            .with_error_code(number)
+            .with_error_message(message)
+    });
+    CreatePartitionsResponse::default().with_results(results.await)
 }
 
 async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: bool) -> Result<(), Failure> {
@@ -227,51 +225,50 @@ pub(super) async fn delete(
         true => asked.topics,
         false => asked.topic_names.into_iter().map(named).collect(),
     };
-    let mut results = Vec::with_capacity(topics.len());
-    for topic in topics {
-        let deleted = within(asked.timeout_ms, delete_one(client, &topic)).await;
-        let result =
-            DeletableTopicResult::default().with_name(topic.name.clone()).with_topic_id(topic.topic_id);
-        results.push(match deleted {
-            Ok((name, id)) => result.with_topic_id(id).with_name(Some(TopicName(text(&name)))),
-            Err(error) => {
-                let by_id = topic.name.is_none() && error.code == ErrorCode::UnknownTopic;
-                let number = errors::number(error.code, About::Topic);
-                result
-                    .with_error_code(if by_id { errors::UNKNOWN_TOPIC_ID } else { number })
-                    .with_error_message((version >= 5).then(|| text(&error.message)))
-            }
-        });
-    }
-    DeleteTopicsResponse::default().with_responses(results)
+    let timeout_ms = asked.timeout_ms;
+    let topics = once_each(topics, |topic| (topic.name.clone(), topic.topic_id));
+    let results = concurrently(topics, |((name, id), topic)| async move {
+        let deleting = async { delete_one(client, topic?).await };
+        let result = DeletableTopicResult::default();
+        match within(timeout_ms, deleting).await {
+            Ok((name, id)) => result.with_name(Some(TopicName(text(&name)))).with_topic_id(id),
+            Err(failure) => result
+                .with_name(name)
+                .with_topic_id(id)
+                .with_error_code(failure.number)
+                .with_error_message((version >= 5).then(|| text(&failure.message))),
+        }
+    });
+    DeleteTopicsResponse::default().with_responses(results.await)
 }
 
 /// Gives the name and the id of what was deleted.
-async fn delete_one(client: &Client, asked: &DeleteTopicState) -> Result<(String, Uuid), RequestError> {
+async fn delete_one(client: &Client, asked: DeleteTopicState) -> Result<(String, Uuid), Failure> {
     let image = client.caller.context.metadata.image();
-    let name = match &asked.name {
-        Some(name) => name.to_string(),
-        None => {
+    let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
+    let name = match (&asked.name, asked.topic_id.is_nil()) {
+        (Some(name), true) => name.to_string(),
+        (None, false) => {
             let known = image.topic(topic_id(asked.topic_id));
             let visible =
                 known.filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-            let unknown = || RequestError::new(ErrorCode::UnknownTopic, "no topic has this id");
-            visible.ok_or_else(unknown)?.name.to_string()
+            visible.ok_or_else(unknown_id)?.name.to_string()
         }
+        _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
-    topics::delete(&client.caller, &name).await?;
     let id = image.topic_named(&name).map_or(asked.topic_id, |topic| uuid(topic.id));
-    Ok((name, id))
+    match topics::delete(&client.caller, &name).await {
+        Ok(()) => Ok((name, id)),
+        Err(error) if asked.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
+        Err(error) => Err(error.into()),
+    }
 }
 
-async fn within<T, E: From<RequestError>>(
-    timeout_ms: i32,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
+async fn within<T>(timeout_ms: i32, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     // Without a time the client still wants the work done.
     let time =
         if timeout_ms > 0 { Duration::from_millis(timeout_ms as u64) } else { limits::MESSAGE_TIME_MAX };
-    timeout(time, work).await.unwrap_or_else(|_| {
+    timeout(time.max(TIMEOUT_MIN), work).await.unwrap_or_else(|_| {
         Err(RequestError::new(ErrorCode::TimedOut, "the request's time is over; it may take effect yet")
             .into())
     })

@@ -2,11 +2,12 @@
 
 use anyhow::{Result, ensure};
 use bytes::Buf;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    ApiVersionsRequest, DeleteTopicsRequest, DescribeClusterRequest, FindCoordinatorRequest,
-    InitProducerIdRequest, MetadataRequest, TopicName, TransactionalId,
+    ApiVersionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeClusterRequest,
+    FindCoordinatorRequest, InitProducerIdRequest, MetadataRequest, TopicName, TransactionalId,
 };
 
 use super::{Client, metadata_of, start, text};
@@ -127,6 +128,27 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
     assert_eq!(client.ask(6, &delete(first.topic_id)).await?.responses[0].error_code, 100);
     assert_eq!(client.ask(6, &delete(second.topic_id)).await?.responses[0].error_code, 0);
     assert_eq!(client.topic("flights").await?.error_code, 3);
+    Ok(())
+}
+
+/// More topics than a broker works on at once, and than the controller's queue holds.
+#[tokio::test]
+async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    let name = |number: usize| if number == 7 { "no spaces".to_owned() } else { format!("t{number}") };
+    let names: Vec<_> = (0..300).map(|number| TopicName(text(&name(number)))).collect();
+    let expected =
+        |error: i16| names.iter().enumerate().map(move |(at, name)| (name, if at == 7 { error } else { 0 }));
+    let topics = names.iter().map(|name| {
+        CreatableTopic::default().with_name(name.clone()).with_num_partitions(1).with_replication_factor(1)
+    });
+    let created = client.ask(7, &CreateTopicsRequest::default().with_topics(topics.collect())).await?;
+    assert!(created.topics.iter().map(|one| (&one.name, one.error_code)).eq(expected(17)));
+    assert_eq!(client.topic("t299").await?.partitions[0].error_code, 0);
+    let deleted = client.ask(5, &DeleteTopicsRequest::default().with_topic_names(names.clone())).await?;
+    let deleted = deleted.responses.iter().filter_map(|one| Some((one.name.as_ref()?, one.error_code)));
+    assert!(deleted.eq(expected(3)));
     Ok(())
 }
 

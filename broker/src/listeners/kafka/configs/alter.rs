@@ -15,6 +15,7 @@ use super::brokers;
 use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
 use crate::handlers::{access, topics};
 use crate::listeners::kafka::client::Client;
+use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, once_each};
 
 const SET: i8 = 0;
@@ -36,10 +37,8 @@ pub(in crate::listeners::kafka) async fn replace(
     asked: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let manner = Manner { replaces: true, validate_only: asked.validate_only };
-    let mut responses = Vec::new();
-    for ((kind, name), resource) in
-        once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()))
-    {
+    let resources = once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()));
+    let responses = concurrently(resources, |((kind, name), resource)| async move {
         let altering = async {
             let changes = resource?.configs.into_iter().map(|one| {
                 AlterableConfig::default()
@@ -52,9 +51,9 @@ pub(in crate::listeners::kafka) async fn replace(
         let (number, message) = Failure::fields(altering.await.err());
         let response =
             alter_configs_response::AlterConfigsResourceResponse::default().with_resource_type(kind);
-        responses.push(response.with_resource_name(name).with_error_code(number).with_error_message(message));
-    }
-    AlterConfigsResponse::default().with_responses(responses)
+        response.with_resource_name(name).with_error_code(number).with_error_message(message)
+    });
+    AlterConfigsResponse::default().with_responses(responses.await)
 }
 
 /// Each resource is answered by itself.
@@ -63,17 +62,15 @@ pub(in crate::listeners::kafka) async fn change(
     asked: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let manner = Manner { replaces: false, validate_only: asked.validate_only };
-    let mut responses = Vec::new();
-    for ((kind, name), resource) in
-        once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()))
-    {
+    let resources = once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()));
+    let responses = concurrently(resources, |((kind, name), resource)| async move {
         let altering = async { alter(client, kind, &name, resource?.configs, manner).await };
         let (number, message) = Failure::fields(altering.await.err());
         let response = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
             .with_resource_type(kind);
-        responses.push(response.with_resource_name(name).with_error_code(number).with_error_message(message));
-    }
-    IncrementalAlterConfigsResponse::default().with_responses(responses)
+        response.with_resource_name(name).with_error_code(number).with_error_message(message)
+    });
+    IncrementalAlterConfigsResponse::default().with_responses(responses.await)
 }
 
 async fn alter(
