@@ -1,38 +1,51 @@
 """The columns of the card: how each client's driver starts, and which checks the client cannot take."""
 import sys
-from typing import Callable, NamedTuple
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
 
 from harness import installs
+
+Install = Callable[[], list[object]]
 
 
 class Client(NamedTuple):
     name: str
     about: str
-    command: Callable  # installs the client, and returns the command of its driver
-    lacks: dict = {}  # names of checks, separated by spaces -> the reason on the client's side
+    command: Install  # installs the client, and returns the command of its driver
+    lacks: dict[str, str] = {}  # names of checks, separated by spaces -> the reason on the client's side
     in_flight: int = 1  # unanswered batches that its idempotent producer sends to one partition
     config_for: str = "python"  # the form of `quire kafka client-config` that its driver takes
 
-    def reason_to_omit(self, check):
+    def reason_to_omit(self, check: Callable[..., object]) -> str | None:
         return next((why for names, why in self.lacks.items() if check.__name__ in names.split()), None)
 
 
-def python(script):
-    return lambda: ["env", f"PYTHONPATH={installs.python()}", sys.executable, "-B", installs.SOURCES / "python" / script]
+def python(script: str, packages: Callable[[], Path] = installs.python) -> Install:
+    return lambda: installs.python_command(packages(), installs.SOURCES / "python" / script)
 
 
-def go(program):
-    return lambda: [installs.go() / "bin" / program]
+def go(program: str) -> Install:
+    return lambda: [installs.go() / program]
 
 
-def java():
+def java() -> list[object]:
     return installs.java("Driver", more=[installs.classes()])
 
 
-def kcat():
+def older_java() -> list[object]:
+    return installs.java("Driver", jars=installs.older_jars, more=[installs.older_classes()])
+
+
+def kcat() -> list[object]:
     installs.need("kcat")
     return [sys.executable, "-B", installs.SOURCES / "python/drive_kcat.py"]
 
+
+NOT_COOPERATIVE = {"cooperative": "has no cooperative assignor"}
+AIOKAFKA_LACKS = NOT_COOPERATIVE | {"delete_group": "has no call that deletes a group"}
+SARAMA_LACKS = {"pattern pattern_later": "cannot subscribe by pattern"}
+OLDER_SARAMA_LACKS = SARAMA_LACKS | NOT_COOPERATIVE | {"partitioner": "has no murmur2 partitioner"}
 
 CLIENTS = [
     Client(
@@ -41,37 +54,44 @@ CLIENTS = [
         kcat,
         {
             "timestamps": "cannot set a timestamp",
-            "rewind": "cannot commit a chosen offset",
+            "rewind beyond_end": "cannot commit a chosen offset",
             "topics settings groups delete_group": "has no admin commands",
         },
         config_for="librdkafka",
     ),
     Client("confluent-kafka", "2.16.1 for Python, on librdkafka 2.16", python("drive_confluent.py"), in_flight=5),
+    Client(
+        "confluent-kafka-2.4",
+        "2.4.0 for Python, on librdkafka 2.4, of 2024",
+        python("drive_confluent.py", installs.older_python),
+        in_flight=5,
+    ),
     Client("kafka-python", "3.0.12", python("drive_kafka_python.py")),
     Client(
-        "aiokafka",
-        "0.14.0",
-        python("drive_aiokafka.py"),
-        {"cooperative": "has no cooperative assignor", "delete_group": "has no call that deletes a group"},
+        "kafka-python-2.2",
+        "2.2.15, of 2025",
+        python("drive_kafka_python.py", installs.older_python),
+        NOT_COOPERATIVE | {"static": "has no static members", "acks": "holds back requests with acks=0, also from Apache Kafka"},
     ),
+    Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS),
+    Client("aiokafka-0.11", "0.11.0, of 2024", python("drive_aiokafka.py", installs.older_python), AIOKAFKA_LACKS),
     Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java"),
-    Client("franz-go", "1.22.3", go("franz")),
-    Client("sarama", "IBM's 1.62.0", go("sarama")),
-    Client(
-        "sarama-1.38",
-        "Shopify's 1.38.1",
-        go("shopify"),
-        {"cooperative": "has no cooperative assignor", "partitioner": "has no murmur2 partitioner"},
-    ),
+    Client("java-3.7", "Apache's kafka-clients 3.7.1, of 2024", older_java, in_flight=5, config_for="java"),
+    Client("franz-go", "1.22.3", go("bin/franz")),
+    Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz")),
+    Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS),
+    Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS),
+    Client("sarama-1.38", "Shopify's 1.38.1, of 2023", go("bin/shopify"), OLDER_SARAMA_LACKS),
     Client(
         "kafkajs",
-        "2.2.4",
+        "2.2.4, of 2023, its last release",
         lambda: ["node", installs.node() / "driver.js"],
         {
             "codecs": "includes only gzip",
             "follow": "reads only in groups",
             "cooperative": "has no cooperative assignor",
             "static": "has no static members",
+            "pattern_later": "matches a pattern only when it subscribes",
         },
         config_for="kafkajs",
     ),

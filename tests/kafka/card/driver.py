@@ -11,13 +11,15 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     job             arguments                       behaviour
     produce         acks, codec, idempotent         sends each record as it comes; the client id is the topic
     consume         partitions                      reads from the start without a group, until the input ends
-    join            cooperative, instance, commit   reads in the group named as the topic, until the input ends; then
-                                                    commits its position, or the offset `commit` for partition 0
+    join            cooperative, instance, commit,  reads in the group named as the topic, until the input ends; then
+                    pattern                         commits its position, or the offset `commit` for partition 0. With a
+                                                    pattern, it reads the topics that match instead
     offset_at       time                            the first offset of partition 0 at or after that time
     create_topic    partitions, replicas, settings
     grow_topic      partitions
     settings                                        all settings of the topic
     set_settings    settings
+    topics                                          the names of all topics
     groups                                          the names of all groups
     members                                         the number of members of the group
     delete_topic, delete_group
@@ -30,52 +32,62 @@ import itertools
 import json
 import subprocess
 import threading
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any
 
 from harness.processes import SECONDS_MAX, kill, start
 from harness.records import Record, by_partition
 
+from .clients import Client
 
-class Driver(contextlib.AbstractContextManager):
-    def __init__(self, command, log):
+
+class Driver(contextlib.AbstractContextManager["Driver"]):
+    def __init__(self, command: Sequence[object], log: Path) -> None:
         self.process = start(command, log, stdout=subprocess.PIPE)
-        self.jobs, self.ids, self.writing = {}, itertools.count(), threading.Lock()
+        assert self.process.stdin and self.process.stdout
+        self.input, self.output = self.process.stdin, self.process.stdout
+        self.jobs: dict[int, Job] = {}
+        self.ids, self.writing = itertools.count(), threading.Lock()
         self.changed = threading.Condition()
         threading.Thread(target=self.listen, daemon=True).start()
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-            self.process.stdin.close()
+            self.input.close()
             self.process.wait(5)
         kill(self.process)
 
-    def write(self, messages):
+    def write(self, messages: Iterable[object]) -> None:
         with self.writing:
-            self.process.stdin.write("".join(json.dumps(message) + "\n" for message in messages).encode())
-            self.process.stdin.flush()
+            self.input.write("".join(json.dumps(message) + "\n" for message in messages).encode())
+            self.input.flush()
 
-    def listen(self):
-        for message in map(json.loads, self.process.stdout):
+    def listen(self) -> None:
+        for message in map(json.loads, self.output):
             self.jobs[message["id"]].note(message["event"], message.get("data"))
         for job in list(self.jobs.values()):
             job.note("failed", "the driver ended")
 
 
-class Job(contextlib.AbstractContextManager):
+class Job(contextlib.AbstractContextManager["Job"]):
     """Leaving the `with` block ends the input and waits for the result."""
 
-    def __init__(self, driver, arguments):
+    def __init__(self, driver: Driver, arguments: dict[str, Any]) -> None:
         self.driver, self.id = driver, next(driver.ids)
-        self.events, self.owned, self.sent = collections.defaultdict(list), set(), []
-        self.records = self.events["record"]
+        self.events: dict[str, list[Any]] = collections.defaultdict(list)
+        self.owned: set[int] = set()
+        self.sent: list[Record] = []
+        self.records: list[Record] = self.events["record"]
         driver.jobs[self.id] = self
         driver.write([{"id": self.id} | arguments])
 
-    def __exit__(self, has_failed, *_):
+    def __exit__(self, has_failed: object, *_: object) -> None:
         self.driver.write([{"id": self.id}])
         if not has_failed:
             self.wait("the job to end", lambda: self.events["done"])
 
-    def note(self, event, data):
+    def note(self, event: str, data: Any) -> None:
         with self.driver.changed:
             self.events[event].append(Record.from_driver(data) if event == "record" else data)
             if event == "assigned":
@@ -84,23 +96,23 @@ class Job(contextlib.AbstractContextManager):
                 self.owned = self.owned - set(data or ())
             self.driver.changed.notify_all()
 
-    def wait(self, what, condition):
+    def wait(self, what: str, condition: Callable[[], object]) -> None:
         with self.driver.changed:
             is_met = self.driver.changed.wait_for(lambda: self.events["failed"] or condition(), SECONDS_MAX)
             assert not self.events["failed"], self.events["failed"][0]
             assert is_met, f"timed out waiting for {what}: { {kind: len(all) for kind, all in self.events.items()} }"
 
-    def send(self, records):
+    def send(self, records: list[Record]) -> None:
         self.sent += records
         self.driver.write({"id": self.id, "record": record.to_driver()} for record in records)
 
-    def acknowledged(self):
+    def acknowledged(self) -> list[Record]:
         """Waits for every record sent so far, and returns each with the place that the broker reported."""
         answers = self.events["acknowledged"]
         self.wait(f"{len(self.sent)} acknowledgements", lambda: len(answers) >= len(self.sent))
         return [self.sent[n]._replace(partition=partition, offset=offset) for n, partition, offset in sorted(answers)]
 
-    def read(self, count):
+    def read(self, count: int) -> list[Record]:
         self.wait(f"{count} records", lambda: len(self.records) >= count)
         return by_partition(self.records)
 
@@ -108,29 +120,29 @@ class Job(contextlib.AbstractContextManager):
 class Session:
     """One client, one set of brokers and one topic, as a check sees them."""
 
-    def __init__(self, client, driver, brokers, topic):
+    def __init__(self, client: Client, driver: Driver, brokers: str, topic: str) -> None:
         self.in_flight, self.config_for = client.in_flight, client.config_for
         self.driver, self.common = driver, {"brokers": brokers, "topic": topic}
 
-    def start(self, do, **arguments):
+    def start(self, do: str, **arguments: Any) -> Job:
         return Job(self.driver, {"do": do} | self.common | arguments)
 
-    def call(self, do, **arguments):
+    def call(self, do: str, **arguments: Any) -> Any:
         with self.start(do, **arguments) as job:
             pass
         return job.events["done"][0]
 
-    def producer(self, acks=-1, codec="none", idempotent=False, **more):
+    def producer(self, acks: int = -1, codec: str = "none", idempotent: bool = False, **more: Any) -> Job:
         return self.start("produce", acks=acks, codec=codec, idempotent=idempotent, **more)
 
-    def member(self, cooperative=False, instance=None, commit=None, **more):
-        return self.start("join", cooperative=cooperative, instance=instance, commit=commit, **more)
+    def member(self, **options: Any) -> Job:
+        return self.start("join", **{"cooperative": False, "instance": None, "commit": None, "pattern": None} | options)
 
-    def produce(self, records, **options):
+    def produce(self, records: list[Record], **options: Any) -> list[Record]:
         with self.producer(**options) as producer:
             producer.send(records)
             return producer.acknowledged()
 
-    def consume(self, count, partitions=1):
-        with self.start("consume", partitions=partitions) as consumer:
+    def consume(self, count: int, partitions: int = 1, **more: Any) -> list[Record]:
+        with self.start("consume", partitions=partitions, **more) as consumer:
             return consumer.read(count)

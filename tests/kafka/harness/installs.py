@@ -10,7 +10,9 @@ import shutil
 import subprocess
 import sys
 import threading
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import Any
 
 from .processes import run
 
@@ -28,33 +30,33 @@ class Skipped(Exception):
     """This machine lacks something; the message names it."""
 
 
-def need(*programs):
+def need(*programs: str) -> None:
     for program in programs:
         if not shutil.which(program):
             raise Skipped(f"{program} is not installed")
 
 
-def need_librdkafka():
+def need_librdkafka() -> None:
     need("cc", "pkg-config")
     if subprocess.run(["pkg-config", "--exists", "rdkafka"]).returncode:
         raise Skipped("librdkafka-dev is not installed")
 
 
-def download(*command, **options):
+def download(*command: object, **options: Any) -> None:
     try:
         build(*command, **options)
     except (AssertionError, subprocess.TimeoutExpired) as error:
         raise Skipped(f"the download failed: {error}") from error
 
 
-def installed(*patterns):
+def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[], Path]]:
     """Turns `install(folder)` into a function that returns the folder, up to date with these sources."""
 
-    def decorate(install):
+    def decorate(install: Callable[[Path], None]) -> Callable[[], Path]:
         folder, lock = TARGET / "kafka" / install.__name__, threading.Lock()
 
-        def ensure():
-            sources = sorted(path for pattern in patterns for path in SOURCES.glob(pattern) if path.is_file())
+        def ensure() -> Path:
+            sources = sorted(path for pattern in patterns for path in HERE.glob(pattern) if path.is_file())
             digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()
             stamp = folder / "installed"
             with lock:
@@ -71,62 +73,94 @@ def installed(*patterns):
     return decorate
 
 
-@installed("python/requirements.txt")
-def python(folder):
-    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps")
-    download(*pip, "--target", folder, "-r", SOURCES / "python/requirements.txt")
+def download_packages(requirements: str, folder: Path) -> None:
+    download(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder, "-r", HERE / requirements)
 
 
-def download_jars(pom, folder):
+def python_command(packages: Path, *words: object) -> list[object]:
+    return ["env", f"PYTHONPATH={packages}", sys.executable, "-B", *words]
+
+
+@installed("clients/python/requirements.txt")
+def python(folder: Path) -> None:
+    download_packages("clients/python/requirements.txt", folder)
+
+
+@installed("clients/python/requirements-older.txt")
+def older_python(folder: Path) -> None:
+    download_packages("clients/python/requirements-older.txt", folder)
+
+
+def download_jars(pom: str, folder: Path) -> None:
     need("java", "mvn")
-    shutil.copy(SOURCES / pom, folder)
+    shutil.copy(HERE / pom, folder)
     env = os.environ | {"MAVEN_OPTS": " ".join([*LIGHT_JVM, os.environ.get("MAVEN_OPTS", "")])}
     download("mvn", "-q", "-B", "dependency:copy-dependencies", f"-DoutputDirectory={folder}", cwd=folder, env=env)
 
 
-@installed("java/pom.xml")
-def jars(folder):
-    download_jars("java/pom.xml", folder)
+@installed("clients/java/pom.xml")
+def jars(folder: Path) -> None:
+    download_jars("clients/java/pom.xml", folder)
 
 
-@installed("connect/pom.xml")
-def connect_jars(folder):
-    download_jars("connect/pom.xml", folder)
+@installed("clients/connect/pom.xml")
+def connect_jars(folder: Path) -> None:
+    download_jars("clients/connect/pom.xml", folder)
 
 
-@installed("java/*")
-def classes(folder):
+@installed("clients/java/older/pom.xml")
+def older_jars(folder: Path) -> None:
+    download_jars("clients/java/older/pom.xml", folder)
+
+
+def compile_java(jars: Path, folder: Path, *patterns: str) -> None:
+    """Warnings are errors, except those about the jars' own manifests and class files."""
     need("javac")
-    options = [f"-J{option}" for option in LIGHT_JVM]
-    build("javac", *options, "-proc:none", "-cp", jars() / "*", "-d", folder, *SOURCES.glob("java/*.java"))
+    options = [*(f"-J{option}" for option in LIGHT_JVM), "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
+    build("javac", *options, "-cp", jars / "*", "-d", folder, *(path for pattern in patterns for path in HERE.glob(pattern)))
 
 
-def java(main, *, jvm=LIGHT_JVM, jars=jars, more=()):
+@installed("clients/java/*", "clients/java/newest/*")
+def classes(folder: Path) -> None:
+    compile_java(jars(), folder, "clients/java/*.java", "clients/java/newest/*.java")
+
+
+@installed("clients/java/*.java", "clients/java/older/*")
+def older_classes(folder: Path) -> None:
+    compile_java(older_jars(), folder, "clients/java/*.java", "clients/java/older/*.java")
+
+
+def java(main: str, *, jvm: Iterable[str] = LIGHT_JVM, jars: Callable[[], Path] = jars, more: Iterable[Path] = ()) -> list[object]:
     """The command that runs a class of Apache's jars, or of the folders `more`."""
     path = os.pathsep.join(map(str, [*more, jars() / "*"]))
     return ["java", *jvm, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", path, main]
 
 
-@installed("go/**/*")
-def go(folder):
+def build_go(folder: Path, output: str, *packages: str, modfile: str = "go.mod") -> None:
+    download("go", "mod", "download", f"-modfile={modfile}", cwd=folder)
+    options = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", f"-modfile={modfile}")
+    build("go", "build", *options, "-o", output, *packages, cwd=folder, env=os.environ | {"CGO_ENABLED": "0"})
+
+
+@installed("clients/go/**/*")
+def go(folder: Path) -> None:
     need("go")
     shutil.copytree(SOURCES / "go", folder, dirs_exist_ok=True)
     driver = (folder / "sarama/main.go").read_text()
     (folder / "shopify/main.go").write_text(driver.replace("github.com/IBM/sarama", "github.com/Shopify/sarama"))
-    download("go", "mod", "download", cwd=folder)
-    env = os.environ | {"CGO_ENABLED": "0"}
-    build("go", "build", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-o", "bin/", "./...", cwd=folder, env=env)
+    build_go(folder, "bin/", "./...")
+    build_go(folder, "older/", "-tags=older", "./franz", "./sarama", modfile="older.mod")
 
 
-@installed("node/*")
-def node(folder):
+@installed("clients/node/*")
+def node(folder: Path) -> None:
     need("node", "npm")
     shutil.copytree(SOURCES / "node", folder, dirs_exist_ok=True)
     download("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=folder)
 
 
-@installed("rust/Cargo.*", "rust/src/*")
-def rust(folder):
+@installed("clients/rust/Cargo.*", "clients/rust/src/*")
+def rust(folder: Path) -> None:
     cargo, objects = os.environ.get("CARGO", "cargo"), folder.with_name("rust-objects")
     need(cargo)
     need_librdkafka()
@@ -135,8 +169,8 @@ def rust(folder):
     shutil.copy(objects / "debug/rdkafka-driver", folder)
 
 
-@installed("c/*", "python/requirements.txt")
-def load(folder):
+@installed("clients/c/*", "clients/python/requirements.txt")
+def load(folder: Path) -> None:
     """Uses the system's header and the newer librdkafka of confluent-kafka's wheel: the interface only grows."""
     need_librdkafka()
     (library,) = python().glob("confluent_kafka.libs/librdkafka*")

@@ -2,38 +2,46 @@
 import socket
 import subprocess
 import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, TypeVar
 
 # Deadlines only end a run that hangs, so they are generous enough for a loaded machine.
 SECONDS_MAX = 90
 
+Process = subprocess.Popen[bytes]
+T = TypeVar("T")
 
-def run(*command, timeout=SECONDS_MAX, input="", **options):
+
+def run(*command: object, timeout: float = SECONDS_MAX, input: str = "", **options: Any) -> str:
     """Returns the standard output of a command, or fails with its last messages."""
     words = [str(word) for word in command]
     done = subprocess.run(words, capture_output=True, encoding="utf-8", timeout=timeout, input=input, **options)
     assert done.returncode == 0, f"{' '.join(words)} ended with {done.returncode}:\n{(done.stdout + done.stderr)[-3000:]}"
-    return done.stdout
+    return str(done.stdout)
 
 
-def start(command, log, **options):
+def start(command: Iterable[object], log: Path, **options: Any) -> Process:
     """Starts a process whose output is appended to the file `log`."""
     with open(log, "ab") as file:
-        streams = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
+        streams: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
         return subprocess.Popen([str(word) for word in command], **streams | options)
 
 
-def kill(process):
+def kill(process: Process) -> None:
     process.kill()
     process.wait()
 
 
-def wait_for(what, condition, seconds=SECONDS_MAX):
+def wait_for(what: str, condition: Callable[[], T | None], seconds: float = SECONDS_MAX) -> T:
     """Returns the first true value of `condition`. A failed command or connection counts as false."""
-    deadline, pause, last = time.monotonic() + seconds, 0.02, None
+    deadline, pause = time.monotonic() + seconds, 0.02
+    last: object = None
     while time.monotonic() < deadline:
         try:
-            if last := condition():
-                return last
+            if value := condition():
+                return value
+            last = value
         except (AssertionError, OSError) as error:
             last = error
         time.sleep(pause)
@@ -41,7 +49,7 @@ def wait_for(what, condition, seconds=SECONDS_MAX):
     raise AssertionError(f"timed out waiting for {what}: {last}")
 
 
-def assert_equal(got, expected):
+def assert_equal(got: object, expected: object) -> None:
     """Fails with the first difference."""
     if isinstance(got, list) and isinstance(expected, list):
         for index, (one, other) in enumerate(zip(got, expected)):
@@ -50,10 +58,10 @@ def assert_equal(got, expected):
     assert got == expected, f"got {got!r:.600}, expected {expected!r:.600}"
 
 
-_reserved = []
+_reserved: list[socket.socket] = []
 
 
-def tcp_address():
+def tcp_address() -> str:
     """A free address on loopback. A bound socket that never listens reserves it, also while its server restarts."""
     holder = socket.socket()
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -62,13 +70,13 @@ def tcp_address():
     return "%s:%d" % holder.getsockname()
 
 
-def udp_address():
+def udp_address() -> str:
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.bind(("127.0.0.1", 0))
         return "%s:%d" % probe.getsockname()
 
 
-def connect(address):
+def connect(address: str) -> socket.socket:
     host, port = address.split(":")
     connection = socket.create_connection((host, int(port)), SECONDS_MAX)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -4,15 +4,18 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Self
 
 from .installs import TARGET
-from .processes import SECONDS_MAX, kill, run, start, tcp_address, udp_address, wait_for
+from .processes import SECONDS_MAX, Process, kill, run, start, tcp_address, udp_address, wait_for
 from .records import Record, by_partition
 from .relay import Relay
 
 
 @functools.cache
-def binary():
+def binary() -> str | Path:
     if "QUIRE" in os.environ:
         return os.path.abspath(os.environ["QUIRE"])
     built = [path for kind in ("release", "debug") if (path := TARGET / kind / "quire").exists()]
@@ -22,13 +25,21 @@ def binary():
 class Quire:
     """Runs inside a `with` block. Kafka's clients connect to `address`; calling the object runs the `quire` command."""
 
-    def __init__(self, folder):
+    name: str
+    replicas: int
+    address: str
+
+    def __init__(self, folder: Path) -> None:
         folder.mkdir()
-        self.folder, self.processes = folder, {}
+        self.folder = folder
+        self.processes: dict[int, Process] = {}
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("QUIRE_", "XDG_"))}
         self.env = inherited | {"HOME": str(folder)}
 
-    def __enter__(self):
+    def start(self) -> None:
+        raise NotImplementedError
+
+    def __enter__(self) -> Self:
         try:
             self.start()
         except BaseException:
@@ -36,7 +47,7 @@ class Quire:
             raise
         return self
 
-    def __exit__(self, has_failed, *_):
+    def __exit__(self, has_failed: object, *_: object) -> None:
         ended = [number for number, process in self.processes.items() if process.poll() is not None]
         try:
             if not has_failed:
@@ -49,43 +60,44 @@ class Quire:
         for log in self.folder.glob("broker*.log"):
             assert "panicked" not in log.read_text(), f"a broker panicked: {log}"
 
-    def __call__(self, *words, **options):
+    def __call__(self, *words: object, **options: Any) -> str:
         return run(binary(), *words, env=self.env, **options)
 
-    def json(self, *words):
+    def json(self, *words: object) -> list[Any]:
         return [json.loads(line) for line in self(*words, "--json").split("\n") if line]
 
-    def create(self, topic, partitions=1):
+    def create(self, topic: str, partitions: int = 1) -> None:
         self("topic", "create", topic, "--partitions", partitions, "--replicas", self.replicas)
 
-    def topic(self, topic):
+    def topic(self, topic: str) -> Any:
         return self.json("topic", "describe", topic)[0]
 
-    def group(self, group):
+    def group(self, group: str) -> Any:
         return self.json("group", "describe", group)[0]
 
-    def committed(self, group):
+    def committed(self, group: str) -> list[int | None]:
         return [partition["committed"] for partition in self.group(group)["partitions"]]
 
-    def names(self, kind):
+    def names(self, kind: str) -> list[str]:
         return [one["name"] for one in self.json(kind, "list")]
 
-    def produce(self, topic, records, *options):
+    def produce(self, topic: str, records: Iterable[Record], *options: object) -> None:
         """Chooses partitions by key."""
         lines = "".join(json.dumps(record.to_native()) + "\n" for record in records)
         self("produce", topic, "--input", "ndjson", *options, input=lines)
 
-    def consume(self, topic, *options):
+    def consume(self, topic: str, *options: object) -> list[Record]:
         return by_partition(map(Record.from_native, self.json("consume", topic, *(options or ["--no-follow"]))))
 
 
 class Dev(Quire):
     name, replicas = "dev", 1
 
-    def start(self):
+    def start(self) -> None:
         ports = [word for option in ("--listen", "--admin", "--kafka") for word in (option, "127.0.0.1:0")]
         command = [binary(), "dev", "--data", self.folder / "data", "--json", *ports]
         self.processes[1] = start(command, self.folder / "broker.log", env=self.env, stdout=subprocess.PIPE)
+        assert self.processes[1].stdout
         ready = self.processes[1].stdout.readline()
         assert ready, "quire dev did not start"
         self.address = json.loads(ready)["kafka"]
@@ -96,7 +108,7 @@ class Standalone(Quire):
 
     name, replicas = "standalone", 1
 
-    def start(self):
+    def start(self) -> None:
         self.address, data = tcp_address(), self.folder / "data"
         env = self.env | {"QUIRE_KAFKA_LISTEN": self.address, "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
         command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof"]
@@ -118,10 +130,10 @@ class Cluster(Quire):
         cluster = {{ session_ms = 3000, leader_return_ms = 0 }}
         [kafka]
     """
-    address = property(lambda self: ",".join(self.direct))
-    relayed_address = property(lambda self: ",".join(self.relayed))
+    direct: list[str]
+    relayed: list[str]
 
-    def start(self):
+    def start(self) -> None:
         self.relay, self.direct, self.relayed, native = Relay(), [], [], {}
         for number in self.BROKERS:
             native[number] = udp_address()
@@ -135,45 +147,46 @@ class Cluster(Quire):
                 self.launch(number, "--join", native[1], "--token", self("cluster", "token").strip())
             wait_for(f"broker {number}", (self.folder / f"data-{number}/client-profile.toml").exists)
             self("cluster", "profile", "--data", self.folder / f"data-{number}")
+        self.address, self.relayed_address = ",".join(self.direct), ",".join(self.relayed)
         self.grant()
         self.wait_until_whole()
 
-    def listeners(self):
+    def listeners(self) -> dict[str, dict[str, str]]:
         """The next broker's options under [kafka], each with a value for each listener's name."""
         listen = {"direct": tcp_address(), "relayed": tcp_address()}
         self.direct.append(listen["direct"])
         self.relayed.append(self.relay.add(listen["relayed"]))
         return {"listen": listen, "advertise": {"relayed": self.relayed[-1]}}
 
-    def grant(self):
+    def grant(self) -> None:
         self("acl", "add", "anonymous", "administer")
 
-    def launch(self, number, *options):
+    def launch(self, number: int, *options: str) -> None:
         command = [binary(), "broker", "--config", f"{number}.toml", "--stop-on-eof", *options]
         self.processes[number] = start(command, self.folder / f"broker-{number}.log", env=self.env, cwd=self.folder)
 
-    def kill(self, number):
+    def kill(self, number: int) -> None:
         kill(self.processes.pop(number))
 
-    def heal(self):
+    def heal(self) -> None:
         """Starts the killed brokers again."""
         for number in set(self.BROKERS) - set(self.processes):
             self.launch(number)
         self.wait_until_whole()
 
-    def wait_until_whole(self):
-        def is_whole():
+    def wait_until_whole(self) -> None:
+        def is_whole() -> bool:
             (status,) = self.json("cluster", "status")
             return len(status["voters"]) == 3 and not status["under_replicated"] and not status["reassigning"]
 
         wait_for("a whole cluster", is_whole)
 
-    def make_leader(self, number, topic):
+    def make_leader(self, number: int, topic: str) -> None:
         """Moves the leadership of partition 0 to this broker."""
         replicas = ",".join(map(str, sorted(self.BROKERS, key=lambda broker: broker != number)))
         wait_for("the reassignment", lambda: self.json("topic", "reassign", topic, 0, "--replicas", replicas))
 
-        def leads():
+        def leads() -> Any:
             self("topic", "elect", topic)
             return self.topic(topic)["partitions"][0]["leader"] == number
 

@@ -3,20 +3,22 @@ import contextlib
 import os
 import time
 import traceback
+from collections.abc import Iterator
 
 from .installs import HERE, Skipped
 
 
 class Report:
-    def __init__(self):
-        self.failed, self.skipped = [], []
+    def __init__(self) -> None:
+        self.failed: list[str] = []
+        self.skipped: list[str] = []
 
-    def fail(self, name, why):
+    def fail(self, name: str, why: str) -> None:
         self.failed.append(name)
         print(f"FAILED {name}: {why}", flush=True)
 
     @contextlib.contextmanager
-    def catching(self, name):
+    def catching(self, name: str) -> Iterator[None]:
         try:
             yield
         except Skipped as why:
@@ -28,7 +30,7 @@ class Report:
             self.fail(name, f"{error if isinstance(error, AssertionError) else repr(error)}\n    at {places}")
 
     @contextlib.contextmanager
-    def timed(self, name):
+    def timed(self, name: str) -> Iterator[None]:
         start, before = time.monotonic(), len(self.failed)
         yield
         failures = len(self.failed) - before

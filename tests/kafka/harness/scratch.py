@@ -4,13 +4,14 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from .installs import TARGET
 
 
 @contextlib.contextmanager
-def scratch():
+def scratch() -> Iterator[Path]:
     """The folder is under target, because the system's temporary folder may be in memory. A failed run keeps the logs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # unwinds, and so stops the child processes
     (TARGET / "kafka").mkdir(parents=True, exist_ok=True)

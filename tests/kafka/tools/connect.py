@@ -5,9 +5,12 @@ Then it is killed. A second worker finds the connectors and their positions in Q
 import contextlib
 import json
 import urllib.request
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from harness.installs import connect_jars, java
 from harness.processes import SECONDS_MAX, assert_equal, kill, start, tcp_address, wait_for
+from harness.quire import Quire
 
 PROPERTIES = """
 bootstrap.servers={quire.address}
@@ -29,10 +32,10 @@ status.storage.replication.factor={quire.replicas}
 
 
 @contextlib.contextmanager
-def worker(quire):
+def worker(quire: Quire, more_properties: str = "") -> Iterator[Callable[..., Any]]:
     """Yields a function that calls the worker's REST interface."""
     address, properties = tcp_address(), quire.folder / "worker.properties"
-    properties.write_text(PROPERTIES.format(quire=quire, address=address))
+    properties.write_text(PROPERTIES.format(quire=quire, address=address) + more_properties)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def rest(path, put=None):

@@ -5,7 +5,8 @@ import shlex
 import sys
 
 from harness import installs
-from harness.processes import kill, run as run_command, start, wait_for
+from harness.processes import kill, start, wait_for
+from harness.processes import run as run_command
 from harness.quire import Dev
 
 

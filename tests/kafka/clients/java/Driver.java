@@ -2,6 +2,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import java.io.StringReader;
 import java.time.Duration;
 import java.util.*;
+import java.util.regex.Pattern;
 import java.util.stream.*;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
@@ -90,8 +91,10 @@ public class Driver {
         if (job.get("cooperative").asBoolean()) {
             config.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
         }
+        var pattern = job.get("pattern").textValue();
+        if (pattern != null) config.put("metadata.max.age.ms", 1000);
         try (var consumer = consumer(config)) {
-            consumer.subscribe(List.of(job.topic()), new ConsumerRebalanceListener() {
+            var listener = new ConsumerRebalanceListener() {
                 public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
                     job.emit("assigned", partitions.stream().map(TopicPartition::partition).toList());
                 }
@@ -99,7 +102,9 @@ public class Driver {
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
                     job.emit("revoked", partitions.stream().map(TopicPartition::partition).toList());
                 }
-            });
+            };
+            if (pattern != null) consumer.subscribe(Pattern.compile(pattern), listener);
+            else consumer.subscribe(List.of(job.topic()), listener);
             read(job, consumer);
             if (!job.get("commit").isNull()) {
                 var offset = new OffsetAndMetadata(job.get("commit").asLong());
@@ -137,7 +142,8 @@ public class Driver {
                             .map(key -> new AlterConfigOp(new ConfigEntry(key, settings.get(key)), AlterConfigOp.OpType.SET));
                     yield admin.incrementalAlterConfigs(Map.of(resource, changes.toList())).all().get();
                 }
-                case "groups" -> admin.listGroups().all().get().stream().map(GroupListing::groupId).toList();
+                case "topics" -> admin.listTopics().names().get();
+                case "groups" -> Version.groups(admin);
                 case "members" -> admin.describeConsumerGroups(List.of(name)).all().get().get(name).members().size();
                 case "delete_group" -> admin.deleteConsumerGroups(List.of(name)).all().get();
                 default -> throw new IllegalArgumentException("unknown job");

@@ -34,7 +34,7 @@ function produce(kafka, { topic, acks, codec, idempotent, input, emit }) {
   })
 }
 
-function join(kafka, { topic, commit, input, emit }, groupId = topic) {
+function join(kafka, { topic, pattern, commit, input, emit }, groupId = topic) {
   return connected(kafka.consumer({ groupId, retry, heartbeatInterval: 300, maxWaitTimeInMs: 300 }), async consumer => {
     let owned = []
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
@@ -48,7 +48,7 @@ function join(kafka, { topic, commit, input, emit }, groupId = topic) {
       const [offset, timestamp] = [message.offset, message.timestamp].map(Number)
       emit('record', { partition, offset, timestamp, key: hex(message.key), value: hex(message.value), headers })
     }
-    await consumer.subscribe({ topic, fromBeginning: true })
+    await consumer.subscribe({ topics: [pattern ? new RegExp(pattern) : topic], fromBeginning: true })
     await consumer.run({ autoCommit: commit === null, eachMessage })
     await input.toArray()
     if (commit !== null) await consumer.commitOffsets([{ topic, partition: 0, offset: String(commit) }])
@@ -84,6 +84,7 @@ function administer(kafka, job) {
       return Object.fromEntries(resources[0].configEntries.map(entry => [entry.configName, entry.configValue]))
     },
     set_settings: admin => admin.alterConfigs({ resources: [{ ...resource, configEntries: entries(settings) }] }),
+    topics: admin => admin.listTopics(),
     groups: async admin => (await admin.listGroups()).groups.map(group => group.groupId),
     members: async admin => (await admin.describeGroups([topic])).groups[0].members.length,
     delete_group: admin => admin.deleteGroups([topic]),

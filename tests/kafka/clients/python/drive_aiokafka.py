@@ -63,8 +63,9 @@ async def join(job):
         auto_commit_interval_ms=1000,
         heartbeat_interval_ms=300,
         session_timeout_ms=30_000,
+        metadata_max_age_ms=1000 if job.pattern else 300_000,
     )
-    consumer.subscribe([job.topic], listener=Listener(job))
+    consumer.subscribe(() if job.pattern else [job.topic], job.pattern, listener=Listener(job))
     async with consumer:
         await read(job, consumer)
         if job.commit is not None:
@@ -103,6 +104,8 @@ async def administer(job):
             case "set_settings":
                 (response,) = await admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, name, job.settings)])
                 only(response, "resources")
+            case "topics":
+                return await admin.list_topics()
             case "groups":
                 return [group[0] for group in await admin.list_consumer_groups()]
             case "members":

@@ -1,6 +1,7 @@
 """The driver for confluent-kafka."""
 import functools
 import threading
+from contextlib import closing
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
@@ -32,7 +33,7 @@ def produce(job):
 
 
 def new_consumer(job, more):
-    return Consumer(common(job) | {"group.id": job.topic, "auto.offset.reset": "earliest"} | more)
+    return closing(Consumer(common(job) | {"group.id": job.topic, "auto.offset.reset": "earliest"} | more))
 
 
 def read(job, consumer):
@@ -56,9 +57,11 @@ def join(job):
         "partition.assignment.strategy": "cooperative-sticky" if job.cooperative else "range",
         "group.instance.id": job.instance,
     }
+    if job.pattern:
+        given["topic.metadata.refresh.interval.ms"] = 1000
     with new_consumer(job, given) as consumer:
         consumer.subscribe(
-            [job.topic],
+            [job.pattern or job.topic],
             on_assign=lambda _, partitions: job.emit_partitions("assigned", partitions),
             on_revoke=lambda _, partitions: job.emit_partitions("revoked", partitions),
         )
@@ -91,6 +94,8 @@ def administer(job):
         case "set_settings":
             entries = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in job.settings.items()]
             only(admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=entries)]))
+        case "topics":
+            return list(admin.list_topics(timeout=60).topics)
         case "groups":
             return [group.group_id for group in admin.list_consumer_groups().result().valid]
         case "members":

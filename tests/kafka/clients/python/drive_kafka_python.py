@@ -1,11 +1,12 @@
-"""The driver for kafka-python."""
+"""The driver for kafka-python 2 and 3."""
 from contextlib import closing
+from typing import Any
 
+import kafka
 from access import security
-from jobs import serve
+from jobs import Job, serve
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
-from kafka.admin import ConfigResource, ConfigResourceType
-from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
+from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.coordinator.assignors.range import RangePartitionAssignor
 from kafka.errors import KafkaConnectionError
 
@@ -35,10 +36,10 @@ def produce(job):
             sent.add_errback(lambda error: job.emit("failed", repr(error)))
 
 
-def read(job, consumer):
+def read(job, consumer, poll_ms=300):
     while not job.ended.is_set():
         try:
-            polled = consumer.poll(timeout_ms=300)
+            polled = consumer.poll(timeout_ms=poll_ms)
         except KafkaConnectionError:  # it asked a killed broker for metadata, and leaves the retry to its caller
             continue
         for records in polled.values():
@@ -55,21 +56,30 @@ def consume(job):
 def join(job):
     given = {
         "group_id": job.topic,
-        "group_instance_id": job.instance,
         "auto_offset_reset": "earliest",
         "enable_auto_commit": job.commit is None,
         "auto_commit_interval_ms": 1000,
         "heartbeat_interval_ms": 300,
-        "partition_assignment_strategy": [CooperativeStickyAssignor if job.cooperative else RangePartitionAssignor],
+        "partition_assignment_strategy": [RangePartitionAssignor],
     }
+    # Version 2 has neither static members nor this assignor.
+    if job.instance:
+        given["group_instance_id"] = job.instance
+    if job.cooperative:
+        from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
+
+        given["partition_assignment_strategy"] = [CooperativeStickyAssignor]
+    if job.pattern:
+        given["metadata_max_age_ms"] = 1000
     with new(KafkaConsumer, job, **given) as consumer:
-        consumer.subscribe([job.topic], listener=Listener(job))
+        consumer.subscribe(() if job.pattern else [job.topic], job.pattern, listener=Listener(job))
         # Loads the metadata first. Otherwise the client joins again when it arrives, and if a poll times out during that
-        # join, version 3.0.12 neither completes it nor sends heartbeats.
+        # join, the client neither completes it nor sends heartbeats. It does the same with Apache Kafka.
         consumer.topics()
-        read(job, consumer)
+        # A new topic that matches the pattern starts such a join too, so those polls are long.
+        read(job, consumer, 10_000 if job.pattern else 300)
         if job.commit is not None:
-            consumer.commit({TopicPartition(job.topic, 0): OffsetAndMetadata(job.commit)})
+            consumer.commit({TopicPartition(job.topic, 0): OffsetAndMetadata(job.commit, "", -1)})
 
 
 def offset_at(job):
@@ -95,6 +105,8 @@ def administer(job):
             case "set_settings":
                 results = admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, name, job.settings)])
                 assert results["topic"][name] == "OK", results
+            case "topics":
+                return admin.list_topics()
             case "groups":
                 return [group["group_id"] for group in admin.list_groups()]
             case "members":
@@ -103,4 +115,38 @@ def administer(job):
                 admin.delete_groups([name])
 
 
-serve(lambda job: globals().get(job.do, administer)(job))
+def only_resource(response: Any) -> Any:
+    """Version 2 returns raw responses about settings, and leaves their error codes to the caller."""
+    (result,) = response.to_object()["resources"]
+    assert result["error_code"] == 0, result
+    return result
+
+
+def administer_in_version_2(job: Job) -> object:
+    name = job.topic
+    with new(KafkaAdminClient, job) as admin:
+        match job.do:
+            case "create_topic":
+                admin.create_topics([NewTopic(name, job.partitions, job.replicas, topic_configs=job.settings)])
+            case "grow_topic":
+                admin.create_partitions({name: NewPartitions(job.partitions)})
+            case "delete_topic":
+                admin.delete_topics([name])
+            case "settings":
+                (response,) = admin.describe_configs([ConfigResource(ConfigResourceType.TOPIC, name)])
+                return {one["config_names"]: one["config_value"] for one in only_resource(response)["config_entries"]}
+            case "set_settings":
+                only_resource(admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, name, job.settings)]))
+            case "topics":
+                return admin.list_topics()
+            case "groups":
+                return [group[0] for group in admin.list_consumer_groups()]
+            case "members":
+                return len(admin.describe_consumer_groups([name])[0].members)
+            case "delete_group":
+                admin.delete_consumer_groups([name])
+    return None
+
+
+other_jobs = administer_in_version_2 if kafka.__version__.startswith("2.") else administer
+serve(lambda job: globals().get(job.do, other_jobs)(job))

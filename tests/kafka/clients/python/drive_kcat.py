@@ -1,16 +1,17 @@
 """The driver for kcat: it turns jobs into command lines."""
 import itertools
+import json
 import re
 import sys
 import threading
 import time
 from subprocess import PIPE, Popen
 
-from jobs import serve
+from jobs import Job, serve
 
 KEY_END, RECORD_END = b"<key ends>", b"<record ends>"
 FORMAT = "%p %o %T %K %S %h\n%k%s"
-children = []
+children: list[Popen[bytes]] = []
 
 
 def kcat(job, settings, *words):
@@ -90,8 +91,15 @@ def join(job):
         "heartbeat.interval.ms": 300,
         "partition.assignment.strategy": "cooperative-sticky" if job.cooperative else "range",
         "group.instance.id": job.instance,
+        "topic.metadata.refresh.interval.ms": job.pattern and 1000,
     }
-    read(job, given, "-G", job.topic, job.topic)
+    read(job, given, "-G", job.topic, job.pattern or job.topic)
+
+
+def topics(job: Job) -> list[str]:
+    output, messages = kcat(job, {}, "-L", "-J", "-m", "60").communicate()
+    assert output, messages
+    return [one["topic"] for one in json.loads(output)["topics"]]
 
 
 def offset_at(job):
@@ -100,4 +108,9 @@ def offset_at(job):
     return int(output.split(b"offset ")[1])
 
 
-serve(lambda job: globals()[job.do](job), at_end=lambda: [child.kill() for child in children])
+def kill_children() -> None:
+    for child in children:
+        child.kill()
+
+
+serve(lambda job: globals()[job.do](job), at_end=kill_children)

@@ -5,6 +5,7 @@ import queue
 import sys
 import threading
 import traceback
+from typing import Any
 
 _printing = threading.Lock()
 
@@ -13,8 +14,11 @@ class Job:
     """The arguments are attributes."""
 
     def __init__(self, arguments):
-        self.__dict__.update({"access": {}} | arguments)
+        self.arguments = {"access": {}} | arguments
         self.input, self.ended = queue.Queue(), threading.Event()
+
+    def __getattr__(self, name: str) -> Any:
+        return self.arguments[name]
 
     def records(self):
         return enumerate(iter(self.input.get, None))

@@ -36,6 +36,7 @@ type Job struct {
 	Acks, Replicas                      int16
 	Partitions                          int32
 	Idempotent, Cooperative             bool
+	Pattern                             string
 	Time                                int64
 	Commit                              *int64
 	Settings                            map[string]*string

@@ -3,7 +3,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
+	"syscall"
 	"time"
 
 	. "drivers/driver"
@@ -102,7 +104,12 @@ func read(job *Job, client *kgo.Client) {
 		if job.Running.Err() != nil {
 			return
 		}
-		Check(fetches.Err())
+		fetches.EachError(func(_ string, _ int32, err error) {
+			// Version 1.17 reports a coordinator that it cannot reach, and then joins again by itself.
+			if !errors.As(err, new(*kgo.ErrGroupSession)) || !errors.Is(err, syscall.ECONNREFUSED) {
+				Check(err)
+			}
+		})
 		for _, record := range fetches.Records() {
 			headers := [][2]string{}
 			for _, header := range record.Headers {
@@ -118,9 +125,14 @@ func join(job *Job) {
 	report := func(event string) func(context.Context, *kgo.Client, map[string][]int32) {
 		return func(_ context.Context, _ *kgo.Client, topics map[string][]int32) { job.Emit(event, topics[job.Topic]) }
 	}
-	options := []kgo.Opt{kgo.ConsumerGroup(job.Topic), kgo.ConsumeTopics(job.Topic),
+	options := []kgo.Opt{kgo.ConsumerGroup(job.Topic),
 		kgo.HeartbeatInterval(300 * time.Millisecond), kgo.FetchMaxWait(500 * time.Millisecond),
 		kgo.OnPartitionsAssigned(report("assigned")), kgo.OnPartitionsRevoked(report("revoked"))}
+	if job.Pattern != "" {
+		options = append(options, kgo.ConsumeTopics(job.Pattern), kgo.ConsumeRegex(), kgo.MetadataMaxAge(time.Second))
+	} else {
+		options = append(options, kgo.ConsumeTopics(job.Topic))
+	}
 	if !job.Cooperative {
 		options = append(options, kgo.Balancers(kgo.RangeBalancer()))
 	}
@@ -164,6 +176,8 @@ func administer(job *Job) any {
 			changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: key, Value: value})
 		}
 		Check(Must(admin.AlterTopicConfigs(background, changes, name))[0].Err)
+	case "topics":
+		return Must(admin.ListTopics(background)).Names()
 	case "groups":
 		return Must(admin.ListGroups(background)).Groups()
 	case "members":

@@ -126,13 +126,19 @@ func consume(job *Job, config *sarama.Config) {
 	<-job.Running.Done()
 }
 
+// mark sets the offset to commit. MarkOffset only raises it, and ResetOffset only lowers it.
+func mark(session sarama.ConsumerGroupSession, topic string, partition int32, offset int64) {
+	session.MarkOffset(topic, partition, offset, "")
+	session.ResetOffset(topic, partition, offset, "")
+}
+
 type member struct{ *Job }
 
 func (member) Setup(sarama.ConsumerGroupSession) error { return nil }
 
 func (m member) Cleanup(session sarama.ConsumerGroupSession) error {
 	if m.Commit != nil {
-		session.ResetOffset(m.Topic, 0, *m.Commit, "")
+		mark(session, m.Topic, 0, *m.Commit)
 	}
 	return nil
 }
@@ -140,7 +146,7 @@ func (m member) Cleanup(session sarama.ConsumerGroupSession) error {
 func (m member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	m.Emit("assigned", []int32{claim.Partition()})
 	for message := range claim.Messages() {
-		session.MarkMessage(message, "")
+		mark(session, message.Topic, message.Partition, message.Offset+1)
 		emit(m.Job, message)
 	}
 	m.Emit("revoked", []int32{claim.Partition()})
@@ -193,6 +199,8 @@ func administer(job *Job, config *sarama.Config) any {
 		return settings
 	case "set_settings":
 		Check(admin.AlterConfig(sarama.TopicResource, name, job.Settings, false))
+	case "topics":
+		return slices.Collect(maps.Keys(Must(admin.ListTopics())))
 	case "groups":
 		return slices.Collect(maps.Keys(Must(admin.ListConsumerGroups())))
 	case "members":

@@ -1,8 +1,10 @@
+//go:build !older
+
 package main
 
 import "github.com/IBM/sarama"
 
-// The parts that Shopify's sarama lacks.
+// The parts that older versions lack.
 var (
 	byKey       = sarama.NewMurmur2Partitioner
 	cooperative = []sarama.BalanceStrategy{sarama.NewBalanceStrategyCooperativeSticky()}

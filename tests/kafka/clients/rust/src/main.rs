@@ -141,8 +141,12 @@ fn join(job: &Job, input: &Input) -> Result {
     if let Some(instance) = job.0["instance"].as_str() {
         config.set("group.instance.id", instance);
     }
+    let pattern = job.0["pattern"].as_str();
+    if pattern.is_some() {
+        config.set("topic.metadata.refresh.interval.ms", "1000");
+    }
     let consumer = consumer(job, &mut config)?;
-    consumer.subscribe(&[job.text("topic")])?;
+    consumer.subscribe(&[pattern.unwrap_or(job.text("topic"))])?;
     read(job, input, &consumer)?;
     if let Some(offset) = commit {
         consumer.commit(&positions(job, 1, Offset::Offset(offset))?, CommitMode::Sync)?;
@@ -181,6 +185,10 @@ async fn administer(job: &Job) -> Result {
         "set_settings" => {
             let change = AlterConfig { specifier, entries: settings.collect() };
             succeeded(admin.alter_configs([&change], options).await?)
+        }
+        "topics" => {
+            let metadata = admin.inner().fetch_metadata(None, TIMEOUT)?;
+            Ok(metadata.topics().iter().map(|topic| topic.name()).collect())
         }
         "groups" => {
             let list = admin.inner().fetch_group_list(None, TIMEOUT)?;

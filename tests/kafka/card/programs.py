@@ -1,0 +1,56 @@
+"""The card's table of real programs. Each has a job with a checked result, and runs against a Quire of its own."""
+from collections.abc import Callable
+from typing import NamedTuple
+
+from harness.quire import Quire
+from programs import builds, capturing, counting, invoicing, mirroring
+
+from .clients import Install
+
+
+class Program(NamedTuple):
+    name: str
+    about: str
+    job: str
+    command: Install
+    check: Callable[[Quire, list[object]], None]
+
+
+COUNTS = "counts by a new key, and restores the counts from its changelog"
+INVOICES = "lists all topics, creates one, copies records to it in a group, and restarts with an offset out of range"
+
+PROGRAMS = [
+    Program("streams", "Kafka Streams 4.4.0", f"{COUNTS}; its repartition topic shrinks", builds.streams, counting.count_and_purge),
+    Program(
+        "mirror-maker",
+        "MirrorMaker 2 of Kafka 4.3.1",
+        "copies records and settings from Apache Kafka and back, and a group's offsets from Apache Kafka",
+        builds.mirror_maker,
+        mirroring.mirror,
+    ),
+    Program(
+        "debezium",
+        "Debezium 3.7.1 on PostgreSQL",
+        "captures a snapshot and changes, and continues after its worker is killed",
+        builds.debezium,
+        capturing.capture,
+    ),
+    Program(
+        "spring",
+        "Spring Kafka 4.2.0",
+        "copies records in a group; with `modify-topic-configs`, a restart alters only the changed setting",
+        builds.spring,
+        invoicing.invoice_and_declare,
+    ),
+    Program("quix", "Quix Streams 3.28.1 on librdkafka 2.12", COUNTS, builds.quix, counting.count),
+    Program("faststream", "FastStream 0.7.8 on librdkafka 2.16", INVOICES, builds.faststream, invoicing.invoice),
+    Program(
+        "confluent-js",
+        "Confluent's JavaScript client 1.11.1 on librdkafka 2.16",
+        f"{INVOICES}; subscribes by pattern",
+        builds.confluent_js,
+        invoicing.invoice,
+    ),
+    Program("kafka-go", "kafka-go 0.4.51", INVOICES, builds.kafka_go, invoicing.invoice),
+    Program("kafka-go-0.4.47", "kafka-go 0.4.47, of 2023", INVOICES, builds.older_kafka_go, invoicing.invoice),
+]
