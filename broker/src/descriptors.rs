@@ -1,5 +1,5 @@
-//! File descriptors: a log that is in use has one, and so has a connection to the admin server. What most systems give a
-//! process at first is far below what they let it have.
+//! File descriptors: a log that is in use has one, and so has each TCP connection. What most systems give a process at first is far
+//! below what they let it have. Half of the limit is reserved for the logs.
 
 use quire_protocol::limits;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -26,9 +26,34 @@ pub(crate) fn raise_limit() {
     }
 }
 
+/// How many connections each of so many Kafka listeners may hold. Logs it if that is less than `configured`.
+pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    let possible = limit.map_or(usize::MAX, |limit| per_listener(limit, listeners));
+    if possible < configured {
+        tracing::info!(
+            limit,
+            possible,
+            configured,
+            "the limit of open files allows fewer connections than kafka.connections_max: half of it is reserved for the logs"
+        );
+    }
+    possible.min(configured)
+}
+
+fn per_listener(limit: usize, listeners: usize) -> usize {
+    let each = (limit / 2).saturating_sub(limits::ADMIN_CONNECTIONS_MAX) / listeners;
+    each.saturating_sub(limits::CONNECTIONS_SPARE).max(limits::CONNECTIONS_SPARE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_listeners_together_leave_half_of_the_descriptors() {
+        assert_eq!([per_listener(4096, 1), per_listener(4096, 2), per_listener(100, 1)], [1952, 960, 32]);
+    }
 
     #[test]
     fn the_soft_limit_is_the_hard_one_from_then_on() {

@@ -35,6 +35,7 @@ pub mod recovery;
 #[doc(hidden)]
 pub mod traces;
 
+mod budget;
 mod clock;
 mod cluster;
 mod controller;

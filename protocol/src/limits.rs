@@ -22,6 +22,8 @@ pub const RPC_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Control messages being read or answered for one connection (bytes): a small part of what there is for all, so that a
 /// client that stalls keeps nobody else waiting.
 pub const RPC_CONNECTION_BYTES: usize = 2 * RPC_BYTES_MAX;
+/// Control requests of one connection that are served at once. The others wait in their streams.
+pub const RPC_CONNECTION_REQUESTS: usize = 128;
 /// Most fields of one control request, and so most names or partitions it asks for.
 pub const RPC_REQUEST_ITEMS_MAX: usize = 16 * 1024;
 /// Largest control message before the hello exchange (bytes).
@@ -37,12 +39,14 @@ pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
 /// Topics or groups of one request of a Kafka client that a broker works on at once.
 pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
-/// Connections from Kafka clients that a broker holds at once.
+/// Connections from Kafka clients that one listener holds at once, by default, if there are descriptors for them.
 pub const KAFKA_CONNECTIONS_MAX: usize = 8192;
 /// A connection without requests is closed after so long; clients close theirs a minute earlier.
 pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 /// How long no Kafka client is accepted after the system refused one.
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a long answer to a Kafka client waits for memory before its connection is closed.
+pub const KAFKA_ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// What is kept of a Kafka client's id (bytes).
 pub const CLIENT_ID_BYTES_MAX: usize = 255;
 
@@ -65,11 +69,19 @@ pub const PRODUCERS_PER_PARTITION: usize = 16 * 1024;
 pub const PRODUCER_IDLE_TIME: Duration = Duration::from_secs(600);
 /// A producer that appended nothing for so long is forgotten.
 pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Bytes of batches received and not yet acknowledged, broker-wide, by default.
+/// Bytes of batches that are being received or not yet on this broker's disk, broker-wide, by default.
 pub const PRODUCE_MEMORY_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
-/// One connection may receive batches into at most one part in so many of the broker's produce memory at once: a client
-/// that stalls in the middle of batches keeps nobody else from producing. A producer of default size fits.
+/// One connection may hold at most one part in so many of the broker's produce memory. A producer of default size fits.
 pub const PRODUCE_MEMORY_SHARES: usize = 4;
+/// Batches of one partition that hold no produce memory while they wait for other replicas. Later ones keep theirs, which bounds the
+/// number of waiting answers.
+pub const REPLICATING_BATCHES_MAX: usize = 64 * 1024;
+/// While other clients wait for memory, a client that holds some must send or read a step of it within this time.
+pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
+/// A transfer has so many such steps: about the pace that [`MESSAGE_TIME_MAX`] demands anyway.
+pub const STALL_STEPS: usize = 16;
+/// How often the broker checks whether a slow client keeps others waiting.
+pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Largest credit one consume stream may hold (bytes).
 pub const CONSUME_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Most bytes read from a log at once for one consumer (one frame may exceed it).
@@ -90,6 +102,14 @@ pub const TIME_LOOKUPS_MAX: usize = 2;
 
 /// Connections from clients that a broker holds at once, by default.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 4096;
+/// Connections that a full listener accepts beyond its limit, until their logins show whose they are.
+pub const CONNECTIONS_SPARE: usize = 32;
+/// Connections to the admin server.
+pub const ADMIN_CONNECTIONS_MAX: usize = 64;
+/// On a full listener, a connection that has done no work within this time after it was opened makes room for a new one.
+pub const CONNECTION_UNUSED_TIME: Duration = Duration::from_secs(1);
+/// So does one that has done none for so long.
+pub const CONNECTION_IDLE_TIME: Duration = Duration::from_secs(60);
 /// Handshakes under way at once.
 pub const HANDSHAKES_MAX: usize = 256;
 /// Streams a client may have open at once on one connection.
@@ -467,6 +487,10 @@ const _: () = {
     assert!(BATCH_BYTES_MAX <= BATCH_DECOMPRESSED_BYTES_MAX);
     assert!(BATCH_BYTES_MAX as u64 <= CONSUME_CREDIT_BYTES_MAX);
     assert!(HELLO_BYTES_MAX <= RPC_BYTES_MAX);
+    assert!(STREAMS_FOR_REQUESTS as usize <= RPC_CONNECTION_REQUESTS);
+    // A waiting batch is noticed before it is refused.
+    assert!(STALL_CHECK_INTERVAL.as_millis() < PRODUCE_MEMORY_WAIT_MAX.as_millis());
+    assert!(2 * STALL_TIME_MAX.as_millis() < KAFKA_ANSWER_WAIT_MAX.as_millis());
     assert!(RAFT_APPEND_BYTES < RPC_BYTES_MAX && RAFT_SNAPSHOT_PIECE_BYTES < RPC_BYTES_MAX);
     assert!(RAFT_HEARTBEAT_INTERVAL.as_millis() * 3 < RAFT_ELECTION_TIME_MIN.as_millis());
     assert!(RAFT_ELECTION_TIME_MIN.as_millis() < RAFT_ELECTION_TIME_MAX.as_millis());

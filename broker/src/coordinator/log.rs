@@ -127,7 +127,7 @@ impl Appender {
             batch: batch[..].into(),
             leader_epoch: self.leader_epoch,
             acks: Acks::All,
-            permit: permit.expect("never closed"),
+            permit: permit.expect("never closed").into(),
             reply: self.reply.clone().into(),
         };
         self.partition.produce(request).await.map_err(|refused| refused.0)

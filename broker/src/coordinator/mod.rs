@@ -5,6 +5,7 @@
 
 mod log;
 mod positions;
+mod queue;
 mod recent;
 mod run;
 pub(crate) mod topic;
@@ -14,13 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
 use quire_engine::controller::Image;
-use quire_engine::group::description::GroupPosition;
 use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response, Topics};
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits,
 };
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -31,18 +30,9 @@ use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use crate::threads;
 
+use queue::{Ask, Queue};
 use recent::Recent;
 pub(crate) use recent::{Departure, Rewind};
-
-/// Somebody asks a coordinator.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all are requests, which a box would cost an allocation each"
-)]
-enum Ask {
-    Request { request: Request, answer: oneshot::Sender<Result<Response, GroupRefusal>> },
-    Positions(oneshot::Sender<Vec<GroupPosition>>),
-}
 
 /// The way to the coordinators of this broker.
 #[derive(Clone)]
@@ -51,7 +41,7 @@ pub(crate) struct Coordinators {
     broker: BrokerId,
     settings: GroupSettings,
     clock: SystemClock,
-    running: Arc<Mutex<HashMap<TopicPartition, mpsc::Sender<Ask>>>>,
+    running: Arc<Mutex<HashMap<TopicPartition, Queue>>>,
     departures: Arc<Mutex<Recent<Departure>>>,
     rewinds: Arc<Mutex<Recent<Rewind>>>,
 }
@@ -106,33 +96,52 @@ impl Coordinators {
     ///
     /// # Errors
     /// If another broker coordinates the group, or the coordinator refuses.
-    pub(crate) async fn ask(&self, group: &str, request: Request) -> Result<Response, RequestError> {
+    pub(crate) async fn ask(
+        &self,
+        principal: &str,
+        group: &str,
+        request: Request,
+    ) -> Result<Response, RequestError> {
         let place = self.place(group)?;
         // There is a coordinator beside every replica, also where another broker leads.
         if place.leader != self.broker {
             let message = format!("broker {} coordinates group \"{group}\"", place.leader);
             return Err(RequestError::new(ErrorCode::NotCoordinator, message));
         }
-        Ok(self.ask_at(place.partition, request).await?)
+        Ok(self.ask_at(principal, place.partition, request).await?)
     }
 
     /// The same, with the coordinator's own refusals. The answer to a classic member can take minutes; drop the future to stop waiting.
     ///
     /// # Errors
     /// If another broker coordinates the group, or the coordinator refuses.
-    pub(crate) async fn ask_group(&self, group: &str, request: Request) -> Result<Response, GroupRefusal> {
+    pub(crate) async fn ask_group(
+        &self,
+        principal: &str,
+        group: &str,
+        request: Request,
+    ) -> Result<Response, GroupRefusal> {
         let place = self.place(group).ok().filter(|place| place.leader == self.broker);
-        self.ask_at(place.ok_or(GroupRefusal::NotCoordinator)?.partition, request).await
+        self.ask_at(principal, place.ok_or(GroupRefusal::NotCoordinator)?.partition, request).await
     }
 
-    async fn ask_at(&self, partition: TopicPartition, request: Request) -> Result<Response, GroupRefusal> {
-        let asks = self.running().get(&partition).cloned();
-        ask(&asks.ok_or(GroupRefusal::Loading)?, request).await
+    async fn ask_at(
+        &self,
+        principal: &str,
+        partition: TopicPartition,
+        request: Request,
+    ) -> Result<Response, GroupRefusal> {
+        let queue = self.running().get(&partition).cloned();
+        queue.ok_or(GroupRefusal::Loading)?.ask(principal, request).await
     }
 
     /// Asks every coordinator of this broker, all at once; those that do not decide yet, or do not answer in time, are named
     /// instead.
-    pub(crate) async fn ask_all(&self, request: &Request) -> (Vec<Response>, Vec<PartitionIndex>) {
+    pub(crate) async fn ask_all(
+        &self,
+        principal: &str,
+        request: &Request,
+    ) -> (Vec<Response>, Vec<PartitionIndex>) {
         let image = self.metadata.image();
         let is_leading = |id: &TopicPartition| {
             image.partition(*id).is_some_and(|partition| partition.leader == Some(self.broker))
@@ -140,7 +149,7 @@ impl Coordinators {
         let running: Vec<_> = self.running().iter().map(|(id, asks)| (*id, asks.clone())).collect();
         let leading = running.into_iter().filter(|(id, _)| is_leading(id));
         let asked = leading.map(async |(id, asks)| {
-            let answer = timeout(limits::GROUP_LIST_TIME_MAX, ask(&asks, request.clone())).await;
+            let answer = timeout(limits::GROUP_LIST_TIME_MAX, asks.ask(principal, request.clone())).await;
             answer.ok().and_then(Result::ok).ok_or(id.partition)
         });
         let (mut responses, mut silent) = (Vec::new(), Vec::new());
@@ -168,7 +177,7 @@ impl Coordinators {
         self.rewinds.lock().expect("nobody panics while holding it").add(group, rewind);
     }
 
-    fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, mpsc::Sender<Ask>>> {
+    fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, Queue>> {
         self.running.lock().expect("nobody panics while holding it")
     }
 
@@ -191,7 +200,7 @@ impl Coordinators {
                 });
                 for id in held(&current, topic, self.broker) {
                     if !self.running().contains_key(&id) {
-                        let (asks, asked) = mpsc::channel(limits::GROUP_REQUESTS_MAX);
+                        let (asks, asked) = Queue::new();
                         self.running().insert(id, asks);
                         let settings = self.settings.clone();
                         let (clock, departures) = (self.clock.clone(), self.departures.clone());
@@ -222,22 +231,6 @@ fn held(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> 
     let Some(known) = image.topic(topic) else { return Vec::new() };
     let held = known.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
     held.map(|partition| TopicPartition { topic, partition: partition.index }).collect()
-}
-
-async fn ask(asks: &mpsc::Sender<Ask>, request: Request) -> Result<Response, GroupRefusal> {
-    let (answer, answered) = oneshot::channel();
-    let patience = request.patience();
-    asks.try_send(Ask::Request { request, answer }).map_err(|refused| match refused {
-        TrySendError::Full(_) => GroupRefusal::Busy,
-        // Another is begun in its place.
-        TrySendError::Closed(_) => GroupRefusal::Loading,
-    })?;
-    match timeout(patience, answered).await {
-        Ok(Ok(answer)) => answer,
-        // It ended without an answer: the partition is not held here any more, or the broker is to stop.
-        Ok(Err(_)) => Err(GroupRefusal::NotCoordinator),
-        Err(_) => Err(GroupRefusal::Unknown),
-    }
 }
 
 #[cfg(test)]

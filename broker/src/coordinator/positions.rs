@@ -16,9 +16,9 @@ impl Coordinators {
     /// Of the groups that this broker coordinates, by name. Commits that are still being replicated may be included.
     pub(crate) async fn positions(&self) -> Vec<GroupPosition> {
         let mut answers = Vec::new();
-        for asks in self.running().values() {
+        for queue in self.running().values() {
             let (answer, answered) = oneshot::channel();
-            if asks.try_send(Ask::Positions(answer)).is_ok() {
+            if queue.asks.try_send(Ask::Positions(answer)).is_ok() {
                 answers.push(timeout(ANSWER_TIME_MAX, answered));
             }
         }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use quire_engine::SplitMix64;
 use quire_engine::coordination::{self, Command, Driver, KeyValue, Load, Now, RequestId, Serial};
 use quire_engine::group::coordinator::{Coordinator, Input, Notice};
-use quire_engine::group::{Forgotten, GroupRefusal, GroupSettings, Response, Topics};
+use quire_engine::group::{Forgotten, GroupRefusal, GroupSettings, Topics};
 use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition, limits};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::Ask;
 use super::log::{self, Appender, LogError};
+use super::queue::{Ask, Reply};
 use super::recent::{Departure, Recent};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
@@ -35,7 +35,7 @@ pub(super) struct Runner {
     asks: mpsc::Receiver<Ask>,
     topics: watch::Receiver<Arc<Topics>>,
     /// Of requests that are not answered yet. A classic member can wait for others for minutes.
-    answers: HashMap<RequestId, oneshot::Sender<Result<Response, GroupRefusal>>>,
+    answers: HashMap<RequestId, Reply>,
     asked: u64,
     appending: Option<Appending>,
     loading: Option<mpsc::Receiver<Event>>,
@@ -103,7 +103,7 @@ impl Runner {
                 handle = &mut opened => return handle,
                 ask = self.asks.recv() => {
                     if let Ask::Request { answer, .. } = ask? {
-                        let _ = answer.send(Err(GroupRefusal::Loading));
+                        answer.send(Err(GroupRefusal::Loading));
                     }
                 }
             }
@@ -178,7 +178,7 @@ impl Runner {
                     }
                     Command::Answer(id, result) => {
                         if let Some(answer) = self.answers.remove(&id) {
-                            let _ = answer.send(result);
+                            answer.send(result);
                         }
                     }
                     Command::Notice(notice) => self.note(now, notice),

@@ -7,6 +7,7 @@ use quire_protocol::limits;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
+use crate::budget::Account;
 
 /// One client's connection, as handlers see it.
 pub(crate) struct Caller {
@@ -15,23 +16,26 @@ pub(crate) struct Caller {
     pub(crate) host: IpAddr,
     /// One permit for each read from the disk that its consumers have in hand.
     pub(crate) cold_reads: Semaphore,
-    /// Its share of the produce memory, for batches of which a part is still to come (bytes).
+    /// Its accounts in the broker's budgets of the same names.
+    pub(crate) produce: Account,
+    pub(crate) cold_read: Account,
+    pub(crate) time_lookups: Account,
+    /// The announced lengths of its batches that are still arriving (bytes). They must fit its share of the produce memory together, or
+    /// they could wait for each other.
     pub(crate) receiving: Semaphore,
-    /// Its share of the memory for control messages (bytes).
-    pub(crate) rpc_memory: Semaphore,
 }
 
 impl Caller {
     pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr) -> Caller {
-        let receiving = context.config.memory.produce_bytes / limits::PRODUCE_MEMORY_SHARES;
         Caller {
+            produce: context.memory.produce.account(&principal),
+            cold_read: context.memory.cold_read.account(&principal),
+            time_lookups: context.memory.time_lookups.account(&principal),
+            receiving: Semaphore::new(context.memory.produce.connection_max()),
             context,
             principal,
             host,
             cold_reads: Semaphore::new(limits::COLD_READS_PER_CONNECTION),
-            // The largest batch must fit, or it could never be received.
-            receiving: Semaphore::new(receiving.max(limits::BATCH_BYTES_MAX)),
-            rpc_memory: Semaphore::new(limits::RPC_CONNECTION_BYTES),
         }
     }
 }

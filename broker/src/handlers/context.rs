@@ -8,6 +8,7 @@ use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
 use super::producer_ids::ProducerIds;
+use crate::budget::Budget;
 use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
@@ -56,27 +57,30 @@ pub(crate) struct Context {
 
 /// The broker's memory budgets, counted in bytes.
 pub(crate) struct Memory {
-    /// Batches received and not yet answered.
-    pub(crate) produce: Arc<Semaphore>,
+    /// Batches that are being received, or are not on this broker's disk yet.
+    pub(crate) produce: Arc<Budget>,
     /// What reads brought from the disk and no client has taken yet: pages of the page cache, which must stay until it is
     /// sent, or heap where files are not mapped.
-    pub(crate) cold_read: Arc<Semaphore>,
+    pub(crate) cold_read: Arc<Budget>,
     /// One permit for each call that asks the disk ahead of a consumer.
     pub(crate) read_aheads: Arc<Semaphore>,
     /// One permit for each lookup of a time. Apart from reads, which wait for clients: a lookup waits only for the disk.
-    pub(crate) time_lookups: Arc<Semaphore>,
+    pub(crate) time_lookups: Arc<Budget>,
     /// Control requests being read, and answers being written.
-    pub(crate) rpc: Arc<Semaphore>,
+    pub(crate) rpc: Arc<Budget>,
 }
 
 impl Memory {
     pub(crate) fn new(config: &Config) -> Memory {
+        let (produce, cold_read) = (config.memory.produce_bytes, config.memory.cold_read_bytes);
+        // The largest batch must fit, or it could never be received.
+        let produce_share = (produce / limits::PRODUCE_MEMORY_SHARES).max(limits::BATCH_BYTES_MAX);
         Memory {
-            produce: Arc::new(Semaphore::new(config.memory.produce_bytes)),
-            cold_read: Arc::new(Semaphore::new(config.memory.cold_read_bytes)),
+            produce: Budget::new(produce, produce_share),
+            cold_read: Budget::new(cold_read, cold_read / 4),
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
-            time_lookups: Arc::new(Semaphore::new(limits::TIME_LOOKUPS_MAX)),
-            rpc: Arc::new(Semaphore::new(limits::RPC_MEMORY_BYTES)),
+            time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
+            rpc: Budget::new(limits::RPC_MEMORY_BYTES, limits::RPC_CONNECTION_BYTES),
         }
     }
 }

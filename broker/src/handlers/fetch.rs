@@ -48,14 +48,14 @@ pub(crate) async fn open(
     {
         return Ok(Err(diverging));
     }
-    let next = resolve(context, &partition, start).await?;
+    let next = resolve(caller, &partition, start).await?;
     Ok(Ok(Reader {
         context,
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
         is_heard: context.is_heard.clone(),
-        reading: Reading::new(context, &caller.cold_reads, partition),
+        reading: Reading::new(caller, partition),
         next,
     }))
 }
@@ -122,11 +122,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Where a consumer begins.
-async fn resolve(
-    context: &Context,
-    partition: &PartitionHandle,
-    start: Start,
-) -> Result<Offset, RequestError> {
+async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset, RequestError> {
     let reader = partition.reader();
     match start {
         Start::Beginning => Ok(reader.log_start()),
@@ -148,7 +144,7 @@ async fn resolve(
         }
         Start::Timestamp(timestamp) => {
             offsets::end_is_known(partition)?;
-            let found = offsets::at_time(context, partition, timestamp).await?;
+            let found = offsets::at_time(caller, partition, timestamp).await?;
             Ok(found.offset)
         }
     }

@@ -53,7 +53,7 @@ pub(crate) async fn heartbeat(
         // A request that is repeated would join once more, under another id.
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
-    match caller.context.coordinators.ask(&group, Request::Heartbeat(heartbeat)).await? {
+    match caller.context.coordinators.ask(&caller.principal, &group, Request::Heartbeat(heartbeat)).await? {
         Response::Heartbeat(answer) => Ok(Some(answer)),
         Response::Left => Ok(None),
         _ => Err(unexpected()),
@@ -74,7 +74,9 @@ pub(crate) async fn commit(
     check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
     let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
     let coordinators = &caller.context.coordinators;
-    let Response::Commit(outcomes) = coordinators.ask(&group, Request::Commit(commit)).await? else {
+    let Response::Commit(outcomes) =
+        coordinators.ask(&caller.principal, &group, Request::Commit(commit)).await?
+    else {
         return Err(unexpected());
     };
     for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
@@ -99,7 +101,7 @@ pub(crate) async fn fetch(
     check_group(&group)?;
     access::check_group(caller, "look at", &group)?;
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
-    match caller.context.coordinators.ask(&group, Request::FetchOffsets(fetch)).await? {
+    match caller.context.coordinators.ask(&caller.principal, &group, Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
             let image = caller.context.metadata.image();
             offsets.retain(|(id, _)| sees(caller, &image, id.topic));
@@ -112,7 +114,7 @@ pub(crate) async fn fetch(
 /// The groups that this broker coordinates and the principal may join, without topics that it may not know of. Also the partitions of
 /// the internal topic whose groups are still being loaded.
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
-    let (responses, loading) = caller.context.coordinators.ask_all(&Request::List).await;
+    let (responses, loading) = caller.context.coordinators.ask_all(&caller.principal, &Request::List).await;
     let image = caller.context.metadata.image();
     let groups = responses.into_iter().flat_map(|response| match response {
         Response::Groups(groups) => groups,
@@ -148,7 +150,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), Re
     check_partitions(caller, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
-    match caller.context.coordinators.ask(&group, Request::ResetOffsets(reset)).await? {
+    match caller.context.coordinators.ask(&caller.principal, &group, Request::ResetOffsets(reset)).await? {
         Response::Done => Ok(()),
         _ => Err(unexpected()),
     }
@@ -163,7 +165,7 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestEr
     let description = described(caller, "delete", group).await?;
     check_partitions(caller, description.offsets.iter().map(|(id, _)| *id))?;
     let delete = Request::DeleteGroup { group: group.into() };
-    match context.coordinators.ask(group, delete).await? {
+    match context.coordinators.ask(&caller.principal, group, delete).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");
             Ok(())
@@ -176,7 +178,12 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestEr
 async fn described(caller: &Caller, what: &str, group: &str) -> Result<Box<GroupDescription>, RequestError> {
     check_group(group)?;
     access::check_group(caller, what, group)?;
-    match caller.context.coordinators.ask(group, Request::Describe { group: group.into() }).await? {
+    match caller
+        .context
+        .coordinators
+        .ask(&caller.principal, group, Request::Describe { group: group.into() })
+        .await?
+    {
         Response::Description(description) => Ok(description),
         _ => Err(unexpected()),
     }

@@ -1,14 +1,11 @@
 //! Positions in partitions: what a beginning, an end, an offset or a time comes to.
 
-use std::sync::Arc;
-
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::{LogReader, Residency};
 
 use super::access;
 use super::caller::Caller;
-use super::context::Context;
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, not_leader};
@@ -40,7 +37,7 @@ pub(crate) struct Listed {
 
 /// Finds positions in one topic.
 pub(crate) struct Finder<'a> {
-    context: &'a Context,
+    caller: &'a Caller,
     topic: TopicId,
 }
 
@@ -49,15 +46,15 @@ impl<'a> Finder<'a> {
     /// If the caller has no permission on the topic.
     pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<Finder<'a>, RequestError> {
         check_known(caller, topic)?;
-        Ok(Finder { context: &caller.context, topic })
+        Ok(Finder { caller, topic })
     }
 
     pub(crate) async fn find(&self, partition: PartitionIndex, at: Position) -> Listed {
-        match self.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
+        match self.caller.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
             Ok(partition) => Listed {
                 log_start: partition.reader().log_start(),
                 high_watermark: partition.reader().high_watermark(),
-                found: find(self.context, &partition, at).await,
+                found: find(self.caller, &partition, at).await,
             },
             Err(error) => error.into(),
         }
@@ -65,7 +62,7 @@ impl<'a> Finder<'a> {
 
     /// How long ago the record at this offset was appended, if it can be read.
     pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
-        age(self.context, TopicPartition { topic: self.topic, partition }, offset).await
+        age(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
     }
 }
 
@@ -85,7 +82,7 @@ fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
     }
 }
 
-async fn find(context: &Context, partition: &PartitionHandle, at: Position) -> Result<Found, RequestError> {
+async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Result<Found, RequestError> {
     let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
     if at != Position::Beginning {
@@ -96,7 +93,7 @@ async fn find(context: &Context, partition: &PartitionHandle, at: Position) -> R
         Position::End => high_watermark,
         Position::Offset(offset) => in_range(reader, offset)?,
         Position::BeforeEnd(records) => Offset(high_watermark.0.saturating_sub(records)).max(log_start),
-        Position::Timestamp(timestamp) => return at_time(context, partition, timestamp).await,
+        Position::Timestamp(timestamp) => return at_time(caller, partition, timestamp).await,
     };
     Ok(Found { offset, timestamp: Timestamp::NONE })
 }
@@ -131,14 +128,14 @@ pub(crate) fn in_range(reader: &LogReader, offset: Offset) -> Result<Offset, Req
 }
 
 /// How long ago the record at this offset was appended (milliseconds), if it is there to be consumed and can be read.
-async fn age(context: &Context, id: TopicPartition, offset: Offset) -> Option<u64> {
-    let partition = context.partitions.find(id).ok()?;
+async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
+    let partition = caller.context.partitions.find(id).ok()?;
     let reader = partition.reader().clone();
     let high_watermark = reader.high_watermark();
     if offset >= high_watermark {
         return None;
     }
-    let turn = Arc::clone(&context.memory.time_lookups).acquire_owned().await.ok()?;
+    let turn = caller.time_lookups.take(1).await;
     let look = move || {
         let _turn = turn;
         reader.read(offset, 1, high_watermark, Residency::Any)
@@ -161,12 +158,11 @@ async fn age(context: &Context, id: TopicPartition, offset: Offset) -> Option<u6
 /// # Errors
 /// If the log cannot be read.
 pub(crate) async fn at_time(
-    context: &Context,
+    caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
 ) -> Result<Found, RequestError> {
-    let turn = Arc::clone(&context.memory.time_lookups).acquire_owned().await;
-    let turn = turn.map_err(|_| RequestError::shutting_down())?;
+    let turn = caller.time_lookups.take(1).await;
     let reader = partition.reader().clone();
     let high_watermark = reader.high_watermark();
     let look = move || {

@@ -1,20 +1,19 @@
 //! Appending batches to a partition. Permission and leadership are checked once; then batches go to the shard in order.
 
-use std::sync::Arc;
-
 use bytes::BytesMut;
 use metrics::Counter;
 use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, SemaphorePermit};
+use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
 use super::access::Permission;
 use super::caller::Caller;
+use crate::budget::{Upload, UploadError};
 use crate::error::RequestError;
-use crate::shard::{PartitionHandle, ProduceRequest, Reply};
+use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
 use crate::traces::AppendTrace;
 use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 
@@ -28,11 +27,11 @@ pub(crate) struct Appender<'a> {
     principal_bytes: Counter,
 }
 
-/// A batch that passed [`check`], and the memory that it occupies until it is answered.
+/// A batch that passed [`check`], and the memory that it occupies.
 pub(crate) struct Batch {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BytesMut,
-    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) permit: Permit,
 }
 
 /// # Errors
@@ -67,25 +66,22 @@ impl<'a> Appender<'a> {
         }
     }
 
-    /// Room for a batch: in the connection's share until it is there, in the broker's memory until it is answered. Who
-    /// waits for the first holds nothing of what others need.
-    pub(crate) async fn reserve(
+    /// Receives a batch of this length into the broker's produce memory.
+    ///
+    /// # Errors
+    /// If the client has left or is too slow, or the memory is in use.
+    pub(crate) async fn receive(
         &self,
         len: usize,
-    ) -> Result<(SemaphorePermit<'_>, OwnedSemaphorePermit), RequestError> {
-        let acquired = timeout(limits::PRODUCE_MEMORY_WAIT_MAX, async {
-            let receiving = self.caller.receiving.acquire_many(len as u32).await?;
-            let memory =
-                Arc::clone(&self.caller.context.memory.produce).acquire_many_owned(len as u32).await?;
-            Ok::<_, AcquireError>((receiving, memory))
-        });
-        match acquired.await {
-            Ok(Ok(permits)) => Ok(permits),
-            _ => {
-                let message = format!("no room for a batch of {len} bytes in the broker's produce memory");
-                Err(RequestError::new(ErrorCode::MemoryFull, message))
-            }
-        }
+        from: &mut (impl AsyncRead + Unpin),
+    ) -> Result<(BytesMut, Permit), UploadError> {
+        let wait_max = limits::PRODUCE_MEMORY_WAIT_MAX;
+        let receiving = timeout(wait_max, self.caller.receiving.acquire_many(len as u32)).await;
+        let _receiving = receiving.map_err(|_| UploadError::NoMemory)?;
+        let mut upload = Upload::new(&self.caller.produce, len, Some(wait_max));
+        upload.receive(from).await?;
+        let (bytes, memory) = upload.finish();
+        Ok((bytes, memory.into()))
     }
 
     /// Continues the traces of a batch that is about to be appended; `None` while traces are off.

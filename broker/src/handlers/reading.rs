@@ -6,15 +6,15 @@
 
 mod ahead;
 
-use std::sync::Arc;
-
 use metrics::Counter;
 use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{ReadError, Residency, Slice};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
 pub(crate) use self::ahead::Ahead;
+use super::caller::Caller;
 use super::context::Context;
+use crate::budget::Held;
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, not_leader};
 
@@ -28,14 +28,12 @@ pub(crate) struct Read<'a> {
 /// A read from the disk: its connection's permit, then the broker's memory, taken in this order.
 pub(crate) struct ColdRead<'a> {
     _turn: SemaphorePermit<'a>,
-    _memory: OwnedSemaphorePermit,
+    _memory: Held,
 }
 
 /// One consumer of one partition.
 pub(crate) struct Reading<'a> {
-    context: &'a Context,
-    /// One permit for each read from the disk that the connection has in hand.
-    cold_reads: &'a Semaphore,
+    caller: &'a Caller,
     pub(crate) partition: PartitionHandle,
     /// A consumer that reads in separate requests keeps this between them.
     pub(crate) ahead: Ahead,
@@ -43,13 +41,9 @@ pub(crate) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    pub(crate) fn new(
-        context: &'a Context,
-        cold_reads: &'a Semaphore,
-        partition: PartitionHandle,
-    ) -> Reading<'a> {
-        let topic_bytes = context.metrics.topic_consume_bytes.of(&partition.id().topic);
-        Reading { context, topic_bytes, cold_reads, partition, ahead: Ahead::default() }
+    pub(crate) fn new(caller: &'a Caller, partition: PartitionHandle) -> Reading<'a> {
+        let topic_bytes = caller.context.metrics.topic_consume_bytes.of(&partition.id().topic);
+        Reading { caller, topic_bytes, partition, ahead: Ahead::default() }
     }
 
     /// Reads committed frames from `next` on, `bytes_max` of them or a single longer one.
@@ -57,7 +51,7 @@ impl<'a> Reading<'a> {
     /// # Errors
     /// If they are not there, or cannot be read.
     pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>, RequestError> {
-        self.ahead.advance(&self.context.memory.read_aheads, self.partition.reader(), next);
+        self.ahead.advance(&self.caller.context.memory.read_aheads, self.partition.reader(), next);
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
         let high_watermark = self.partition.reader().high_watermark();
         let read = match self.partition.reader().read(next, bytes_max, high_watermark, Residency::Resident) {
@@ -81,9 +75,9 @@ impl<'a> Reading<'a> {
         let reader = self.partition.reader().clone();
         // One frame may exceed what was asked for.
         let needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
-        let turn = self.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
-        let memory = ColdRead { _turn: turn, _memory: cold_read_memory(self.context, needed).await? };
-        self.context.metrics.consume_cold_reads.increment(1);
+        let turn = self.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
+        let memory = ColdRead { _turn: turn, _memory: self.caller.cold_read.take(needed).await };
+        self.caller.context.metrics.consume_cold_reads.increment(1);
         let read = move || reader.read(next, bytes_max, high_watermark, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(slice)) => {
@@ -132,12 +126,4 @@ pub(crate) fn is_readable(context: &Context, partition: &PartitionHandle) -> Res
         return Ok(());
     }
     Err(not_leader(standing.leader))
-}
-
-/// Room for a read from the disk; waits for it, since whoever has it must pass it on within
-/// [`limits::CONSUME_STALL_MAX`].
-async fn cold_read_memory(context: &Context, bytes: usize) -> Result<OwnedSemaphorePermit, RequestError> {
-    let bytes = bytes.min(context.config.memory.cold_read_bytes) as u32;
-    let acquired = Arc::clone(&context.memory.cold_read).acquire_many_owned(bytes).await;
-    acquired.map_err(|_| RequestError::shutting_down())
 }

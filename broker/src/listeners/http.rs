@@ -1,5 +1,6 @@
 //! The admin server: metrics, health, and what topics there are, over HTTP and read-only.
 
+mod connections;
 mod scrape;
 
 use std::io;
@@ -65,8 +66,8 @@ impl AdminListener {
             .route("/topics", get(topics))
             .with_state(admin.clone());
         let (end, mut ending) = StopSignal::new();
-        let serving =
-            axum::serve(self.0, router).with_graceful_shutdown(async move { ending.requested().await });
+        let serving = axum::serve(connections::LimitedListener::new(self.0), router)
+            .with_graceful_shutdown(async move { ending.requested().await });
         let served = tokio::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the admin server failed");

@@ -3,3 +3,4 @@
 pub(crate) mod http;
 pub(crate) mod kafka;
 pub(crate) mod quic;
+mod slots;

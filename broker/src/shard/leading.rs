@@ -161,7 +161,7 @@ impl Leading {
         if is_broken(&mut self.broken, &reply) {
             return;
         }
-        let answer = Answer { acks, reply, _permit: permit };
+        let answer = Answer { acks, reply, permit };
         match core.refusal.clone().or_else(|| self.refusal(leader_epoch, acks)) {
             Some(refusal) => {
                 postpone(&mut core.producers, &header, &refusal);

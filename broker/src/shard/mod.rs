@@ -73,7 +73,7 @@ pub use link::{Downlink, FollowAnswered, ForFollower, Uplink};
 pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
 pub use reply::{Collected, OnceReply, ProduceReply, Reply};
-pub use request::ProduceRequest;
+pub use request::{Permit, ProduceRequest};
 pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
 pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quire_protocol::stream::Ack;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, mpsc};
 
 use crate::error::RequestError;
 
@@ -69,8 +69,6 @@ struct Answers {
     /// Batches that may still be answered.
     left: AtomicUsize,
     complete: Notify,
-    /// The batches share one buffer, so its memory is held until none of them waits.
-    memory: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 /// The place for the answer to one batch. Dropped, it stays empty.
@@ -93,7 +91,6 @@ impl OnceReply {
 impl Drop for OnceReply {
     fn drop(&mut self) {
         if self.answers.left.fetch_sub(1, Ordering::AcqRel) == 1 {
-            drop(self.answers.memory.lock().unwrap_or_else(PoisonError::into_inner).take());
             self.answers.complete.notify_one();
         }
     }
@@ -105,12 +102,11 @@ pub struct Collected(Arc<Answers>);
 
 impl Collected {
     /// Places for so many answers.
-    pub fn new(count: usize, memory: Option<OwnedSemaphorePermit>) -> (Collected, Vec<OnceReply>) {
+    pub fn new(count: usize) -> (Collected, Vec<OnceReply>) {
         let answers = Arc::new(Answers {
             given: Mutex::new(vec![None; count]),
             left: AtomicUsize::new(count),
             complete: Notify::new(),
-            memory: Mutex::new(memory.filter(|_| count > 0)),
         });
         let slot = |index| OnceReply { answers: Arc::clone(&answers), index };
         (Collected(Arc::clone(&answers)), (0..count).map(slot).collect())
@@ -138,14 +134,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_answered_once_no_batch_of_it_waits() {
-        let memory = Arc::new(tokio::sync::Semaphore::new(1));
-        let (collected, mut slots) = Collected::new(2, Arc::clone(&memory).try_acquire_owned().ok());
+        let (collected, mut slots) = Collected::new(2);
         let refused = RequestError::new(ErrorCode::DiskFull, "full");
         Reply::Once(slots.remove(1)).send(Err(refused.clone()));
         assert!(collected.complete().now_or_never().is_none());
-        assert_eq!(memory.available_permits(), 0);
         drop(slots);
-        assert_eq!(memory.available_permits(), 1);
         collected.complete().await;
         assert_eq!(collected.take(), [None, Some(Err(refused))]);
     }
@@ -153,7 +146,7 @@ mod tests {
     /// A request whose client stopped waiting may still be answered.
     #[test]
     fn late_answers_find_their_place() {
-        let (collected, mut slots) = Collected::new(1, None);
+        let (collected, mut slots) = Collected::new(1);
         assert_eq!(collected.take(), [None]);
         Reply::Once(slots.remove(0)).send(Err(RequestError::shutting_down()));
     }

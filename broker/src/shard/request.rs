@@ -1,5 +1,8 @@
 //! What the holder of a partition's handle can ask of its shard.
 
+use std::fmt::Debug;
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::stream::Acks;
@@ -7,6 +10,7 @@ use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::reply::Reply;
+use crate::budget::Held;
 
 /// A request in a shard's bounded queue. The shard applies it as the event of the same name.
 #[derive(Debug)]
@@ -27,8 +31,26 @@ pub struct ProduceRequest {
     pub leader_epoch: LeaderEpoch,
     /// When it is answered. All requests of one stream have the same.
     pub acks: Acks,
-    /// The batch's share of the broker's produce memory, returned when it is answered.
-    pub permit: OwnedSemaphorePermit,
+    /// The batch's share of the broker's produce memory, returned when it is on this broker's disk or refused.
+    pub permit: Permit,
     /// Where it is answered. `acks = none` is answered only by a failure.
     pub reply: Reply,
+}
+
+/// Memory that is returned when the last clone is dropped: the batches of one Kafka request share a buffer.
+#[derive(Debug, Clone, Default)]
+pub struct Permit {
+    _memory: Option<Arc<dyn Debug + Send + Sync>>,
+}
+
+impl From<Held> for Permit {
+    fn from(memory: Held) -> Permit {
+        Permit { _memory: Some(Arc::new(memory)) }
+    }
+}
+
+impl From<OwnedSemaphorePermit> for Permit {
+    fn from(memory: OwnedSemaphorePermit) -> Permit {
+        Permit { _memory: Some(Arc::new(memory)) }
+    }
 }

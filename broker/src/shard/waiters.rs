@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use quire_protocol::Offset;
 use quire_protocol::stream::{Ack, Acks};
-use tokio::sync::OwnedSemaphorePermit;
+use quire_protocol::{Offset, limits};
 
 use super::reply::{ProduceReply, Reply};
+use super::request::Permit;
 use crate::error::RequestError;
 
 /// Where one batch is answered, and what is returned when it is.
@@ -18,8 +18,7 @@ use crate::error::RequestError;
 pub(super) struct Answer {
     pub(super) acks: Acks,
     pub(super) reply: Reply,
-    /// Held for its drop.
-    pub(super) _permit: OwnedSemaphorePermit,
+    pub(super) permit: Permit,
 }
 
 impl Answer {
@@ -32,6 +31,15 @@ impl Answer {
 struct Waiter {
     answer: Answer,
     outcome: Outcome,
+}
+
+impl Waiter {
+    fn is_due(&self, safe_end: Offset) -> bool {
+        match self.outcome {
+            Outcome::Appended { end, .. } => end <= safe_end,
+            Outcome::Refused(_) => true,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -58,6 +66,8 @@ pub(super) struct Safe {
 pub(super) struct Waiters {
     all: VecDeque<Waiter>,
     leader: VecDeque<Waiter>,
+    /// How many at the front of `all` have returned their memory.
+    released: usize,
 }
 
 impl Waiters {
@@ -87,12 +97,27 @@ impl Waiters {
     /// Sends every answer whose turn has come. `replicas_on_disk` tells how many replicas have everything before an
     /// end on disk.
     pub(super) fn complete(&mut self, safe: Safe, replicas_on_disk: impl Fn(Offset) -> u32) {
+        let before = self.all.len();
         complete(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
         complete(&mut self.leader, safe.leader, safe.log_start, &replicas_on_disk);
+        self.released = self.released.saturating_sub(before - self.all.len());
+        self.release(safe.leader);
+    }
+
+    /// Batches on this broker's disk return their memory. A partition that waits for other replicas would otherwise take the memory of
+    /// all other partitions.
+    fn release(&mut self, safe_end: Offset) {
+        while self.released < limits::REPLICATING_BATCHES_MAX
+            && let Some(waiter) = self.all.get_mut(self.released).filter(|waiter| waiter.is_due(safe_end))
+        {
+            drop(std::mem::take(&mut waiter.answer.permit));
+            self.released += 1;
+        }
     }
 
     /// Nothing will be safe any more: every appended batch gets `error`, every refused one its own.
     pub(super) fn fail(&mut self, error: &RequestError) {
+        self.released = 0;
         for Waiter { answer, outcome } in self.all.drain(..).chain(self.leader.drain(..)) {
             answer.send(Err(match outcome {
                 Outcome::Appended { .. } => error.clone(),
@@ -116,16 +141,53 @@ fn complete(
     log_start: Offset,
     replicas_on_disk: &impl Fn(Offset) -> u32,
 ) {
-    let is_due = |waiter: &mut Waiter| match waiter.outcome {
-        Outcome::Appended { end, .. } => end <= safe_end,
-        Outcome::Refused(_) => true,
-    };
-    while let Some(Waiter { answer, outcome }) = queue.pop_front_if(is_due) {
+    while let Some(Waiter { answer, outcome }) = queue.pop_front_if(|waiter| waiter.is_due(safe_end)) {
         answer.send(match outcome {
             Outcome::Appended { end, ack } => {
                 Ok(Ack { log_start, replicas_on_disk: replicas_on_disk(end), ..ack })
             }
             Outcome::Refused(error) => Err(error),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::frame::Chain;
+    use quire_protocol::{LeaderEpoch, Timestamp};
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::budget::Budget;
+
+    #[test]
+    fn batches_that_wait_for_other_replicas_hold_no_memory_up_to_a_limit() {
+        let count = limits::REPLICATING_BATCHES_MAX as u64 + 5;
+        let budget = Budget::new(1 << 20, 1 << 20);
+        let (account, (reply, replies)) = (budget.account("a"), mpsc::channel(count as usize));
+        let mut waiters = Waiters::default();
+        for offset in 0..count {
+            let permit = account.try_take(1).expect("there is room").into();
+            let (base_offset, log_start) = (Offset(offset), Offset::ZERO);
+            let ack = Ack {
+                base_offset,
+                append_time: Timestamp(0),
+                log_start,
+                replicas_on_disk: 0,
+                leader_epoch: LeaderEpoch(1),
+                chain: Chain::START,
+            };
+            waiters.appended(
+                Answer { acks: Acks::All, reply: reply.clone().into(), permit },
+                Offset(offset + 1),
+                ack,
+            );
+        }
+        let mut at = |high_watermark, leader| {
+            let (high_watermark, leader) = (Offset(high_watermark), Offset(leader));
+            waiters.complete(Safe { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
+            (replies.len(), budget.used() as u64)
+        };
+        assert_eq!([at(0, 10), at(0, count), at(3, count)], [(0, count - 10), (0, 5), (3, 2)]);
     }
 }

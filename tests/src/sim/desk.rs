@@ -183,7 +183,7 @@ impl Desk {
             batch: batch[..].into(),
             leader_epoch: appending.leader_epoch,
             acks: Acks::All,
-            permit: memory.try_acquire_owned().expect("it is free"),
+            permit: memory.try_acquire_owned().expect("it is free").into(),
             reply: appending.reply.clone().into(),
         }));
     }

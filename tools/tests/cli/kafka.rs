@@ -93,6 +93,22 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     assert!(fastest < Some(&Duration::from_millis(10)));
 }
 
+/// Idle connections took all descriptors, and no log could start a segment.
+#[test]
+fn idle_connections_leave_descriptors_for_the_logs() {
+    let (home, free) = (Home::new(), "127.0.0.1:0");
+    let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];
+    let mut broker = home.spawn_limited(&args, 256);
+    let ready = serde_json::from_str(&broker.line()).expect("it is ready");
+    let dev = Dev { home, broker, ready };
+    let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
+    let scraper = || TcpStream::connect(admin).expect("it listens");
+    let _idle: Vec<_> = (0..260).map(|_| (connect(&dev), scraper())).collect();
+    dev.home.stdout(&["topic", "create", "flights", "--partitions", "8"]);
+    dev.home.pipe(&["produce", "flights"], "a\nb\n");
+    assert_eq!(dev.home.consume_each("flights", 8).lines().count(), 2);
+}
+
 #[test]
 fn group_commands_work_on_classic_groups() {
     let dev = Dev::start();

@@ -61,10 +61,17 @@ impl Home {
     }
 
     pub fn spawn_with(&self, args: &[&str], environment: &[(&str, &Path)]) -> Running {
-        let mut child = self
-            .command(env!("CARGO_BIN_EXE_quire"))
-            .args(args)
-            .envs(environment.iter().copied())
+        Home::run(self.command(env!("CARGO_BIN_EXE_quire")).args(args).envs(environment.iter().copied()))
+    }
+
+    /// As [`Home::spawn`], with a limit of open files.
+    pub fn spawn_limited(&self, args: &[&str], files: u32) -> Running {
+        let script = format!("ulimit -n {files} && exec \"$@\"");
+        Home::run(self.command("sh").args(["-c", &script, "sh", env!("CARGO_BIN_EXE_quire")]).args(args))
+    }
+
+    fn run(command: &mut Command) -> Running {
+        let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

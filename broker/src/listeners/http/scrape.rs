@@ -64,7 +64,7 @@ fn observe(context: &Context) {
         metrics.process_memory.set(memory.resident as f64);
         metrics.process_anonymous_memory.set(memory.anonymous as f64);
     }
-    metrics.produce_memory_free.set(context.memory.produce.available_permits() as f64);
+    metrics.produce_memory_free.set((context.memory.produce.size() - context.memory.produce.used()) as f64);
 }
 
 fn broker(page: &mut Page, context: &Context) {
@@ -116,17 +116,17 @@ fn resources(page: &mut Page, context: &Context) {
         family.add(&[("shard", &shard)], seconds);
     }
     let budgets = [
-        ("produce", context.config.memory.produce_bytes, &context.memory.produce),
-        ("cold_read", context.config.memory.cold_read_bytes, &context.memory.cold_read),
-        ("control", limits::RPC_MEMORY_BYTES, &context.memory.rpc),
+        ("produce", &context.memory.produce),
+        ("cold_read", &context.memory.cold_read),
+        ("control", &context.memory.rpc),
     ];
     let mut family = page.family("quire_memory_budget_bytes", "Size of a memory budget.");
-    for (budget, size, _) in budgets {
-        family.add(&[("budget", &budget)], size);
+    for (name, budget) in budgets {
+        family.add(&[("budget", &name)], budget.size());
     }
     let mut family = page.family("quire_memory_used_bytes", "The part of a memory budget that is in use.");
-    for (budget, size, free) in budgets {
-        family.add(&[("budget", &budget)], size.saturating_sub(free.available_permits()));
+    for (name, budget) in budgets {
+        family.add(&[("budget", &name)], budget.used());
     }
 }
 

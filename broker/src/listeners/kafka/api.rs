@@ -1,11 +1,9 @@
 //! What is served: one table, from which the offer to clients, the dispatch and the checks come.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_protocol::limits;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 use super::client::Client;
 use super::frames::{Close, Request};
@@ -15,6 +13,7 @@ use super::{
     commits, configs, cut_off, delete_records, epochs, fetch, group_admin, groups, members, offsets,
     producers, replicas, sasl, shapes, topics, versions,
 };
+use crate::budget::Held;
 use crate::handlers::reading::ColdRead;
 
 /// One kind of request.
@@ -172,7 +171,7 @@ pub(super) struct Answer<'a> {
     pub(super) pieces: Vec<Bytes>,
     pub(super) errors: Errors,
     pub(super) cold_read: Option<ColdRead<'a>>,
-    pub(super) control: Option<OwnedSemaphorePermit>,
+    pub(super) control: Option<Held>,
 }
 
 impl Answer<'_> {
@@ -209,9 +208,11 @@ pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answ
     if is_fetch || len <= limits::HELLO_BYTES_MAX {
         return Ok(answer);
     }
-    // No waiting: the answer is in memory already, and would not be counted meanwhile.
-    let memory = Arc::clone(&client.listener.answers).try_acquire_many_owned(len as u32);
-    let memory = memory.map_err(|_| Close::refused("too many long answers wait for their clients"))?;
+    // The answer is in memory already, so it is counted while it waits for slow readers to lose theirs.
+    let is_full = || Close::refused("too many long answers wait for their clients");
+    let _waiting = client.waiting_answers.try_take(len).ok_or_else(is_full)?;
+    let memory =
+        timeout(limits::KAFKA_ANSWER_WAIT_MAX, client.answers.take(len)).await.map_err(|_| is_full())?;
     Ok(Answer { control: Some(memory), ..answer })
 }
 
@@ -236,7 +237,11 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
             let client_id = std::mem::take(&mut asked.client_id);
             head.encode(&members::join(client, &client_id, decode(asked)?, head.version).await)
         }
-        SYNC_GROUP => head.encode(&members::sync(client, decode(asked)?, head.version).await),
+        SYNC_GROUP => {
+            // It waits for the group's leader, which needs this memory for the assignment.
+            asked.memory = None;
+            head.encode(&members::sync(client, decode(asked)?, head.version).await)
+        }
         HEARTBEAT => head.encode(&members::beat(client, decode(asked)?).await),
         LEAVE_GROUP => head.encode(&members::leave(client, decode(asked)?, head.version).await),
         OFFSET_COMMIT if head.version == 1 => {

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quire_engine::controller::image::KafkaAddress;
 use quire_storage::disk::Disk;
-use tokio::sync::{Mutex, Notify, Semaphore};
+use tokio::sync::{Mutex, Notify};
 use tokio_rustls::TlsAcceptor;
 
 use super::fetch::interest::Interest;
 use super::produce::first_batches::FirstBatches;
+use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -23,12 +24,14 @@ pub(super) struct Listener {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
     pub(super) tls: Option<TlsAcceptor>,
-    /// One permit for each password that is being checked, on any listener.
-    pub(super) plain_checks: Arc<Semaphore>,
+    /// Counts the passwords that are being checked on any listener, by the client's address.
+    pub(super) plain_checks: Arc<Budget>,
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.
-    pub(super) requests: Arc<Semaphore>,
+    pub(super) requests: Arc<Budget>,
     /// Memory for long answers that are being written (bytes).
-    pub(super) answers: Arc<Semaphore>,
+    pub(super) answers: Arc<Budget>,
+    /// Memory for long answers that wait for `answers` (bytes).
+    pub(super) waiting_answers: Arc<Budget>,
     /// Keeps refused connections from flooding the log.
     pub(super) refusals: LogThrottle,
     /// By API key.
@@ -53,6 +56,10 @@ impl Listener {
 pub(super) struct Client {
     pub(super) caller: Caller,
     pub(super) listener: Arc<Listener>,
+    /// Its accounts in the listener's budgets of the same names.
+    pub(super) requests: Account,
+    pub(super) answers: Account,
+    pub(super) waiting_answers: Account,
     /// Where it is.
     pub(super) address: SocketAddr,
     /// The name or address by which it reached this broker.
@@ -75,6 +82,9 @@ impl Client {
     ) -> Client {
         let caller = Caller::new(context, principal, address.ip());
         Client {
+            requests: listener.requests.account(&caller.principal),
+            answers: listener.answers.account(&caller.principal),
+            waiting_answers: listener.waiting_answers.account(&caller.principal),
             caller,
             listener,
             address,

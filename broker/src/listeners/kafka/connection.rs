@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use std::future::{Future, pending};
 use std::io::IoSlice;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
@@ -19,10 +18,12 @@ use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::api::{self, Answer};
+use super::api::{self, Answer, Api};
 use super::client::Client;
-use super::frames::{Budget, Close, Request, Requests};
+use super::frames::{Close, Request, RequestMemory, Requests};
 use super::{produce, producers};
+use crate::budget::{Account, Pace};
+use crate::listeners::slots::{Slot, Work};
 use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// Most pieces of an answer that are written with one call; more is the kernel's limit.
@@ -42,41 +43,45 @@ struct Started<'a> {
     totals: &'a Metrics,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
+    /// `None` for requests that every client sends, whether it has work or not.
+    _work: Option<Work>,
 }
 
 /// Serves a client until it leaves, or the broker stops.
 pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
+    slot: &Slot,
 ) -> Result<(), Close> {
-    let produce_bytes = client.caller.context.config.memory.produce_bytes;
-    let budget = Budget {
-        records: client.caller.context.memory.produce.clone(),
-        records_bytes_max: (produce_bytes / limits::PRODUCE_MEMORY_SHARES)
-            .clamp(limits::BATCH_BYTES_MAX, limits::KAFKA_PRODUCE_BYTES_MAX)
-            .min(produce_bytes),
-        control: Arc::clone(&client.listener.requests),
+    let share = client.caller.context.memory.produce.connection_max();
+    let memory = RequestMemory {
+        records: &client.caller.produce,
+        records_bytes_max: share.min(limits::KAFKA_PRODUCE_BYTES_MAX),
+        control: &client.requests,
         may_produce: &|| producers::may_produce(client),
     };
-    exchange(stream, client, Requests::new(budget)).await
+    exchange(stream, client, slot, Requests::new(memory)).await
 }
 
 async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
+    slot: &Slot,
     mut requests: Requests<'_>,
 ) -> Result<(), Close> {
     let mut started = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
+    let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.answers];
     loop {
-        if let Some(request) = waiting.take_if(|request| may_start(request, &started)) {
+        if let Some(request) = waiting.take_if(|request| Room::behind(&started).fits(request.api)) {
             client.hurry.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
             let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
             metrics.received_bytes.increment(len as u64);
+            let work = (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.work());
             let answer: Answering<'_> = match is_produce {
                 true => Box::pin(
                     produce::start(client, request)
@@ -85,21 +90,26 @@ async fn exchange(
                 ),
                 false => Box::pin(async move { api::answer(client, request).await.map(Some) }),
             };
-            started.push_back(Started { is_produce, len, answer, api, totals, metrics, at });
+            started.push_back(Started { is_produce, len, answer, api, totals, metrics, at, _work: work });
         }
         let is_idle = started.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
             return Ok(());
         }
+        let room = Room::behind(&started);
+        let can_start = |api: &Api| {
+            // One that waits for records would keep this one waiting.
+            client.hurry.set(room != Room::Any && api.key != api::FETCH);
+            room.fits(api)
+        };
         tokio::select! {
             answer = first(&mut started) => {
-                write_ready(stream, answer?, &mut started).await?;
+                write_ready(stream, answer?, &mut started, &accounts).await?;
                 last = Instant::now();
             }
-            request = requests.next(stream), if waiting.is_none() && !stopping.is_requested() => {
+            request = requests.next(stream, can_start), if waiting.is_none() && !stopping.is_requested() => {
                 let request = request?;
-                // One that waits for records would keep this one waiting.
-                client.hurry.set(!started.is_empty() && request.api.key != api::FETCH);
+                can_start(request.api);
                 waiting = Some(request);
             }
             () = stopping.requested(), if is_idle => {}
@@ -108,12 +118,26 @@ async fn exchange(
     }
 }
 
-fn may_start(request: &Request, started: &VecDeque<Started<'_>>) -> bool {
-    let is_produce = request.api.key == api::PRODUCE;
-    let overlaps = is_produce && started.front().is_some_and(|first| first.is_produce);
-    let has_room = started.len() < limits::PRODUCE_WINDOW_BATCHES as usize
-        && started.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
-    started.is_empty() || (overlaps && has_room)
+/// Which requests can start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Room {
+    Any,
+    Produce,
+    None,
+}
+
+impl Room {
+    fn behind(started: &VecDeque<Started<'_>>) -> Room {
+        let Some(first) = started.front() else { return Room::Any };
+        let overlaps = first.is_produce
+            && started.len() < limits::PRODUCE_WINDOW_BATCHES as usize
+            && started.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
+        if overlaps { Room::Produce } else { Room::None }
+    }
+
+    fn fits(self, api: &Api) -> bool {
+        self == Room::Any || (self == Room::Produce && api.key == api::PRODUCE)
+    }
 }
 
 /// Takes the oldest request out once it is answered. Cancel-safe.
@@ -135,6 +159,7 @@ async fn write_ready<'a>(
     to: &mut (impl AsyncWrite + Unpin),
     answer: Option<Answer<'a>>,
     started: &mut VecDeque<Started<'a>>,
+    accounts: &[&Account],
 ) -> Result<(), Close> {
     let Some(mut answer) = answer else { return Ok(()) };
     let mut outcome = Ok(());
@@ -143,39 +168,43 @@ async fn write_ready<'a>(
     {
         outcome = next.map(|next| answer.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
     }
-    write(to, answer).await.and(outcome)
+    write(to, answer, accounts).await.and(outcome)
 }
 
-pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), answer: Answer<'_>) -> Result<(), Close> {
+/// `accounts` are all that hold memory for the connection: none of it is returned while the client does not read.
+pub(super) async fn write(
+    to: &mut (impl AsyncWrite + Unpin),
+    answer: Answer<'_>,
+    accounts: &[&Account],
+) -> Result<(), Close> {
     let Answer { pieces, cold_read: _cold_read, control: _control, errors: _ } = answer;
-    let written = timeout(limits::CONSUME_STALL_MAX, async {
-        write_all(to, pieces).await?;
-        to.flush().await
-    })
-    .await;
-    match written {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Close::Gone),
-        Err(_) => Err(Close::refused("the client did not take an answer in time")),
-    }
+    let written = timeout(limits::CONSUME_STALL_MAX, write_all(to, pieces, accounts)).await;
+    written.unwrap_or_else(|_| Err(Close::refused("the client did not take an answer in time")))
 }
 
 /// Hands the pieces to the kernel as they are, many with one call.
-async fn write_all(to: &mut (impl AsyncWrite + Unpin), pieces: Vec<Bytes>) -> std::io::Result<()> {
+async fn write_all(
+    to: &mut (impl AsyncWrite + Unpin),
+    pieces: Vec<Bytes>,
+    accounts: &[&Account],
+) -> Result<(), Close> {
+    let mut pace = Pace::new(pieces.iter().map(Bytes::len).sum());
     let mut pieces = VecDeque::from(pieces);
-    while let Some(piece) = pieces.front_mut() {
+    while let Some(piece) = pieces.front() {
         if piece.is_empty() {
             pieces.pop_front();
             continue;
         }
-        if pieces.len() == 1 {
-            return to.write_all(&pieces[0]).await;
-        }
-        let slices: Vec<IoSlice<'_>> =
-            pieces.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
-        let mut written = to.write_vectored(&slices).await?;
+        let mut written = if pieces.len() == 1 {
+            pace.watch(accounts, to.write(piece)).await??
+        } else {
+            let slices: Vec<IoSlice<'_>> =
+                pieces.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
+            pace.watch(accounts, to.write_vectored(&slices)).await??
+        };
+        pace.moved(written);
         if written == 0 {
-            return Err(std::io::ErrorKind::WriteZero.into());
+            return Err(Close::Gone);
         }
         while let Some(piece) = pieces.front_mut() {
             let taken = written.min(piece.len());
@@ -187,5 +216,5 @@ async fn write_all(to: &mut (impl AsyncWrite + Unpin), pieces: Vec<Bytes>) -> st
             pieces.pop_front();
         }
     }
-    Ok(())
+    Ok(pace.watch(accounts, to.flush()).await??)
 }

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::client::{Client, Listener};
 use super::frames::Close;
@@ -15,10 +15,14 @@ use super::{connection, sasl};
 use crate::config::KafkaSecurity;
 use crate::handlers::context::Context;
 use crate::handlers::login::Login;
+use crate::listeners::slots::{EVICTED, Slot};
 use crate::tls::peers::broker_named;
 
 /// The first byte of a TLS hello.
 const TLS_HANDSHAKE: u8 = 0x16;
+
+/// Why a new connection is closed.
+pub(super) const FULL: &str = "the listener is full: raise kafka.connections_max, or the limit of open files";
 
 /// A connection, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -36,11 +40,16 @@ struct Entered {
 pub(super) async fn serve(
     socket: TcpStream,
     address: SocketAddr,
+    slot: Slot,
     listener: Arc<Listener>,
     context: Arc<Context>,
 ) {
     let name = &listener.listen.name;
-    match run(socket, address, &listener, &context).await {
+    let ended = tokio::select! {
+        ended = run(socket, address, &slot, &listener, &context) => ended,
+        () = slot.evicted() => Err(Close::refused(EVICTED)),
+    };
+    match ended {
         Ok(()) | Err(Close::Gone) => tracing::debug!(%address, listener = name, "Kafka client disconnected"),
         Err(Close::Refused(why)) => listener.log_refusal(address, &why),
     }
@@ -49,6 +58,7 @@ pub(super) async fn serve(
 async fn run(
     socket: TcpStream,
     address: SocketAddr,
+    slot: &Slot,
     listener: &Arc<Listener>,
     context: &Arc<Context>,
 ) -> Result<(), Close> {
@@ -68,11 +78,15 @@ async fn run(
         return Ok(());
     }
     let Entered { mut stream, login, host } = entered?;
+    if !slot.log_in(&login.principal, Instant::now()) {
+        context.metrics.connections_refused.increment(1);
+        return Err(Close::refused(FULL));
+    }
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     let ended = tokio::select! {
-        ended = connection::serve(&mut stream, &client) => ended,
+        ended = connection::serve(&mut stream, &client, slot) => ended,
         () = context.cluster.removed() => Ok(()),
         () = client.sent_away() => Ok(()),
         why = login.ended(context) => Err(Close::refused(why)),
@@ -86,6 +100,7 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
     // Answers are written whole: nothing is gained by holding back their ends.
     socket.set_nodelay(true)?;
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
+    let peer = socket.peer_addr()?.ip();
     let (security, mut login) = (listener.listen.security, Login::unproven(&listener.listen.principal));
     let mut stream: Box<dyn Stream> = match &listener.tls {
         None => Box::new(socket),
@@ -107,7 +122,7 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
         }
     };
     if security.has_sasl() {
-        login = sasl::log_in(&mut stream, listener, context).await?;
+        login = sasl::log_in(&mut stream, peer, listener, context).await?;
     }
     if login.has_expired() {
         return Err(Close::refused(format!(

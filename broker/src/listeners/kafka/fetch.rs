@@ -22,6 +22,7 @@ use super::api::{Answer, Head};
 use super::client::Client;
 use super::errors;
 use super::partitions::{self, Named};
+use crate::budget::Pace;
 use framing::Framing;
 use part::{Fetch, Part};
 
@@ -83,11 +84,14 @@ async fn poll(
     for part in parts.iter_mut().flatten() {
         part.update(fetch).await;
     }
+    let (pace, memory) = (Pace::new(0), [&fetch.client.requests]);
     while !fetch.is_full && !is_enough(parts, bytes_min) && Instant::now() < due {
         let changed = tokio::select! {
             changed = fetch.interest.changed() => changed,
             () = sleep_until(due) => return,
             () = fetch.client.hurry.wanted() => return,
+            // Other requests wait for the memory of this one.
+            () = pace.stalled(&memory), if memory[0].held() > 0 => return,
             () = stopping.requested() => return,
             _ = access.changed() => return,
         };

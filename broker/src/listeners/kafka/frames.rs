@@ -2,28 +2,23 @@
 //!
 //! The first eight bytes say how long a request is and what it asks for. Only then is memory taken for the rest: for records
 //! from the memory for batches, for all else from the listener's own memory, so that nobody's heartbeat waits for
-//! somebody's disk. A request holds its memory until it is answered.
+//! somebody's disk. A request takes memory only when it can start, so that it holds none while it waits behind another.
 
 use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::{Buf, BufMut, BytesMut};
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::api::{self, Api};
 use super::shape;
+use crate::budget::{Account, Held, Stalled, Upload, UploadError};
 
 /// Length, API key and version.
 const START_LEN: usize = 8;
 /// Bytes of a request that its length does not count.
 const LENGTH_LEN: usize = 4;
-/// What is allocated on the word of a length (bytes); the rest once so much has come, which costs a copy. Clients' default
-/// limits keep their requests below it.
-const PROMISE_BYTES_MAX: usize = (1024 + 64) * 1024;
 
 /// A whole request.
 #[derive(Debug)]
@@ -35,7 +30,7 @@ pub(super) struct Request {
     pub(super) client_id: String,
     pub(super) body: BytesMut,
     /// What it occupies; `None` if that is next to nothing.
-    pub(super) memory: Option<OwnedSemaphorePermit>,
+    pub(super) memory: Option<Held>,
 }
 
 /// Why a connection ends.
@@ -55,6 +50,21 @@ impl From<std::io::Error> for Close {
     }
 }
 
+impl From<Stalled> for Close {
+    fn from(stalled: Stalled) -> Close {
+        Close::refused(stalled.to_string())
+    }
+}
+
+impl From<UploadError> for Close {
+    fn from(error: UploadError) -> Close {
+        match error {
+            UploadError::Gone => Close::Gone,
+            error => Close::refused(error.to_string()),
+        }
+    }
+}
+
 impl Close {
     pub(super) fn refused(why: impl Into<String>) -> Close {
         Close::Refused(why.into())
@@ -62,20 +72,20 @@ impl Close {
 }
 
 /// What requests are received into.
-pub(super) struct Budget<'a> {
+pub(super) struct RequestMemory<'a> {
     /// A client without that permission gets none of the memory that producers share.
     pub(super) may_produce: &'a (dyn Fn() -> bool + Sync),
     /// For requests with records.
-    pub(super) records: Arc<Semaphore>,
+    pub(super) records: &'a Account,
     /// The longest of these (bytes).
     pub(super) records_bytes_max: usize,
     /// For all others.
-    pub(super) control: Arc<Semaphore>,
+    pub(super) control: &'a Account,
 }
 
 /// One connection's requests.
 pub(super) struct Requests<'a> {
-    budget: Budget<'a>,
+    budget: RequestMemory<'a>,
     start: [u8; START_LEN],
     filled: usize,
     /// When the request has to be complete.
@@ -83,28 +93,42 @@ pub(super) struct Requests<'a> {
     rest: Option<Rest>,
 }
 
-type Acquiring = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
-
 /// A request of which the start has come.
 struct Rest {
     api: &'static Api,
     version: i16,
-    len: usize,
-    bytes: BytesMut,
-    acquiring: Option<Acquiring>,
-    memory: Option<OwnedSemaphorePermit>,
+    body: Body,
+}
+
+enum Body {
+    /// It fits a hello, and takes no memory of a budget.
+    Short {
+        bytes: BytesMut,
+        len: usize,
+    },
+    /// It takes memory once it can start.
+    Announced {
+        account: Account,
+        len: usize,
+    },
+    Arriving(Upload),
 }
 
 impl<'a> Requests<'a> {
-    pub(super) fn new(budget: Budget<'a>) -> Requests<'a> {
+    pub(super) fn new(budget: RequestMemory<'a>) -> Requests<'a> {
         Requests { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
     }
 
-    /// The next request. Cancel-safe.
+    /// The next request. `can_start` is asked about a request before memory is taken for it. If it says no, this call does not return.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// If the client has left, or sends what is no request.
-    pub(super) async fn next(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<Request, Close> {
+    pub(super) async fn next(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        can_start: impl FnOnce(&Api) -> bool,
+    ) -> Result<Request, Close> {
         if self.due.is_none() {
             self.filled = read(from.read(&mut self.start)).await?;
             self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
@@ -112,33 +136,44 @@ impl<'a> Requests<'a> {
         while self.filled < START_LEN {
             self.filled += in_time(self.due, from.read(&mut self.start[self.filled..])).await?;
         }
-        let request = self.receive(from).await?;
+        let request = self.receive(from, can_start).await?;
         (self.filled, self.due) = (0, None);
         Ok(request)
     }
 
-    async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<Request, Close> {
+    async fn receive(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        can_start: impl FnOnce(&Api) -> bool,
+    ) -> Result<Request, Close> {
         let rest = match &mut self.rest {
             Some(rest) => rest,
             None => self.rest.insert(begin(&self.budget, &self.start)?),
         };
-        if let Some(acquiring) = &mut rest.acquiring {
-            let memory = acquiring.await.map_err(|_| Close::Gone)?;
-            (rest.memory, rest.acquiring) = (Some(memory), None);
-            // The wait for memory was not the client's.
-            self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
-        }
-        while rest.bytes.len() < rest.len {
-            let missing = rest.len - rest.bytes.len();
-            if rest.bytes.len() == rest.bytes.capacity() {
-                let room = if rest.bytes.is_empty() { rest.len.min(PROMISE_BYTES_MAX) } else { rest.len };
-                let received = std::mem::replace(&mut rest.bytes, BytesMut::with_capacity(room));
-                rest.bytes.put_slice(&received);
+        if let Body::Announced { account, len } = &rest.body {
+            if !can_start(rest.api) {
+                return std::future::pending().await;
             }
-            in_time(self.due, from.read_buf(&mut (&mut rest.bytes).limit(missing))).await?;
+            rest.body = Body::Arriving(Upload::new(account, *len, None));
         }
-        let Rest { api, version, bytes, memory, .. } = self.rest.take().ok_or(Close::Gone)?;
-        parse(api, version, bytes, memory)
+        match &mut rest.body {
+            Body::Short { bytes, len } => {
+                while bytes.len() < *len {
+                    let missing = *len - bytes.len();
+                    in_time(self.due, from.read_buf(&mut (&mut *bytes).limit(missing))).await?;
+                }
+            }
+            Body::Arriving(upload) => upload.receive(from).await?,
+            Body::Announced { .. } => {}
+        }
+        match self.rest.take() {
+            Some(Rest { api, version, body: Body::Short { bytes, .. } }) => parse(api, version, bytes, None),
+            Some(Rest { api, version, body: Body::Arriving(upload) }) => {
+                let (bytes, memory) = upload.finish();
+                parse(api, version, bytes, Some(memory))
+            }
+            _ => unreachable!("its body was received"),
+        }
     }
 }
 
@@ -158,7 +193,7 @@ async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<u
 }
 
 /// Judges a request by its first bytes.
-fn begin(budget: &Budget<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
+fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
     check_protocol(start)?;
@@ -166,8 +201,8 @@ fn begin(budget: &Budget<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
         return Err(Close::refused(format!("the client sent a request with the unknown API key {key}")));
     };
     let (memory, max) = match key == api::PRODUCE && (budget.may_produce)() {
-        true => (&budget.records, budget.records_bytes_max),
-        false => (&budget.control, limits::RPC_BYTES_MAX),
+        true => (budget.records, budget.records_bytes_max),
+        false => (budget.control, limits::RPC_BYTES_MAX),
     };
     let len = usize::try_from(length).ok().and_then(|length| length.checked_sub(START_LEN - LENGTH_LEN));
     let Some(len) = len.filter(|len| *len <= max) else {
@@ -176,15 +211,12 @@ fn begin(budget: &Budget<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
             api.name
         )));
     };
-    let mut rest = Rest { api, version, len, bytes: BytesMut::new(), acquiring: None, memory: None };
     // What fits a hello is nothing to wait for; but records take their part of the memory along.
-    if key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
-        match Arc::clone(memory).try_acquire_many_owned(len as u32) {
-            Ok(permit) => rest.memory = Some(permit),
-            Err(_) => rest.acquiring = Some(Box::pin(Arc::clone(memory).acquire_many_owned(len as u32))),
-        }
-    }
-    Ok(rest)
+    let body = match key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
+        true => Body::Announced { account: memory.clone(), len },
+        false => Body::Short { bytes: BytesMut::with_capacity(len), len },
+    };
+    Ok(Rest { api, version, body })
 }
 
 /// Refuses a client that has the wrong port, by its first bytes.
@@ -205,7 +237,7 @@ pub(super) fn parse(
     api: &'static Api,
     version: i16,
     mut body: BytesMut,
-    memory: Option<OwnedSemaphorePermit>,
+    memory: Option<Held>,
 ) -> Result<Request, Close> {
     let short = || Close::refused(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;

@@ -4,16 +4,21 @@ use std::sync::Arc;
 
 use quire_protocol::limits;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::client::Listener;
 use super::entry;
 use crate::handlers::context::Context;
+use crate::listeners::slots::Slots;
 
 /// Serves clients until the broker stops. Dropping the future cuts them off.
-pub(super) async fn serve(socket: TcpListener, listener: Arc<Listener>, context: Arc<Context>) {
-    let slots = Arc::new(Semaphore::new(context.config.additions().kafka.connections_max));
+pub(super) async fn serve(
+    socket: TcpListener,
+    slots: Arc<Slots>,
+    listener: Arc<Listener>,
+    context: Arc<Context>,
+) {
     let mut connections = JoinSet::new();
     let mut stopping = context.stopping.clone();
     loop {
@@ -34,16 +39,16 @@ pub(super) async fn serve(socket: TcpListener, listener: Arc<Listener>, context:
                 continue;
             }
         };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+        let Some(slot) = slots.admit(address.ip(), Instant::now()) else {
             context.metrics.connections_refused.increment(1);
-            listener.log_refusal(address, "kafka.connections_max is reached");
+            listener.log_refusal(address, entry::FULL);
             continue;
         };
         let (listener, context) = (Arc::clone(&listener), Arc::clone(&context));
         let alive = (context.connections.enter(), context.streams.enter());
         connections.spawn(async move {
-            let _held = (slot, alive);
-            entry::serve(stream, address, listener, context).await;
+            let _alive = alive;
+            entry::serve(stream, address, slot, listener, context).await;
         });
     }
     drop(socket);

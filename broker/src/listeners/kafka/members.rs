@@ -38,12 +38,12 @@ const INVALID_SESSION_TIMEOUT: i16 = 26;
 pub(super) async fn join(
     client: &Client,
     client_id: &str,
-    asked: JoinGroupRequest,
+    mut asked: JoinGroupRequest,
     version: i16,
 ) -> JoinGroupResponse {
-    let member = asked.member_id.clone();
+    let member = text(&asked.member_id);
     let session = millis(asked.session_timeout_ms);
-    let protocols = asked.protocols.into_iter();
+    let protocols = std::mem::take(&mut asked.protocols).into_iter();
     let request = JoinGroup {
         group: shared(&asked.group_id),
         member: shared(&asked.member_id),
@@ -79,7 +79,9 @@ pub(super) async fn join(
     if request.protocol_type.is_empty() || request.protocols.is_empty() {
         return failed(INCONSISTENT_GROUP_PROTOCOL, member);
     }
-    match ask(client, &asked.group_id, ClassicRequest::Join(request)).await {
+    // Any field would keep the whole request in memory while it is parked.
+    drop(asked);
+    match ask(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR, member),
         Err(Refused::Refusal(GroupRefusal::MemberIdRequired { member })) => {
@@ -121,7 +123,8 @@ pub(super) async fn sync(client: &Client, asked: SyncGroupRequest, version: i16)
         assignments: assignments.map(|one| (shared(&one.member_id), one.assignment.clone())).collect(),
     };
     let failed = |number| SyncGroupResponse::default().with_error_code(number);
-    match ask(client, &asked.group_id, ClassicRequest::Sync(request)).await {
+    drop(asked);
+    match ask(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
         Ok(ClassicResponse::Synced(Synced { protocol_type, protocol, assignment })) => {
             let names_protocol = version >= 5;
             SyncGroupResponse::default()
@@ -220,7 +223,13 @@ pub(super) async fn ask_group(client: &Client, group: &str, request: Request) ->
         return Err(Refused::NotAuthorized);
     }
     client.check_coordinator_known(group).map_err(|_| Refused::Refusal(GroupRefusal::NotCoordinator))?;
-    client.caller.context.coordinators.ask_group(group, request).await.map_err(Refused::Refusal)
+    client
+        .caller
+        .context
+        .coordinators
+        .ask_group(&client.caller.principal, group, request)
+        .await
+        .map_err(Refused::Refusal)
 }
 
 pub(super) fn asker(

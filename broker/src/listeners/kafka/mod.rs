@@ -57,14 +57,15 @@ use quire_engine::controller::image::KafkaAddress;
 use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use super::slots::Slots;
+use crate::budget::Budget;
 use crate::config::{Config, KafkaListen, KafkaSecurity};
 use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
-use crate::threads;
 use crate::tls::tcp;
+use crate::{descriptors, threads};
 
 /// Connections that may wait to be accepted: after a restart all clients come at once.
 const BACKLOG: u32 = 4096;
@@ -115,7 +116,10 @@ pub(crate) fn serve(
     let advertised = listeners.iter().map(|listener| listener.advertised.clone()).collect();
     let mut tasks =
         vec![threads::spawn_task("kafka-addresses", addresses::keep_known(Arc::clone(context), advertised))];
-    let (own, plain_checks) = (&context.certificates.tls, Arc::new(Semaphore::new(sasl::PLAIN_CHECKS_MAX)));
+    let (own, plain_checks) = (&context.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
+    let connections_max =
+        descriptors::connections_max(context.config.additions().kafka.connections_max, listeners.len());
+    let memory = || Budget::new(limits::RPC_MEMORY_BYTES, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
         let is_mutual = listen.security == KafkaSecurity::Mtls;
@@ -128,13 +132,18 @@ pub(crate) fn serve(
             advertised,
             tls,
             plain_checks: Arc::clone(&plain_checks),
-            requests: Arc::new(Semaphore::new(limits::RPC_MEMORY_BYTES)),
-            answers: Arc::new(Semaphore::new(limits::RPC_MEMORY_BYTES)),
+            requests: memory(),
+            answers: memory(),
+            waiting_answers: memory(),
             refusals: LogThrottle::default(),
             metrics,
             disk: Arc::clone(disk),
         });
-        tasks.push(threads::spawn_task("kafka", listener::serve(socket, listener, Arc::clone(context))));
+        let slots = Slots::new(connections_max, limits::CONNECTIONS_SPARE);
+        tasks.push(threads::spawn_task(
+            "kafka",
+            listener::serve(socket, slots, listener, Arc::clone(context)),
+        ));
     }
     tasks.into_iter().map(KafkaServer).collect()
 }

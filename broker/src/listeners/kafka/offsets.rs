@@ -13,7 +13,7 @@ use super::client::Client;
 use super::errors::{self, About};
 use super::partitions::{self, Named};
 use crate::error::RequestError;
-use crate::handlers::context::Context;
+use crate::handlers::caller::Caller;
 use crate::handlers::offsets::{self, Found};
 use crate::shard::PartitionHandle;
 
@@ -89,7 +89,7 @@ async fn answer(
 
 /// `None` where nothing is that late.
 async fn find(client: &Client, partition: &PartitionHandle, time: i64) -> Result<Option<Found>, i16> {
-    let context = &*client.caller.context;
+    let caller = &client.caller;
     let at = |offset: Offset| Ok(Some(Found { offset, timestamp: Timestamp::NONE }));
     let number = |error: RequestError| errors::number(error.code, About::Offsets);
     if matches!(time, EARLIEST | EARLIEST_LOCAL) {
@@ -100,30 +100,30 @@ async fn find(client: &Client, partition: &PartitionHandle, time: i64) -> Result
         LATEST => at(partition.reader().high_watermark()),
         // Nothing is kept elsewhere.
         LATEST_TIERED => Ok(None),
-        OF_MAX_TIMESTAMP => with_max_timestamp(context, partition).await.map_err(number),
+        OF_MAX_TIMESTAMP => with_max_timestamp(caller, partition).await.map_err(number),
         ..0 => Err(errors::INVALID_REQUEST),
-        time => first_at(context, partition, time).await.map_err(number),
+        time => first_at(caller, partition, time).await.map_err(number),
     }
 }
 
 async fn first_at(
-    context: &Context,
+    caller: &Caller,
     partition: &PartitionHandle,
     time: i64,
 ) -> Result<Option<Found>, RequestError> {
-    let found = offsets::at_time(context, partition, Timestamp(time)).await?;
+    let found = offsets::at_time(caller, partition, Timestamp(time)).await?;
     Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
 }
 
 /// The log's latest timestamp may be of a record that is deleted or not committed yet. Then the latest readable one is found by halving.
 async fn with_max_timestamp(
-    context: &Context,
+    caller: &Caller,
     partition: &PartitionHandle,
 ) -> Result<Option<Found>, RequestError> {
     let (mut low, mut high) = (0, partition.reader().max_timestamp().map_or(-1, |latest| latest.0));
     let (mut sought, mut best) = (high, None);
     while low <= high {
-        match first_at(context, partition, sought).await? {
+        match first_at(caller, partition, sought).await? {
             Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
             Some(found) => (low, best) = (found.timestamp.0.max(sought) + 1, Some(found)),
             None => high = sought - 1,

@@ -17,7 +17,6 @@ use quire_protocol::batch::{self, BatchHeader, Compression};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::addresses::{Endpoint, NewLeader};
@@ -29,7 +28,7 @@ use super::metadata::text;
 use super::partitions::{self, Named};
 use crate::error::RequestError;
 use crate::handlers::produce::{self, Appender, Batch};
-use crate::shard::{Collected, OnceReply, ProduceReply, Reply};
+use crate::shard::{Collected, OnceReply, Permit, ProduceReply, Reply};
 use first_batches::FirstBatches;
 use request::Target;
 
@@ -87,14 +86,15 @@ pub(super) async fn start<'a>(
         _ => None,
     };
     let received = Instant::now();
-    let mut memory = request.memory.expect("records are received into memory that was taken for them");
+    let memory =
+        Permit::from(request.memory.expect("records are received into memory that was taken for them"));
     let mut first_batches = client.first_batches.lock().await;
     first_batches.expire(received);
     let mut checker = Checker {
         client,
         version: head.version,
         acks,
-        memory: &mut memory,
+        memory,
         first_batches: &mut first_batches,
         passed: Vec::new(),
     };
@@ -102,7 +102,7 @@ pub(super) async fn start<'a>(
         asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
     // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
     let passed = checker.passed;
-    let (collected, slots) = Collected::new(passed.len(), Some(memory));
+    let (collected, slots) = Collected::new(passed.len());
     let traces =
         passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
     let traces: Vec<_> = traces.collect();
@@ -143,8 +143,8 @@ struct Checker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
-    /// What the request occupies. It is held as a whole, and no batch takes a part along.
-    memory: &'b mut OwnedSemaphorePermit,
+    /// What the request occupies. Its batches share it.
+    memory: Permit,
     first_batches: &'b mut FirstBatches,
     passed: Vec<(Appender<'a>, Batch)>,
 }
@@ -204,7 +204,7 @@ impl Checker<'_, '_> {
             )
             .into());
         }
-        let permit = self.memory.split(0).expect("nothing is taken");
+        let permit = self.memory.clone();
         self.passed.push((Appender::new(caller, partition, acks), Batch { header, bytes, permit }));
         Ok(config.timestamp_type)
     }

@@ -1,6 +1,7 @@
 //! SaslHandshake and SaslAuthenticate: a login with name and password. Until it is done, only these and ApiVersions are served, one at a
 //! time, and none may be longer than a hello.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,7 @@ impl From<Close> for Failed {
 /// One login under way.
 struct Dialogue<'a, S> {
     stream: &'a mut S,
+    peer: IpAddr,
     listener: &'a Listener,
     context: &'a Context,
     /// After version 0 of the handshake, tokens come with a length alone.
@@ -67,10 +69,11 @@ struct Dialogue<'a, S> {
 
 pub(super) async fn log_in(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    peer: IpAddr,
     listener: &Listener,
     context: &Context,
 ) -> Result<Login, Close> {
-    let mut dialogue = Dialogue { stream, listener, context, is_bare: false, head: None, user: None };
+    let mut dialogue = Dialogue { stream, peer, listener, context, is_bare: false, head: None, user: None };
     let outcome = match dialogue.handshake().await? {
         Some(hash) => dialogue.scram(hash).await,
         None => dialogue.plain().await,
@@ -137,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
             return Err(scram::OTHER_USER.into());
         }
         let password = self.password_of(user);
-        let turn = Arc::clone(&self.listener.plain_checks).acquire_owned().await;
+        let turn = self.listener.plain_checks.account(&self.peer.to_string()).take(1).await;
         let (given, known) = (given.to_owned(), Arc::clone(&password));
         let keys = blocking(move || {
             // Held by the check itself, which goes on if the client leaves.
@@ -193,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
 
     async fn answer(&mut self, api: &'static str, answer: Answer<'_>) -> Result<(), Close> {
         self.context.metrics.kafka_answered(api, Some(&answer.errors.0));
-        write(self.stream, answer).await
+        write(self.stream, answer, &[]).await
     }
 
     async fn request(&mut self) -> Result<Request, Close> {

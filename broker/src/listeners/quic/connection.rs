@@ -18,15 +18,16 @@ use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
 };
 use quire_protocol::{ErrorCode, limits};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::session::Session;
 use super::{consume, message, produce};
+use crate::budget::{Budget, Held};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, REVOKED};
+use crate::listeners::slots::{EVICTED, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
 
@@ -38,43 +39,59 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context: Arc<Context>) {
     let server = Arc::new(server);
-    let connections = Arc::new(Semaphore::new(context.config.network.connections_max));
-    let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES_MAX));
+    let slots = Slots::new(context.config.network.connections_max, limits::HANDSHAKES_MAX);
+    let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
     while let Some(incoming) = endpoint.accept().await {
-        let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
-            context.metrics.connections_refused.increment(1);
-            incoming.ignore();
-            continue;
-        };
         // Under pressure only addresses that answer get further: a forged one costs no more than this packet.
-        if handshakes.available_permits() < limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
+        if handshakes.used() >= limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
             let _ = incoming.retry();
             continue;
         }
-        match Arc::clone(&connections).try_acquire_owned() {
-            Ok(slot) if !context.stopping.is_requested() => {
-                let slots = Slots { _connection: slot, handshake };
-                tokio::spawn(serve(incoming, Arc::clone(&server), Arc::clone(&context), slots));
+        match handshakes.account(&incoming.remote_address().ip().to_string()).try_take(1) {
+            Some(handshake) if !context.stopping.is_requested() => {
+                let (server, context, slots) =
+                    (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
+                tokio::spawn(serve(incoming, server, context, slots, handshake));
             }
-            _ => {
+            Some(_) => {
                 context.metrics.connections_refused.increment(1);
                 incoming.refuse();
+            }
+            // The client sends its first packet again.
+            None => {
+                context.metrics.connections_refused.increment(1);
+                incoming.ignore();
             }
         }
     }
 }
 
-/// What a connection occupies.
-struct Slots {
-    _connection: OwnedSemaphorePermit,
-    handshake: OwnedSemaphorePermit,
+async fn serve(
+    incoming: Incoming,
+    server: Arc<ServerConfig>,
+    context: Arc<Context>,
+    slots: Arc<Slots>,
+    handshake: Held,
+) {
+    let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
+    drop(handshake);
+    let Some(slot) = slots.admit(connection.remote_address().ip(), Instant::now()) else {
+        return refuse_as_full(&connection, &context);
+    };
+    tokio::select! {
+        () = serve_connection(connection.clone(), context, &slot) => {}
+        () = slot.evicted() => connection.close(close_code(ErrorCode::Unavailable), EVICTED.as_bytes()),
+    }
 }
 
-async fn serve(incoming: Incoming, server: Arc<ServerConfig>, context: Arc<Context>, slots: Slots) {
-    let address = incoming.remote_address();
-    let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
-    let Slots { _connection, handshake } = slots;
-    drop(handshake);
+fn refuse_as_full(connection: &Connection, context: &Context) {
+    context.metrics.connections_refused.increment(1);
+    connection
+        .close(close_code(ErrorCode::Unavailable), b"the broker is full: raise network.connections_max");
+}
+
+async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &Slot) {
+    let address = connection.remote_address();
     if context.cluster.is_removed() {
         return send_away(&connection, &context);
     }
@@ -96,12 +113,15 @@ async fn serve(incoming: Incoming, server: Arc<ServerConfig>, context: Arc<Conte
             return;
         }
     };
+    if !slot.log_in(&login.principal, Instant::now()) {
+        return refuse_as_full(&connection, &context);
+    }
     tracing::debug!(%address, login.principal, "client connected");
     let _alive = context.connections.enter();
     let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip());
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {
-        () = serve_streams(&session, &connection) => {}
+        () = serve_streams(&session, &connection, slot) => {}
         () = context.cluster.removed() => send_away(&connection, &context),
         why = login.ended(&context) => {
             tokio::time::sleep(LAST_ANSWERS_TIME).await;
@@ -149,13 +169,13 @@ async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Contex
 }
 
 /// Serves streams until the connection ends.
-async fn serve_streams(session: &Arc<Session>, connection: &Connection) {
+async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &Slot) {
     let hello_deadline = tokio::time::sleep(limits::HELLO_TIME_MAX);
     tokio::pin!(hello_deadline);
     loop {
         tokio::select! {
             accepted = connection.accept_bi() => match accepted {
-                Ok((send, recv)) => spawn_stream(session, send, recv),
+                Ok((send, recv)) => spawn_stream(session, slot, send, recv),
                 Err(_) => return,
             },
             () = &mut hello_deadline, if !session.is_greeted() => {
@@ -167,16 +187,17 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection) {
     }
 }
 
-fn spawn_stream(session: &Arc<Session>, send: SendStream, recv: RecvStream) {
+fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: RecvStream) {
     let session = Arc::clone(session);
     if let Some(more) = session.permits.opened() {
         session.connection.set_max_concurrent_bi_streams(VarInt::from_u32(more));
     }
     let alive = session.caller.context.streams.enter();
+    let work = session.is_greeted().then(|| slot.work());
     tokio::spawn(async move {
         serve_stream(&session, send, recv).await;
         session.permits.ended();
-        drop(alive);
+        drop((alive, work));
     });
 }
 

@@ -9,7 +9,8 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::time::timeout;
 
-use super::message::End;
+use super::message::{End, write_paced};
+use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
@@ -32,9 +33,9 @@ pub(super) async fn serve(
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
-            Consumption { sent_range: reader.range(), reader, credit, send }.run(recv).await
+            Consumption { sent_range: reader.range(), reader, credit, send, caller }.run(recv).await
         }
-        Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new()).await,
+        Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new(), None).await,
     };
     match served {
         Ok(()) | Err(End::Gone) => Ok(()),
@@ -93,22 +94,23 @@ struct Consumption<'a> {
     /// Log start and high watermark, as last sent.
     sent_range: (Offset, Offset),
     send: &'a mut SendStream,
+    caller: &'a Caller,
 }
 
 impl Consumption<'_> {
     async fn run(&mut self, recv: &mut RecvStream) -> Result<(), End> {
         self.open().await?;
         loop {
-            if let Some(Read { slice, memory: _memory }) = self.reader.next(self.credit.available()).await? {
+            if let Some(Read { slice, memory }) = self.reader.next(self.credit.available()).await? {
                 self.credit.spend(slice.bytes);
-                self.send_frames(slice.frames, slice.bytes).await?;
+                self.send_frames(slice.frames, slice.bytes, memory.is_some()).await?;
                 // A consumer that keeps up never waits, and must still let others run.
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
             let range @ (_, high_watermark) = self.reader.range();
             if self.reader.position() >= high_watermark && self.sent_range != range {
-                self.send_frames(Vec::new(), 0).await?;
+                self.send_frames(Vec::new(), 0, false).await?;
             }
             tokio::select! {
                 changed = self.reader.changed() => changed?,
@@ -128,28 +130,33 @@ impl Consumption<'_> {
             log_start,
             high_watermark,
         };
-        write(self.send, Answer::Opened(opened), Vec::new()).await
+        write(self.send, Answer::Opened(opened), Vec::new(), None).await
     }
 
     /// Sends frames of `length` bytes together, or none, with the range that can be read now.
-    async fn send_frames(&mut self, frames: Vec<Bytes>, length: usize) -> Result<(), End> {
+    async fn send_frames(&mut self, frames: Vec<Bytes>, length: usize, is_cold: bool) -> Result<(), End> {
         self.sent_range = self.reader.range();
         let (log_start, high_watermark) = self.sent_range;
-        write(self.send, Answer::Frames(Frames { length: length as u32, high_watermark, log_start }), frames)
-            .await
+        let answer = Answer::Frames(Frames { length: length as u32, high_watermark, log_start });
+        write(self.send, answer, frames, is_cold.then_some(&self.caller.cold_read)).await
     }
 }
 
-/// Writes an answer and its frames in time, or gives the stream up: its client granted credit and takes nothing.
-async fn write(send: &mut SendStream, answer: Answer, frames: Vec<Bytes>) -> Result<(), End> {
+/// Writes an answer and its frames in time, or gives the stream up: its client granted credit and takes nothing. `memory` is the
+/// account that holds the frames' memory.
+async fn write(
+    send: &mut SendStream,
+    answer: Answer,
+    frames: Vec<Bytes>,
+    memory: Option<&Account>,
+) -> Result<(), End> {
     let mut head = Vec::with_capacity(64);
     answer.encode(&mut head);
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
-    match timeout(limits::CONSUME_STALL_MAX, send.write_all_chunks(&mut chunks)).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(End::Gone),
-        Err(_) => {
+    match timeout(limits::CONSUME_STALL_MAX, write_paced(send, &mut chunks, memory.as_slice())).await {
+        Ok(Ok(written)) => written.map_err(|_| End::Gone),
+        Ok(Err(_)) | Err(_) => {
             // A part may have been written: only a reset ends such a stream without passing for an answer.
             let _ = send.reset(close_code(ErrorCode::TimedOut));
             Err(End::Gone)

@@ -1,11 +1,13 @@
 //! Reading fixed-size messages within their deadline, and answering with an error.
 
-use quinn::{RecvStream, SendStream};
+use bytes::Bytes;
+use quinn::{RecvStream, SendStream, WriteError};
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
 use tokio::time::timeout;
 
+use crate::budget::{Account, Pace, Stalled, UploadError};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
@@ -21,6 +23,42 @@ impl From<RequestError> for End {
     fn from(error: RequestError) -> End {
         End::Refused(error)
     }
+}
+
+impl From<UploadError> for End {
+    fn from(error: UploadError) -> End {
+        End::Refused(match error {
+            UploadError::Gone => return End::Gone,
+            UploadError::NoMemory => {
+                RequestError::new(ErrorCode::MemoryFull, "no room for a batch in the broker's produce memory")
+            }
+            UploadError::TooSlow | UploadError::Stalled(_) => {
+                RequestError::new(ErrorCode::TimedOut, error.to_string())
+            }
+        })
+    }
+}
+
+/// Writes all chunks, unless the client keeps others waiting for what these accounts hold.
+///
+/// # Errors
+/// If it does. The inner error says that the client is gone.
+pub(super) async fn write_paced(
+    send: &mut SendStream,
+    mut chunks: &mut [Bytes],
+    accounts: &[&Account],
+) -> Result<Result<(), WriteError>, Stalled> {
+    let mut pace = Pace::new(chunks.iter().map(Bytes::len).sum());
+    while !chunks.is_empty() {
+        match pace.watch(accounts, send.write_chunks(chunks)).await? {
+            Ok(written) => {
+                pace.moved(written.bytes);
+                chunks = &mut chunks[written.chunks..];
+            }
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    Ok(Ok(()))
 }
 
 /// Reads a stream's header; `None` if the client ended the stream or is gone.

@@ -12,7 +12,6 @@ use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use bytes::{BufMut, BytesMut};
 use quinn::{RecvStream, SendStream};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
@@ -170,10 +169,7 @@ impl Batches<'_> {
     async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, End> {
         recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| End::Gone)?;
         let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
-        let (_receiving, permit) = self.appender.reserve(len).await?;
-        let mut batch = BytesMut::with_capacity(len);
-        batch.extend_from_slice(&prefix.bytes);
-        read_rest(recv, &mut batch, len).await?;
+        let (batch, permit) = self.appender.receive(len, &mut (&prefix.bytes[..]).chain(recv)).await?;
         let header = check_of_stream(&batch, self.header.producer)?;
         Ok(Batch { header, bytes: batch, permit })
     }
@@ -199,18 +195,6 @@ fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usiz
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(field.into()).to_string()));
     };
     check_len(len, message_bytes_max).map(|()| len)
-}
-
-/// Copies once, from the network's buffers into the batch.
-async fn read_rest(recv: &mut RecvStream, batch: &mut BytesMut, len: usize) -> Result<(), End> {
-    while batch.len() < len {
-        let missing = len - batch.len();
-        match recv.read_buf(&mut (&mut *batch).limit(missing)).await {
-            Ok(0) | Err(_) => return Err(End::Gone),
-            Ok(_) => {}
-        }
-    }
-    Ok(())
 }
 
 /// As [`check`], of a batch of a stream; `producer` is who numbers them.

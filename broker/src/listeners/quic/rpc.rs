@@ -5,28 +5,31 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use prost::Message;
 use quinn::{RecvStream, SendStream};
 use quire_protocol::rpc::control::{Request, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::{ErrorCode, limits};
-use tokio::sync::{AcquireError, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
+use super::message::{self, End};
 use super::session::Session;
-use super::{control, hello, message};
+use super::{control, hello};
+use crate::budget::{Held, Upload};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
 /// Serves one request.
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
+    // One connection must not fill the queues of the coordinators and the controller.
+    let _turn = session.requests.acquire().await;
     let received = timeout(limits::MESSAGE_TIME_MAX, receive(session, recv)).await;
-    let (kind, outcome) = match received.unwrap_or_else(|_| Err(message::too_slow("the request"))) {
-        Ok(None) => return,
-        Ok(Some((request, _memory))) => {
-            (control::kind(request.body.as_ref()), answer(session, request).await)
-        }
-        Err(error) => (control::kind(None), Err(error)),
+    let (kind, outcome) = match received.unwrap_or_else(|_| Err(message::too_slow("the request").into())) {
+        Err(End::Gone) => return,
+        Ok((request, _memory)) => (control::kind(request.body.as_ref()), answer(session, request).await),
+        Err(End::Refused(error)) => (control::kind(None), Err(error)),
     };
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
@@ -38,38 +41,43 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     let body = outcome.unwrap_or_else(|error| response::Body::Error(error.into()));
     let written = timeout(limits::MESSAGE_TIME_MAX, async {
         let response = bounded(body);
-        let _memory = Memory::of_answer(session, response.encoded_len()).await;
-        send.write_all(&encode(&response)).await
+        let memory = Memory::of_answer(session, response.encoded_len()).await;
+        let account = memory.as_ref().map(|_| &session.rpc_memory);
+        message::write_paced(send, &mut [encode(&response).into()], account.as_slice()).await
     });
-    if written.await.is_err() {
+    if !matches!(written.await, Ok(Ok(_))) {
         // A part of an answer must not pass for one.
         let _ = send.reset(close_code(ErrorCode::TimedOut));
     }
 }
 
-/// Reads a request; `None` if the client is gone.
+/// Reads a request.
 async fn receive<'a>(
     session: &'a Session,
     recv: &mut RecvStream,
-) -> Result<Option<(Request, Memory<'a>)>, RequestError> {
+) -> Result<(Request, Option<Memory<'a>>), End> {
     let mut length = [0; 4];
-    if recv.read_exact(&mut length).await.is_err() {
-        return Ok(None);
-    }
+    recv.read_exact(&mut length).await.map_err(|_| End::Gone)?;
     let length = u32::from_le_bytes(length) as usize;
     let limit = if session.is_greeted() { limits::RPC_BYTES_MAX } else { limits::HELLO_BYTES_MAX };
     if length > limit {
         let message = format!("a request of {length} bytes exceeds the limit of {limit}");
-        return Err(RequestError::new(ErrorCode::InvalidRequest, message));
+        return Err(RequestError::new(ErrorCode::InvalidRequest, message).into());
     }
-    let memory = Memory::of_request(session, length).await?;
-    let mut bytes = vec![0; length];
-    if recv.read_exact(&mut bytes).await.is_err() {
-        return Ok(None);
-    }
+    let (bytes, memory) = if length <= limits::HELLO_BYTES_MAX {
+        let mut bytes = BytesMut::zeroed(length);
+        recv.read_exact(&mut bytes).await.map_err(|_| End::Gone)?;
+        (bytes, None)
+    } else {
+        let of_connection = session.rpc_bytes.acquire_many(length as u32).await.map_err(|_| End::Gone)?;
+        let mut upload = Upload::new(&session.rpc_memory, length, None);
+        upload.receive(recv).await?;
+        let (bytes, of_broker) = upload.finish();
+        (bytes, Some(Memory { _of_broker: of_broker, _of_connection: of_connection }))
+    };
     match decode_request(&bytes) {
-        Ok(request) => Ok(Some((request, memory))),
-        Err(error) => Err(RequestError::new(ErrorCode::InvalidRequest, error.to_string())),
+        Ok(request) => Ok((request, memory)),
+        Err(error) => Err(RequestError::new(ErrorCode::InvalidRequest, error.to_string()).into()),
     }
 }
 
@@ -94,42 +102,21 @@ async fn answer(session: &Session, request: Request) -> Result<response::Body, R
     }
 }
 
-/// Room for one message, until it is dropped.
+/// Room for one message, until it is dropped. A message that fits a hello takes none, so heartbeats never wait for memory: the
+/// number of a connection's requests bounds these.
 struct Memory<'a> {
+    _of_broker: Held,
     _of_connection: SemaphorePermit<'a>,
-    /// `None` before the hello exchange: so little, and so few, that the connection's own bound is enough. Nobody is
-    /// kept from saying hello by what others ask for.
-    _of_broker: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a> Memory<'a> {
-    async fn of_request(session: &'a Session, bytes: usize) -> Result<Memory<'a>, RequestError> {
-        let taken = match session.is_greeted() {
-            true => Memory::take(session, bytes).await,
-            false => session
-                .caller
-                .rpc_memory
-                .acquire_many(bytes as u32)
-                .await
-                .map(|permit| Memory { _of_connection: permit, _of_broker: None }),
-        };
-        taken.map_err(|_| RequestError::shutting_down())
-    }
-
-    /// `None` only if the broker is gone.
+    /// The connection's share comes first: an answer that waits for it holds nothing that others need.
     async fn of_answer(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
-        // An answer that fits what is sent before hello is nothing to wait for.
         if bytes <= limits::HELLO_BYTES_MAX {
             return None;
         }
-        Memory::take(session, bytes).await.ok()
-    }
-
-    /// The connection's share comes first: who waits for it holds nothing of what others need.
-    async fn take(session: &'a Session, bytes: usize) -> Result<Memory<'a>, AcquireError> {
-        let of_connection = session.caller.rpc_memory.acquire_many(bytes as u32).await?;
-        let of_broker = session.caller.context.memory.rpc.acquire_many(bytes as u32).await?;
-        Ok(Memory { _of_connection: of_connection, _of_broker: Some(of_broker) })
+        let of_connection = session.rpc_bytes.acquire_many(bytes as u32).await.ok()?;
+        Some(Memory { _of_broker: session.rpc_memory.take(bytes).await, _of_connection: of_connection })
     }
 }
 

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::{Connection, VarInt};
-use quire_protocol::ErrorCode;
-use tokio::sync::Mutex;
+use quire_protocol::{ErrorCode, limits};
+use tokio::sync::{Mutex, Semaphore};
 
 use super::permits::StreamPermits;
+use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::login::{Login, REVOKED};
@@ -16,6 +17,11 @@ pub(super) struct Session {
     pub(super) caller: Caller,
     pub(super) connection: Connection,
     pub(super) permits: StreamPermits,
+    /// One permit for each control request that is being served.
+    pub(super) requests: Semaphore,
+    /// The lengths of its control messages (bytes). Within this limit they never wait for each other in `rpc_memory`.
+    pub(super) rpc_bytes: Semaphore,
+    pub(super) rpc_memory: Account,
     /// With the newest certificate that the client has.
     pub(super) login: Mutex<Login>,
     greeted: AtomicBool,
@@ -24,6 +30,9 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(caller: Caller, login: Login, connection: Connection) -> Session {
         Session {
+            requests: Semaphore::new(limits::RPC_CONNECTION_REQUESTS),
+            rpc_bytes: Semaphore::new(limits::RPC_CONNECTION_BYTES),
+            rpc_memory: caller.context.memory.rpc.account(&caller.principal),
             caller,
             login: Mutex::new(login),
             connection,

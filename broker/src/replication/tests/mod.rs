@@ -386,7 +386,7 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
     let permit = Arc::new(Semaphore::new(1 << 20)).acquire_many_owned(batch.len() as u32).await;
     let request = ProduceRequest {
         header: BatchHeader::check(&batch).expect("just built"),
-        permit: permit.expect("never closed"),
+        permit: permit.expect("never closed").into(),
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks,

@@ -176,7 +176,12 @@ impl Rig {
         let batch = batch(text);
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
-            permit: self.budget.clone().try_acquire_many_owned(batch.len() as u32).expect("a large budget"),
+            permit: self
+                .budget
+                .clone()
+                .try_acquire_many_owned(batch.len() as u32)
+                .expect("a large budget")
+                .into(),
             batch: batch[..].into(),
             leader_epoch: self.handle().leader_epoch(),
             acks: stream.acks,

@@ -144,7 +144,7 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
         let batch = batch("one");
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
-            permit: budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed"),
+            permit: budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed").into(),
             batch: batch[..].into(),
             leader_epoch: handle.leader_epoch(),
             acks: Acks::All,
@@ -297,7 +297,7 @@ async fn what_comes_after_the_end_is_told_so() {
     let batch = batch("late");
     let request = ProduceRequest {
         header: BatchHeader::check(&batch).expect("just built"),
-        permit: budget.try_acquire_many_owned(1).expect("free"),
+        permit: budget.try_acquire_many_owned(1).expect("free").into(),
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks: Acks::All,

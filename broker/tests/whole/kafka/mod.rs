@@ -9,6 +9,7 @@ mod groups;
 mod logins;
 mod permissions;
 mod records;
+mod sharing;
 mod strangers;
 mod topics;
 

@@ -213,7 +213,7 @@ impl Running {
     fn produce(&mut self, stream: StreamId, batch: &Bytes, effects: &mut Vec<Effect>) {
         let Some(producing) = self.producing.get(&stream) else { return };
         let Some(reply) = producing.reply.clone() else { return };
-        let permit = Arc::clone(&self.memory).try_acquire_owned().expect("there is room");
+        let permit = Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into();
         let request = ProduceRequest {
             header: BatchHeader::check(batch).expect("streams do not damage what they carry"),
             batch: batch[..].into(),

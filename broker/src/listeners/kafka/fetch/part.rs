@@ -85,8 +85,7 @@ impl Part {
             Ok(partition)
                 if self.preferred.is_none() && self.next < self.high_watermark && !fetch.is_full =>
             {
-                let caller = &fetch.client.caller;
-                let mut reading = Reading::new(&caller.context, &caller.cold_reads, partition);
+                let mut reading = Reading::new(&fetch.client.caller, partition);
                 reading.ahead = fetch.interest.ahead.remove(&id).unwrap_or_default();
                 let outcome = self.read(fetch, &mut reading).await.map_err(number);
                 if !matches!(reading.ahead, Ahead::Off) {

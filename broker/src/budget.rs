@@ -1,0 +1,252 @@
+//! A resource that clients share, such as memory, and the rules that keep one client from taking all of it.
+//!
+//! - A connection holds at most the budget's limit for one connection.
+//! - A user holds at most three quarters of what other users leave, so another user always finds some.
+//! - Waiters are served in order. A waiter is overtaken only by users that hold less.
+//! - While others wait, a client that keeps its part without sending or reading loses it ([`Pace`]).
+//! - A message that is still arriving takes memory as its bytes do ([`Upload`]).
+
+mod pace;
+mod upload;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+
+pub(crate) use pace::{Pace, Stalled};
+pub(crate) use upload::{Upload, UploadError};
+
+/// Uploads get memory for their whole announced length while all of them together hold at most one part in so many.
+const ANNOUNCED_DIVISOR: usize = 8;
+/// They get memory step by step while they hold at most one part in so many. Beyond that an upload waits for all its remaining memory
+/// at once, and can then finish. So uploads that wait never hold so much that none of them can go on.
+const STEPWISE_DIVISOR: usize = 4;
+
+/// One shared resource. No single amount may exceed half of it.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    size: usize,
+    connection_max: usize,
+    state: Mutex<State>,
+}
+
+/// One connection's access to a budget.
+#[derive(Debug, Clone)]
+pub(crate) struct Account(Arc<Balance>);
+
+/// A part of a budget. It is returned when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Held {
+    account: Account,
+    amount: usize,
+    /// Whether it counts as memory of a message that is still arriving.
+    is_upload: bool,
+    /// Its place in the queue, while it waits for more.
+    waiting: Option<(u64, oneshot::Receiver<usize>)>,
+}
+
+/// The counters change only while the budget's state is locked.
+#[derive(Debug)]
+struct Balance {
+    budget: Arc<Budget>,
+    of_user: Arc<AtomicUsize>,
+    of_connection: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    used: usize,
+    /// The part of `used` that belongs to uploads.
+    uploading: usize,
+    users: HashMap<String, Arc<AtomicUsize>>,
+    queue: VecDeque<Waiter>,
+    tickets: u64,
+    /// Whether a waiter is blocked by more than its own connection.
+    is_contended: bool,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    ticket: u64,
+    account: Account,
+    want: Want,
+    granted: oneshot::Sender<usize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Want {
+    /// What the holder has already.
+    held: usize,
+    rest: usize,
+    /// The part of `rest` that an upload needs next.
+    step: Option<usize>,
+}
+
+impl Budget {
+    pub(crate) fn new(size: usize, connection_max: usize) -> Arc<Budget> {
+        Arc::new(Budget { size, connection_max, state: Mutex::default() })
+    }
+
+    /// For a new connection of this user. Before a login, the client's address stands for the user.
+    pub(crate) fn account(self: &Arc<Budget>, user: &str) -> Account {
+        let users = &mut self.state().users;
+        let of_user = users.get(user).cloned().unwrap_or_else(|| {
+            users.retain(|_, held| Arc::strong_count(held) > 1);
+            Arc::clone(users.entry(user.to_owned()).or_default())
+        });
+        Account(Arc::new(Balance { budget: Arc::clone(self), of_user, of_connection: AtomicUsize::new(0) }))
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(crate) fn connection_max(&self) -> usize {
+        self.connection_max
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.state().used
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Account {
+    /// Waits for this amount, or for half of the budget if that is less.
+    pub(crate) async fn take(&self, amount: usize) -> Held {
+        let mut held = Held::empty(self, false);
+        held.grow(amount.min(self.0.budget.size.div_ceil(2)), None).await;
+        held
+    }
+
+    /// As [`Account::take`], if that needs no waiting.
+    pub(crate) fn try_take(&self, amount: usize) -> Option<Held> {
+        futures_util::FutureExt::now_or_never(self.take(amount))
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.0.of_connection.load(Relaxed)
+    }
+
+    /// Whether it holds a part of a budget that others wait for.
+    fn is_in_the_way(&self) -> bool {
+        self.held() > 0 && self.0.budget.state().is_contended
+    }
+}
+
+impl Held {
+    fn empty(account: &Account, is_upload: bool) -> Held {
+        Held { account: account.clone(), amount: 0, is_upload, waiting: None }
+    }
+
+    /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call goes on with the same wait.
+    async fn grow(&mut self, rest: usize, step: Option<usize>) {
+        if self.waiting.is_none() {
+            let want = Want { held: self.amount, rest, step };
+            let mut state = self.account.0.budget.state();
+            let amount = state.amount(&self.account.0, want);
+            if state.queue.is_empty()
+                && fits_connection(&self.account.0, want, amount)
+                && state.fits(&self.account.0, amount)
+            {
+                state.add(&self.account.0, amount, self.is_upload);
+                self.amount += amount;
+                return;
+            }
+            let (granted, receiver) = oneshot::channel();
+            state.tickets += 1;
+            let ticket = state.tickets;
+            state.queue.push_back(Waiter { ticket, account: self.account.clone(), want, granted });
+            state.serve();
+            self.waiting = Some((ticket, receiver));
+        }
+        if let Some((_, receiver)) = &mut self.waiting {
+            // Unconstrained, so that a grant that is there already is never reported as pending.
+            self.amount +=
+                tokio::task::unconstrained(receiver).await.expect("a waiter leaves the queue with its grant");
+            self.waiting = None;
+        }
+    }
+
+    /// The message has arrived.
+    fn end_upload(&mut self) {
+        if std::mem::take(&mut self.is_upload) {
+            let mut state = self.account.0.budget.state();
+            state.uploading -= self.amount;
+            state.serve();
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let balance = &self.account.0;
+        let mut state = balance.budget.state();
+        if let Some((ticket, receiver)) = &mut self.waiting {
+            state.queue.retain(|waiter| waiter.ticket != *ticket);
+            self.amount += receiver.try_recv().unwrap_or(0);
+        }
+        state.used -= self.amount;
+        state.uploading -= if self.is_upload { self.amount } else { 0 };
+        balance.of_user.fetch_sub(self.amount, Relaxed);
+        balance.of_connection.fetch_sub(self.amount, Relaxed);
+        state.serve();
+    }
+}
+
+impl State {
+    /// How much a holder gets next.
+    fn amount(&self, balance: &Balance, want: Want) -> usize {
+        let size = balance.budget.size;
+        let is_announced = want.held == 0 && self.uploading + want.rest <= size / ANNOUNCED_DIVISOR;
+        let step = want.step.filter(|step| !is_announced && self.uploading + step <= size / STEPWISE_DIVISOR);
+        step.unwrap_or(want.rest)
+    }
+
+    fn fits(&self, balance: &Balance, amount: usize) -> bool {
+        let of_user = balance.of_user.load(Relaxed);
+        let left_by_others = balance.budget.size - (self.used - of_user);
+        of_user + amount <= left_by_others - left_by_others / 4
+    }
+
+    fn add(&mut self, balance: &Balance, amount: usize, is_upload: bool) {
+        self.used += amount;
+        self.uploading += if is_upload { amount } else { 0 };
+        balance.of_user.fetch_add(amount, Relaxed);
+        balance.of_connection.fetch_add(amount, Relaxed);
+    }
+
+    /// Grants what waiters can have now.
+    fn serve(&mut self) {
+        // The least that a user with a blocked waiter holds.
+        let mut blocked_at: Option<usize> = None;
+        let mut at = 0;
+        while let Some(Waiter { account, want, .. }) = self.queue.get(at) {
+            let (amount, of_user) = (self.amount(&account.0, *want), account.0.of_user.load(Relaxed));
+            if blocked_at.is_some_and(|held| held <= of_user) || !fits_connection(&account.0, *want, amount) {
+                at += 1;
+            } else if !self.fits(&account.0, amount) {
+                (blocked_at, at) = (Some(of_user), at + 1);
+            } else if let Some(Waiter { account, want, granted, .. }) = self.queue.remove(at) {
+                self.add(&account.0, amount, want.step.is_some());
+                // A holder takes its waiter out of the queue before it drops the receiver.
+                let _ = granted.send(amount);
+            }
+        }
+        self.is_contended = blocked_at.is_some();
+    }
+}
+
+/// A connection's only part may have any size.
+fn fits_connection(balance: &Balance, want: Want, amount: usize) -> bool {
+    let held = balance.of_connection.load(Relaxed);
+    held == want.held || held + amount <= balance.budget.connection_max
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,68 @@
+//! Notices a client that holds a part of a budget and sends or reads too slowly. That is allowed while no other client waits.
+
+use std::future::{Future, pending};
+
+use quire_protocol::limits;
+use tokio::time::{Instant, sleep_until};
+
+use super::Account;
+
+/// The progress of one transfer.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    /// Bytes that count as progress.
+    step: usize,
+    /// Bytes since the last progress.
+    moved: usize,
+    since: Instant,
+}
+
+/// The client must give up what it holds.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the client sends or reads too slowly while other clients wait for the memory that it holds")]
+pub(crate) struct Stalled;
+
+impl Pace {
+    /// Of a transfer of so many bytes that starts now.
+    pub(crate) fn new(len: usize) -> Pace {
+        Pace { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
+    }
+
+    pub(crate) fn moved(&mut self, bytes: usize) {
+        self.moved += bytes;
+        if self.moved >= self.step {
+            (self.moved, self.since) = (0, Instant::now());
+        }
+    }
+
+    /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is.
+    ///
+    /// # Errors
+    /// If the transfer is [stalled](Pace::stalled) before.
+    pub(crate) async fn watch<T>(
+        &self,
+        accounts: &[&Account],
+        io: impl Future<Output = T>,
+    ) -> Result<T, Stalled> {
+        tokio::select! {
+            biased;
+            done = io => Ok(done),
+            () = self.stalled(accounts) => Err(Stalled),
+        }
+    }
+
+    /// Returns once there was no progress for too long, and others wait for what one of the accounts holds.
+    pub(crate) async fn stalled(&self, accounts: &[&Account]) {
+        if accounts.is_empty() {
+            return pending().await;
+        }
+        loop {
+            // Never at once: the broker may have been busy, and not the client.
+            let next_look = Instant::now() + limits::STALL_CHECK_INTERVAL;
+            sleep_until(next_look.max(self.since + limits::STALL_TIME_MAX)).await;
+            if accounts.iter().any(|account| account.is_in_the_way()) {
+                return;
+            }
+        }
+    }
+}

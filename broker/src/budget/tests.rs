@@ -1,0 +1,151 @@
+use std::future::Future;
+use std::pin::Pin;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use quire_protocol::limits;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::*;
+
+const KIB: usize = 1024;
+const SIZE: usize = 1024 * KIB;
+
+fn budget() -> Arc<Budget> {
+    Budget::new(SIZE, SIZE / 4)
+}
+
+/// Takes this amount on one new connection after another, for as long as that needs no waiting.
+fn fill(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Held> {
+    std::iter::from_fn(|| budget.account(user).try_take(amount)).collect()
+}
+
+fn waiting(account: &Account, amount: usize) -> Pin<Box<impl Future<Output = Held>>> {
+    let mut taking = Box::pin(account.take(amount));
+    assert!((&mut taking).now_or_never().is_none(), "it waits");
+    taking
+}
+
+#[test]
+fn a_connection_holds_its_share_and_waits_without_blocking_others() {
+    let budget = budget();
+    let account = budget.account("a");
+    let mut held: Vec<_> = std::iter::from_fn(|| account.try_take(KIB)).collect();
+    assert_eq!(budget.used(), SIZE / 4);
+    let next = waiting(&account, KIB);
+    assert!(budget.account("a").try_take(KIB).is_some() && !account.is_in_the_way());
+    held.pop();
+    assert!(next.now_or_never().is_some());
+}
+
+#[test]
+fn each_user_leaves_some_for_the_next() {
+    let budget = budget();
+    let held = ["a", "b", "c"].map(|user| fill(&budget, user, KIB));
+    assert_eq!(held.each_ref().map(Vec::len), [768, 192, 48]);
+    drop(held);
+    assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
+    for user in ["a", "b"] {
+        let budget = budget();
+        let mut held = fill(&budget, "a", KIB);
+        let account = budget.account(user);
+        let mut large = waiting(&account, SIZE / 4);
+        while (&mut large).now_or_never().is_none() {
+            assert!(budget.account("a").try_take(KIB).is_none(), "a small one overtakes");
+            held.pop().expect("the large one fits before all are returned");
+        }
+    }
+}
+
+#[test]
+fn another_user_overtakes_the_waiters_of_a_full_one() {
+    let budget = budget();
+    let (_held, account) = (fill(&budget, "a", KIB), budget.account("a"));
+    let _queued = waiting(&account, KIB);
+    assert!(budget.account("b").try_take(KIB).is_some());
+}
+
+#[test]
+fn a_waiter_that_leaves_returns_what_it_was_granted() {
+    let budget = budget();
+    let (held, account) = (fill(&budget, "a", KIB), budget.account("a"));
+    let queued = waiting(&account, KIB);
+    drop(held);
+    assert_eq!(budget.used(), KIB);
+    drop(queued);
+    assert_eq!(budget.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_follows_the_bytes_that_arrived() {
+    let budget = budget();
+    let (mut client, mut socket) = duplex(SIZE);
+    let mut upload = Upload::new(&budget.account("a"), SIZE / 4, None);
+    let mut used = Vec::new();
+    for len in [0, 5 * KIB, 20 * KIB] {
+        client.write_all(&vec![7; len]).await.expect("there is room");
+        assert!(upload.receive(&mut socket).now_or_never().is_none());
+        used.push(budget.used() / KIB);
+    }
+    assert_eq!(used, [4, 16, 64]);
+    client.write_all(&vec![7; SIZE / 4]).await.expect("there is room");
+    upload.receive(&mut socket).await.expect("it is complete");
+    assert!(upload.finish().0 == vec![7; SIZE / 4], "it has its bytes, and none of the next message");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ordinary_upload_gets_its_whole_buffer_at_once() {
+    let budget = budget();
+    let (_client, mut socket) = duplex(1);
+    for _ in 0..100 {
+        let mut upload = Upload::new(&budget.account("a"), 100 * KIB, None);
+        assert!(upload.receive(&mut socket).now_or_never().is_none());
+        assert_eq!(budget.used(), 100 * KIB);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_received_uploads_never_wait_for_each_other_forever() {
+    for (users, len) in [(1, SIZE / 2), (3, SIZE / 2), (1, SIZE / 4), (7, 100 * KIB)] {
+        let budget = budget();
+        let uploads = (0..100).map(async |number| {
+            let (mut client, mut socket) = duplex(KIB);
+            let mut upload = Upload::new(&budget.account(&format!("user {}", number % users)), len, None);
+            let sent =
+                async { tokio::io::copy(&mut tokio::io::repeat(7).take(len as u64), &mut client).await };
+            let (_, received) = tokio::join!(sent, upload.receive(&mut socket));
+            assert!(budget.used() <= SIZE);
+            received
+        });
+        let received = timeout(limits::STALL_TIME_MAX, join_all(uploads)).await.expect("no deadlock");
+        assert!(received.iter().all(Result::is_ok) && budget.used() == 0);
+    }
+}
+
+/// The outcome of an upload whose client sends so many bytes a second, and its duration in seconds.
+async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
+    let (budget, began) = (budget(), Instant::now());
+    let (mut client, mut socket) = duplex(SIZE);
+    let mut upload = Upload::new(&budget.account("a"), SIZE / 8, None);
+    assert!(upload.receive(&mut socket).now_or_never().is_none());
+    let (_held, other) = (fill(&budget, "a", KIB), budget.account("a"));
+    let _queued = is_contended.then(|| waiting(&other, KIB));
+    tokio::spawn(async move {
+        while client.write_all(&vec![0; rate]).await.is_ok() {
+            sleep(std::time::Duration::from_secs(1)).await;
+        }
+    });
+    (upload.receive(&mut socket).await, began.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
+    assert_eq!(upload_at(10, true).await, (Err(Stalled.into()), 2));
+    assert_eq!(upload_at(10, false).await, (Err(UploadError::TooSlow), 30));
+    assert_eq!(upload_at(8 * KIB, true).await, (Ok(()), 15));
+}

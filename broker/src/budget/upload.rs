@@ -1,0 +1,100 @@
+//! Receives a message of an announced length into the memory of a budget.
+//!
+//! Usually it gets all its memory at once, and is never copied. If other uploads hold much already, an announcement is not trusted:
+//! the buffer starts small, and grows each time that it is full.
+
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use quire_protocol::limits;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Account, Held, Pace, Stalled};
+
+/// The first buffer of an upload that grows (bytes).
+const FIRST_STEP_BYTES: usize = 4096;
+/// Each buffer is so many times as large as the one before.
+const GROWTH: usize = 4;
+
+/// A message that is arriving.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    len: usize,
+    bytes: BytesMut,
+    memory: Held,
+    pace: Pace,
+    /// When it must be complete. Waits for memory move that.
+    due: Instant,
+    waiting_since: Option<Instant>,
+    wait_max: Option<Duration>,
+}
+
+/// Why a message was not received.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum UploadError {
+    #[error("the client has left")]
+    Gone,
+    #[error("a request did not arrive within {:?}", limits::MESSAGE_TIME_MAX)]
+    TooSlow,
+    #[error(transparent)]
+    Stalled(#[from] Stalled),
+    #[error("no memory became free in time")]
+    NoMemory,
+}
+
+impl Upload {
+    /// `wait_max` limits each wait for memory.
+    pub(crate) fn new(account: &Account, len: usize, wait_max: Option<Duration>) -> Upload {
+        Upload {
+            len,
+            bytes: BytesMut::new(),
+            memory: Held::empty(account, true),
+            pace: Pace::new(len),
+            due: Instant::now() + limits::MESSAGE_TIME_MAX,
+            waiting_since: None,
+            wait_max,
+        }
+    }
+
+    /// Reads until the message is complete. Cancel-safe.
+    ///
+    /// # Errors
+    /// If the client has left or is too slow, or no memory became free.
+    pub(crate) async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
+        while self.bytes.len() < self.len {
+            if self.bytes.len() == self.memory.amount {
+                self.grow().await?;
+            }
+            let room = self.memory.amount - self.bytes.len();
+            let (mut buffer, accounts) = ((&mut self.bytes).limit(room), [&self.memory.account]);
+            let read = timeout_at(self.due, self.pace.watch(&accounts, from.read_buf(&mut buffer))).await;
+            match read.map_err(|_| UploadError::TooSlow)?? {
+                Ok(0) | Err(_) => return Err(UploadError::Gone),
+                Ok(count) => self.pace.moved(count),
+            }
+        }
+        Ok(())
+    }
+
+    /// The received message, and its memory.
+    pub(crate) fn finish(mut self) -> (BytesMut, Held) {
+        self.memory.end_upload();
+        (self.bytes, self.memory)
+    }
+
+    async fn grow(&mut self) -> Result<(), UploadError> {
+        let (held, since) = (self.memory.amount, *self.waiting_since.get_or_insert_with(Instant::now));
+        let next = (held * GROWTH).max(FIRST_STEP_BYTES).min(self.len);
+        let grown = self.memory.grow(self.len - held, Some(next - held));
+        match self.wait_max {
+            Some(time) => timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?,
+            None => grown.await,
+        }
+        (self.due, self.waiting_since) = (self.due + since.elapsed(), None);
+        self.pace = Pace::new(self.memory.amount);
+        let received = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(self.memory.amount));
+        self.bytes.put_slice(&received);
+        Ok(())
+    }
+}

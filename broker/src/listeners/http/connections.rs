@@ -1,0 +1,90 @@
+//! Limits the connections to the admin server, each of which takes a file descriptor.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::serve::Listener;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quire_protocol::limits;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
+
+use crate::listeners::slots::Slots;
+
+/// Accepts connections. The server has no logins, so an old connection makes room for a new one.
+pub(super) struct LimitedListener {
+    socket: TcpListener,
+    slots: Arc<Slots>,
+}
+
+/// A connection that fails once it is evicted.
+pub(super) struct Connection {
+    stream: TcpStream,
+    /// Holds the slot; `None` after the eviction.
+    evicted: Option<BoxFuture<'static, ()>>,
+}
+
+impl LimitedListener {
+    pub(super) fn new(socket: TcpListener) -> LimitedListener {
+        LimitedListener { socket, slots: Slots::new(0, limits::ADMIN_CONNECTIONS_MAX) }
+    }
+}
+
+impl Listener for LimitedListener {
+    type Io = Connection;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        loop {
+            let (stream, address) = Listener::accept(&mut self.socket).await;
+            if let Some(slot) = self.slots.admit(address.ip(), Instant::now()) {
+                let evicted = Some(async move { slot.evicted().await }.boxed());
+                return (Connection { stream, evicted }, address);
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+}
+
+impl Connection {
+    /// The stream, unless the connection was evicted. An eviction wakes the task.
+    fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+        self.evicted.take_if(|evicted| evicted.poll_unpin(context).is_ready());
+        match self.evicted {
+            Some(_) => Ok(Pin::new(&mut self.stream)),
+            None => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().stream(context)?.poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().stream(context)?.poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().stream(context)?.poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().stream(context)?.poll_shutdown(context)
+    }
+}

@@ -1,0 +1,246 @@
+//! The connections of one listener, and which of them makes room when the listener is full.
+//!
+//! A new connection replaces, in this order:
+//!
+//! 1. the least active connection of a user that has more connections;
+//! 2. that of another address of the same user, if the address has more;
+//! 3. a connection that does no work, of a user that has at least as many.
+//!
+//! Otherwise it is refused. Connections without a login compete only with each other, so a stranger never closes a user's connection.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quire_protocol::limits;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Why a connection is closed.
+pub(super) const EVICTED: &str = "the listener is full, and this connection made room for a new one";
+
+/// One listener's connections.
+pub(super) struct Slots {
+    /// Most connections with a login.
+    max: usize,
+    /// Connections without a login may use the free slots, and so many more.
+    spare: usize,
+    table: Mutex<Table>,
+}
+
+/// One connection's place. It is free when this is dropped.
+pub(super) struct Slot {
+    slots: Arc<Slots>,
+    id: u64,
+    activity: Arc<Activity>,
+}
+
+/// A request or a stream under way.
+pub(super) struct Work(Arc<Activity>);
+
+#[derive(Default)]
+struct Table {
+    entries: BTreeMap<u64, Entry>,
+    admitted: u64,
+    logged_in: usize,
+}
+
+struct Entry {
+    user: Option<Arc<str>>,
+    address: IpAddr,
+    opened: Instant,
+    activity: Arc<Activity>,
+}
+
+#[derive(Default)]
+struct Activity {
+    usage: Mutex<Usage>,
+    evicted: Notify,
+}
+
+/// Ordered from the least active to the most active.
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Usage {
+    under_way: usize,
+    last_work: Option<Instant>,
+}
+
+impl Slots {
+    pub(super) fn new(max: usize, spare: usize) -> Arc<Slots> {
+        Arc::new(Slots { max, spare, table: Mutex::default() })
+    }
+
+    /// The slot of a new connection; `None` if it is refused.
+    pub(super) fn admit(self: &Arc<Slots>, address: IpAddr, now: Instant) -> Option<Slot> {
+        let mut table = lock(&self.table);
+        if table.entries.len() >= self.max + self.spare && !table.evict_for(None, address, now) {
+            return None;
+        }
+        table.admitted += 1;
+        let (id, activity) = (table.admitted, Arc::<Activity>::default());
+        table.entries.insert(id, Entry { user: None, address, opened: now, activity: Arc::clone(&activity) });
+        Some(Slot { slots: Arc::clone(self), id, activity })
+    }
+}
+
+impl Slot {
+    /// Counts the connection for its user. Returns `false` if it is refused.
+    pub(super) fn log_in(&self, user: &str, now: Instant) -> bool {
+        let mut table = lock(&self.slots.table);
+        let Some(address) = table.entries.get(&self.id).map(|entry| entry.address) else { return false };
+        if table.logged_in >= self.slots.max && !table.evict_for(Some(user), address, now) {
+            return false;
+        }
+        table.logged_in += 1;
+        table.entries.entry(self.id).and_modify(|entry| entry.user = Some(user.into()));
+        true
+    }
+
+    /// The connection is busy until the result is dropped.
+    pub(super) fn work(&self) -> Work {
+        lock(&self.activity.usage).under_way += 1;
+        Work(Arc::clone(&self.activity))
+    }
+
+    /// Returns once the connection must be closed.
+    pub(super) async fn evicted(&self) {
+        self.activity.evicted.notified().await;
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        lock(&self.slots.table).remove(self.id);
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        let mut usage = lock(&self.0.usage);
+        *usage = Usage { under_way: usage.under_way - 1, last_work: Some(Instant::now()) };
+    }
+}
+
+impl Table {
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.logged_in -= usize::from(entry.user.is_some());
+        Some(entry)
+    }
+
+    /// Returns whether a connection made room.
+    fn evict_for(&mut self, user: Option<&str>, address: IpAddr, now: Instant) -> bool {
+        let evicted = self.victim(user, address, now).and_then(|id| self.remove(id));
+        evicted.inspect(|entry| entry.activity.evicted.notify_one()).is_some()
+    }
+
+    fn victim(&self, user: Option<&str>, address: IpAddr, now: Instant) -> Option<u64> {
+        let rivals = || self.entries.iter().filter(|(_, entry)| entry.user.is_some() == user.is_some());
+        let least_active = |is_candidate: &dyn Fn(&Entry) -> bool| {
+            let candidates = rivals().filter(|(_, entry)| is_candidate(entry));
+            candidates.min_by_key(|(_, entry)| *lock(&entry.activity.usage)).map(|(id, _)| *id)
+        };
+        let users = count(rivals().map(|(_, entry)| entry.user.as_deref()));
+        let own_count = users.get(&user).copied().unwrap_or(0);
+        if let Some(larger) = largest_above(&users, own_count) {
+            return least_active(&|entry| entry.user.as_deref() == larger);
+        }
+        let is_own = |entry: &Entry| entry.user.as_deref() == user;
+        let addresses = count(rivals().filter(|(_, entry)| is_own(entry)).map(|(_, entry)| entry.address));
+        if let Some(larger) = largest_above(&addresses, addresses.get(&address).copied().unwrap_or(0)) {
+            return least_active(&|entry| is_own(entry) && entry.address == larger);
+        }
+        least_active(&|entry| entry.is_idle(now) && users[&entry.user.as_deref()] >= own_count)
+    }
+}
+
+impl Entry {
+    fn is_idle(&self, now: Instant) -> bool {
+        match *lock(&self.activity.usage) {
+            Usage { under_way: 1.., .. } => false,
+            Usage { last_work: Some(at), .. } => now >= at + limits::CONNECTION_IDLE_TIME,
+            Usage { last_work: None, .. } => now >= self.opened + limits::CONNECTION_UNUSED_TIME,
+        }
+    }
+}
+
+fn count<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
+    let mut counts = HashMap::new();
+    keys.for_each(|key| *counts.entry(key).or_default() += 1);
+    counts
+}
+
+/// The key with the most, if it still has as many as the newcomer after it has lost one. So two parties never take turns to evict each
+/// other.
+fn largest_above<K: Copy>(counts: &HashMap<K, usize>, own: usize) -> Option<K> {
+    counts.iter().filter(|(_, count)| **count > own + 1).max_by_key(|(_, count)| **count).map(|(key, _)| *key)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn host(number: u8) -> IpAddr {
+        [127, 0, 0, number].into()
+    }
+
+    fn connect(slots: &Arc<Slots>, user: &str, address: u8, now: Instant) -> Option<Slot> {
+        slots.admit(host(address), now).filter(|slot| slot.log_in(user, now))
+    }
+
+    /// Connects until that is refused. Each connection stays busy.
+    fn fill(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(Work, Slot)> {
+        std::iter::from_fn(|| connect(slots, user, address, Instant::now()).map(|slot| (slot.work(), slot)))
+            .collect()
+    }
+
+    fn is_evicted(slot: &Slot) -> bool {
+        slot.evicted().now_or_never().is_some()
+    }
+
+    #[test]
+    fn users_and_the_addresses_of_one_user_get_equal_shares() {
+        for (user, address) in [("b", 1), ("a", 2)] {
+            let slots = Slots::new(10, 2);
+            let first = fill(&slots, "a", 1);
+            let second = fill(&slots, user, address);
+            let evicted = first.iter().filter(|(_, slot)| is_evicted(slot)).count();
+            assert_eq!((first.len(), second.len(), evicted), (10, 5, 5));
+            assert!(fill(&slots, "a", 1).is_empty());
+        }
+    }
+
+    #[test]
+    fn unused_connections_make_room_before_idle_ones_and_busy_ones_never() {
+        let (slots, began) = (Slots::new(3, 2), Instant::now());
+        let [busy, idle, unused] = [0; 3].map(|_| connect(&slots, "a", 1, began).expect("there is room"));
+        let _work = busy.work();
+        drop(idle.work());
+        let next = |now| connect(&slots, "a", 1, now).map(|slot| (slot.work(), slot));
+        assert!(next(began).is_none(), "a new connection has time for its first request");
+        let soon = began + limits::CONNECTION_UNUSED_TIME;
+        let first = next(soon);
+        assert!(first.is_some() && is_evicted(&unused) && next(soon).is_none());
+        let late = Instant::now() + limits::CONNECTION_IDLE_TIME;
+        let second = next(late);
+        assert!(second.is_some() && is_evicted(&idle) && next(late).is_none() && !is_evicted(&busy));
+    }
+
+    #[test]
+    fn strangers_close_no_connection_of_a_user_and_keep_no_user_out() {
+        let (slots, began) = (Slots::new(4, 2), Instant::now());
+        let user = connect(&slots, "a", 1, began).expect("there is room");
+        let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(host(2), began)).collect();
+        assert_eq!(strangers.len(), 5);
+        let later = slots.admit(host(2), began + limits::CONNECTION_IDLE_TIME);
+        assert!(later.is_some() && is_evicted(&strangers[0]) && !is_evicted(&user));
+        assert!(connect(&slots, "b", 3, began).is_some() && is_evicted(&strangers[1]));
+    }
+}
