@@ -171,6 +171,7 @@ def odd_requests(talk: Dialogue) -> None:
         "unknown type": [to_describe(kind=99)],
     }.items():
         talk.ask("DescribeConfigs", step, Resources=resources)
+    lags = [dict(Name="min.compaction.lag.ms", Value="2"), dict(Name="max.compaction.lag.ms", Value="1")]
     hour = dict(Name="retention.ms", Value="3600000")
     for api in ("AlterConfigs", "IncrementalAlterConfigs"):
         for step, resources in {
@@ -178,7 +179,7 @@ def odd_requests(talk: Dialogue) -> None:
             "setting twice": [resource(Configs=[hour] * 2)],
             "invalid name": [resource("no spaces", Configs=[hour])],
             "empty name": [resource("", Configs=[hour])],
-            "lags that contradict": [resource(Configs=[dict(Name=f"{end}.compaction.lag.ms", Value=ms) for end, ms in [("min", "2"), ("max", "1")]])],
+            "lags that contradict": [resource(Configs=lags)],
             "broker": [resource("1", BROKER, Configs=[dict(Name="log.retention.ms", Value="3600000")])],
             "broker without settings": [resource("1", BROKER, Configs=[])],
         }.items():

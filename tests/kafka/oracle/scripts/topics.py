@@ -74,7 +74,8 @@ def odd_topics(talk: Dialogue) -> None:
 
     def placed(step: str, *brokers: list[int], first: int = 0, **fields: Any) -> None:
         assignments = [dict(PartitionIndex=index, BrokerIds=ids) for index, ids in enumerate(brokers, first)]
-        create(step, Assignments=assignments, **dict(NumPartitions=-1, ReplicationFactor=-1) | fields)
+        fields = dict(NumPartitions=-1, ReplicationFactor=-1) | fields
+        create(step, Assignments=assignments, **fields)
 
     def grow_to(step: str, count: int, *brokers: list[int], name: str = talk.name, times: int = 1) -> None:
         topic = dict(Name=name, Count=count, Assignments=[dict(BrokerIds=ids) for ids in brokers])
