@@ -321,8 +321,7 @@ impl Brokers {
             let answer = connection.rpc(what, body.clone()).await?;
             Ok((answer, connection, link))
         });
-        let is_refusal = |error: &Error| error.code().is_some() && !error.is_retriable();
-        let first = staggered::first(attempts.collect(), is_refusal).await;
+        let first = staggered::first_answer(attempts.collect()).await;
         let (answer, connection, link) = first.ok_or_else(nobody_else)??;
         *lock(&self.answered) = Some(link);
         Ok((answer, connection))

@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::topic_config::{MessageTimestampType, TopicConfig};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::connection::{Brokers, Connection, Whom, broker_error};
 use crate::error::Error;
 
 /// How long a second broker may take to confirm what a first one said of a topic.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
+pub(crate) const FENCED_BROKER_TIME: Duration = Duration::from_millis(400);
 
 /// A topic as it was when it was asked for.
 #[derive(Debug)]
@@ -238,7 +240,7 @@ impl Metadata {
 
     /// `None` if the cluster has no such broker.
     async fn try_broker(&self, id: BrokerId) -> Result<Option<Arc<Connection>>, Error> {
-        match self.brokers.broker(id).await {
+        match self.connect(id).await {
             Some(Err(error)) if error.is_unreachable() => {
                 // It may have come back at another address: for the next attempt.
                 let _ = self.describe_cluster().await;
@@ -248,7 +250,30 @@ impl Metadata {
             None => {}
         }
         self.describe_cluster().await?;
-        self.brokers.broker(id).await.transpose()
+        self.connect(id).await.transpose()
+    }
+
+    /// Gives up once the broker is fenced: others lead and coordinate by then, long before the attempt would time out.
+    async fn connect(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
+        tokio::select! {
+            biased;
+            connected = self.brokers.broker(id) => connected,
+            () = self.fenced(id) => {
+                let why = "it does not answer, and the controller has fenced it".to_owned();
+                Some(Err(Error::Unreachable { address: format!("broker {id}"), why }))
+            }
+        }
+    }
+
+    /// Returns once the cluster reports this broker as fenced. Asks every [`FENCED_BROKER_TIME`], and not at once.
+    pub(crate) async fn fenced(&self, id: BrokerId) {
+        let is_it = |it: &control::Broker| it.id == id.0 && it.state() == control::BrokerState::Fenced;
+        loop {
+            sleep(FENCED_BROKER_TIME).await;
+            if self.describe_cluster().await.is_ok_and(|cluster| cluster.brokers.iter().any(is_it)) {
+                return;
+            }
+        }
     }
 
     /// The cluster; takes note of where its brokers are.

@@ -10,11 +10,29 @@ use crate::error::Error;
 
 /// A dead machine sends no refusal, so the next attempt does not wait for a timeout.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// After a broker has answered that a request can be retried, a silent one is waited for this long. The retry is the better chance.
+const SILENCE_AFTER_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The first success or final error; if there is neither, the most informative error. `None` without attempts.
 pub(super) async fn first<T>(
     attempts: Vec<impl Future<Output = Result<T, Error>>>,
     is_final: fn(&Error) -> bool,
+) -> Option<Result<T, Error>> {
+    stagger(attempts, is_final, |_| false).await
+}
+
+/// As [`first`], for a request that its caller retries. A broker's refusal is final.
+pub(super) async fn first_answer<T>(
+    attempts: Vec<impl Future<Output = Result<T, Error>>>,
+) -> Option<Result<T, Error>> {
+    stagger(attempts, |error| error.code().is_some() && !error.is_retriable(), |error| error.code().is_some())
+        .await
+}
+
+async fn stagger<T>(
+    attempts: Vec<impl Future<Output = Result<T, Error>>>,
+    is_final: fn(&Error) -> bool,
+    is_answer: fn(&Error) -> bool,
 ) -> Option<Result<T, Error>> {
     let mut waiting = attempts.into_iter();
     let mut running = FuturesUnordered::new();
@@ -22,6 +40,9 @@ pub(super) async fn first<T>(
     loop {
         running.extend(waiting.next());
         let ended = match waiting.len() {
+            0 if failure.as_ref().is_some_and(is_answer) => {
+                timeout(SILENCE_AFTER_ANSWER_MAX, running.next()).await.unwrap_or(None)
+            }
             0 => running.next().await,
             _ => match timeout(NEXT_AFTER, running.next()).await {
                 Ok(ended) => ended,
@@ -46,6 +67,7 @@ fn worse(earlier: Option<Error>, later: Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use quire_protocol::ErrorCode;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -59,6 +81,21 @@ mod tests {
         });
         let outcome = first(attempts.collect(), |_| false).await;
         (started.elapsed().as_millis(), outcome)
+    }
+
+    /// A producer waited five seconds for its id, because the brokers that answered had just lost the controller.
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_broker_does_not_delay_the_retry_that_another_asked_for() {
+        let busy = Error::Broker { code: ErrorCode::Unavailable, message: "later".into(), suggestion: None };
+        for (second_ms, expected) in [(5000, (1010, Err(busy.clone()))), (900, (910, Ok(2)))] {
+            let attempts = [(10, Err(busy.clone())), (second_ms, Ok(2))].map(|(ms, outcome)| async move {
+                sleep(Duration::from_millis(ms)).await;
+                outcome
+            });
+            let started = Instant::now();
+            let outcome = first_answer(attempts.into()).await.expect("there are attempts");
+            assert_eq!((started.elapsed().as_millis(), outcome), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

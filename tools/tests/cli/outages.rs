@@ -101,6 +101,21 @@ fn no_command_waits_for_a_fenced_broker() {
     }
 }
 
+/// A producer waited for its handshake with the leader to time out, seconds after another broker had taken over.
+#[test]
+fn a_producer_stops_connecting_to_a_leader_that_is_fenced_meanwhile() {
+    let mut three = Three::start();
+    three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
+    three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;
+    three.pause(controller % 3 + 1);
+    let (profile, began) = (format!("broker-{controller}"), Instant::now());
+    let produce =
+        |partition| three.home.spawn(&["--profile", &profile, "produce", "t", "-p", partition, "one"]);
+    assert!(["0", "1", "2"].map(produce).into_iter().all(|running| running.end().status.success()));
+    assert!(began.elapsed() < Duration::from_secs(5), "the connect timeout");
+}
+
 /// QUIC drains a connection for a multiple of its round trip, and the first round trip included the broker's pause.
 #[test]
 fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
