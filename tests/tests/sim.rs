@@ -145,6 +145,8 @@ fn seeds_that_failed_once_are_clean() {
         0x3610_14c4,
         // A broker started with metadata older than its log. The checks counted its high watermark for the earlier leadership.
         0x3710_16cb,
+        // A leader appended behind damage that it had not found. The check of retention counted those frames' age from their first copy.
+        0x4c_665d,
     ];
     for seed in seeds {
         run(seed);

@@ -165,6 +165,8 @@ struct Truth {
     logs: BTreeMap<BrokerId, Log>,
     /// When the frames were first seen, by where they end.
     seen_at: BTreeMap<u64, Time>,
+    /// When a log first reached each of these ends behind damage, where its frames cannot be seen.
+    grown_unseen_at: BTreeMap<u64, Time>,
     /// The shortest time that the topic ever kept records for.
     retention: Option<Duration>,
 }
@@ -395,7 +397,10 @@ impl Invariants {
         log.start = start;
         let from = log.frames.last().map_or(start, |frame| frame.end);
         let read = grown.map_or_else(|| frames(broker, handle, from, end), Ok)?;
-        truth.is_damaged |= read.last().map_or(from, |(header, _)| header.next_offset()) < end;
+        if read.last().map_or(from, |(header, _)| header.next_offset()) < end {
+            truth.is_damaged = true;
+            truth.grown_unseen_at.entry(end.0).or_insert(written_at);
+        }
         for (header, batch) in read {
             let frame = Frame::of(&header);
             let key = (frame.leader_epoch, frame.base.0);
@@ -409,7 +414,8 @@ impl Invariants {
                     values(&batch).map_err(|what| Violation::Unreadable { broker, partition, what })?;
                 truth.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
             }
-            truth.seen_at.entry(frame.end.0).or_insert(written_at);
+            let unseen_since = truth.grown_unseen_at.range(frame.end.0..).next();
+            truth.seen_at.entry(frame.end.0).or_insert(unseen_since.map_or(written_at, |(_, at)| *at));
             log.frames.push(frame);
         }
         log.high_watermark = high_watermark;
