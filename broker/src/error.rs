@@ -66,7 +66,13 @@ impl RequestError {
 
     /// The partition's log is damaged.
     pub fn corrupt_log(what: &str) -> RequestError {
-        RequestError::new(ErrorCode::CorruptLog, format!("the partition's log is damaged: {what}"))
+        RequestError::new(
+            ErrorCode::CorruptLog,
+            format!(
+                "the partition's log is damaged: {what}. If no other replica can lead, restore it from a backup, or give up the damaged \
+             records: quire topic elect TOPIC --unclean PARTITION"
+            ),
+        )
     }
 }
 

@@ -1,8 +1,20 @@
 //! Topics and the cluster: create, look at, change, delete.
 
+/// Asks, and takes the answer of its kind.
+macro_rules! ask {
+    ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
+        let connection = $admin.client.brokers().any().await?;
+        match connection.rpc($what, request::Body::$kind($request)).await? {
+            response::Body::$kind(answer) => (answer, connection),
+            _ => return Err(other_answer(&connection, $what)),
+        }
+    }};
+}
+
 mod cluster;
 mod defaults;
 mod each_broker;
+mod elections;
 mod groups;
 mod logs;
 mod reports;
@@ -24,6 +36,7 @@ pub use reports::{BrokerDetails, BrokerLoad, Finding, InSyncCheck, RebalancePlan
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;
+pub use elections::{ElectionCandidate, ElectionPlan};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
     MemberPartition, ProgressLog, RemovedMember, RewoundOffset,

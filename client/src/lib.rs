@@ -134,11 +134,11 @@ mod transport;
 
 pub use admin::{
     Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
-    ClusterDescription, ClusterReport, ClusterStatus, Finding, GroupDescription, GroupMember, GroupOffset,
-    GroupProgress, GroupReport, GroupState, GroupSummary, Groups, InSyncCheck, MemberPartition, NewTopic,
-    PartitionDescription, PartitionMove, ProgressLog, RebalancePlan, RemovedMember, ReplicaLog,
-    RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
-    UnwritableBroker, User, WrongClock,
+    ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan, Finding,
+    GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
+    InSyncCheck, MemberPartition, NewTopic, PartitionDescription, PartitionMove, ProgressLog, RebalancePlan,
+    RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,
+    TopicDescription, TopicSummary, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use clock::now;

@@ -194,6 +194,8 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
 /// From the first byte of a message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Most runs of intact offsets that a replica reports for an unclean election. Each leader epoch and each gap begins one.
+pub const LOG_RUNS_MAX: usize = 4096;
 /// From the first packet to another broker to the end of the hello exchange.
 pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Pause before another broker is tried again, after the first failure; it doubles with each.

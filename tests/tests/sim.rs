@@ -45,6 +45,9 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.rolls,
         sum.disk_faults,
         sum.flips,
+        sum.replicas_damaged,
+        sum.malformed_found,
+        sum.unclean_elections,
         sum.cuts,
         sum.put_back,
         sum.second_processes,
@@ -163,14 +166,21 @@ fn a_seed_repeats_its_run() {
     }
 }
 
-/// Four of the rules; `sweep mutants` goes through all of them.
+/// Seven of the rules; `sweep mutants` goes through all of them.
 #[test]
 fn a_rule_left_out_is_noticed() {
     if is_left_out("a_rule_left_out_is_noticed") {
         return;
     }
-    let rules =
-        [Mutant::MaximalIsr, Mutant::DedupeWindow, Mutant::DecideOnPending, Mutant::MemberEpochOnCommit];
+    let rules = [
+        Mutant::MaximalIsr,
+        Mutant::DedupeWindow,
+        Mutant::DecideOnPending,
+        Mutant::MemberEpochOnCommit,
+        Mutant::RecordsAreNotDamage,
+        Mutant::KeepUntilReplaced,
+        Mutant::ElectByContents,
+    ];
     for mutant in rules {
         assert!(mutants::kill(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
     }

@@ -6,6 +6,7 @@
 
 pub mod args;
 pub mod choice;
+mod election;
 pub mod failure;
 pub mod flags;
 pub mod flights;

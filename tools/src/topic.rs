@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use crate::choice::Choice;
 use crate::connect;
+use crate::election::{Election, ElectionJson};
 use crate::failure::{Exit, Failure};
 use crate::flags::JsonArg;
 use crate::output::{self, Align, Palette, Table, counted, thousands};
@@ -128,9 +129,13 @@ pub struct ReassignArgs {
 pub struct ElectArgs {
     /// The topic's name
     topic: String,
-    /// Acknowledged records are lost: have any broker lead this partition, which has no leader, or one that no replica can confirm
+    /// Elect the replica with the most intact records, for a partition that has no leader, a leader that no replica can confirm,
+    /// or only one damaged replica. Acknowledged records may be lost
     #[arg(long, value_name = "PARTITION")]
     unclean: Option<u32>,
+    /// Only show what the unclean election would choose and lose
+    #[arg(long, requires = "unclean")]
+    dry_run: bool,
     /// Do not ask (there is no question without a terminal)
     #[arg(short, long)]
     yes: bool,
@@ -326,20 +331,31 @@ async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
 }
 
 async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
+    let about = |error| connect::about_topic(&args.topic, error);
+    let mut election = None;
     let elected = match args.unclean {
         Some(partition) => {
-            let question = format!("lose acknowledged records of {} partition {partition}?", args.topic);
-            if !args.yes && !question::is_confirmed(&question) {
-                return Err(Failure::failed("no leader was elected: not confirmed"));
+            let planned = Election::plan(client, &args.topic, PartitionIndex(partition)).await;
+            let election = election.insert(planned.map_err(about)?);
+            match (args.dry_run, args.output.json) {
+                (true, true) => 0,
+                (true, false) => return output::print(&election.describe(Palette::stdout())),
+                (false, _) => {
+                    output::note(election.describe(Palette::stderr()).trim_end());
+                    let question =
+                        format!("lose acknowledged records of {} partition {partition}?", args.topic);
+                    if !args.yes && !question::is_confirmed(&question) {
+                        return Err(Failure::failed("no leader was elected: not confirmed"));
+                    }
+                    election.carry_out(client).await.map(|()| 1).map_err(about)?
+                }
             }
-            let elected = client.admin().elect_unclean_leader(&args.topic, PartitionIndex(partition)).await;
-            elected.map(|()| 1)
         }
-        None => client.admin().elect_preferred_leaders(Some(&args.topic)).await,
+        None => client.admin().elect_preferred_leaders(Some(&args.topic)).await.map_err(about)?,
     };
-    let elected = elected.map_err(|error| connect::about_topic(&args.topic, error))?;
     if args.output.json {
-        return output::print_json(&ElectedJson { name: &args.topic, elected });
+        let election = election.as_ref().map(Election::json);
+        return output::print_json(&ElectedJson { name: &args.topic, elected, election });
     }
     output::print(&format!("{}: {} with another leader\n", args.topic, counted(elected.into(), "partition")))
 }
@@ -527,6 +543,8 @@ struct DeletedJson<'a> {
 struct ElectedJson<'a> {
     name: &'a str,
     elected: u32,
+    #[serde(flatten)]
+    election: Option<ElectionJson<'a>>,
 }
 
 #[derive(Serialize)]

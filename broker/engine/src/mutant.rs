@@ -46,6 +46,12 @@ pub enum Mutant {
     RegistrationCompared,
     /// A follower does not cut what it knows to be committed for a leader that lacks it.
     KeepCommitted,
+    /// A replica that is fetched again keeps its segments until the new log has passed them.
+    KeepUntilReplaced,
+    /// An unclean election chooses the replica with the most intact records.
+    ElectByContents,
+    /// Only a checksum or the chain says that a log is damaged, never the records that a producer sent.
+    RecordsAreNotDamage,
     /// A follower whose whole log lies before the leader's takes a new chain without becoming suspect.
     ResetForNewChain,
     /// A leader that may have restarted from an older copy is confirmed by a replica with a log of its own.
@@ -129,6 +135,9 @@ impl Mutant {
         Mutant::OneProcess,
         Mutant::RegistrationCompared,
         Mutant::KeepCommitted,
+        Mutant::KeepUntilReplaced,
+        Mutant::ElectByContents,
+        Mutant::RecordsAreNotDamage,
         Mutant::ResetForNewChain,
         Mutant::WitnessFirst,
         Mutant::RelievedOfLeading,

@@ -8,6 +8,7 @@
 pub(crate) mod announcing;
 pub(crate) mod certificates;
 mod converting;
+pub(crate) mod elections;
 mod entry;
 mod heartbeat;
 mod isolation;
@@ -276,6 +277,7 @@ impl Cluster {
             certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
             data_dir: config.data_dir.clone(),
+            surveys: Arc::new(elections::LocalSurveys::new()),
         });
         peers.serve(Arc::clone(&service) as _);
         let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
@@ -300,6 +302,7 @@ impl Cluster {
             control.handle().spawn(isolation::watch(view.clone())),
             control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
             control.handle().spawn(removal::watch(view.clone())),
+            control.handle().spawn(elections::run(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
             control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];

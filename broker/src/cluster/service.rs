@@ -18,6 +18,7 @@ use quire_protocol::{BrokerId, ErrorCode, Timestamp};
 use tokio::sync::watch;
 
 use super::certificates::Certificates;
+use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinBook, NotRedeemed, check_names};
 use super::peers::PeerService;
@@ -38,6 +39,7 @@ pub(super) struct Service {
     /// What followers follow; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
     pub(super) data_dir: PathBuf,
+    pub(super) surveys: Arc<LocalSurveys>,
     pub(super) heartbeat: HeartbeatHandle,
     /// The broker epoch of this process, once it has one.
     pub(super) registration: watch::Receiver<Option<u64>>,
@@ -84,6 +86,11 @@ impl PeerService for Service {
                 .map(response::Body::Usage)
                 .boxed(),
             request::Body::Status(_) => std::future::ready(response::Body::Status(self.status())).boxed(),
+            request::Body::Survey(asked) => {
+                let (surveys, image) = (Arc::clone(&self.surveys), self.metadata.image());
+                let partitions = self.partitions.get().cloned();
+                async move { surveys.answer(&image, partitions, asked).await }.boxed()
+            }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()

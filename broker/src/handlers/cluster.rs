@@ -134,48 +134,7 @@ pub(crate) async fn reassign(
     }
 }
 
-/// Elects the preferred leaders of one topic or of all; for an `unclean` partition any live replica. Returns how many were elected.
-///
-/// # Errors
-/// If that is not allowed, or no replica is alive.
-pub(crate) async fn elect(
-    caller: &Caller,
-    topic: Option<&str>,
-    unclean: Option<PartitionIndex>,
-) -> Result<u32, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
-    let topic = topic.map(|name| find(caller, name)).transpose()?;
-    let asked = match (&topic, unclean) {
-        (Some(topic), Some(partition)) => {
-            Request::ElectUnclean { partition: TopicPartition { topic: topic.id, partition } }
-        }
-        (None, Some(_)) => {
-            let message = "an unclean election names its topic";
-            return Err(RequestError::new(ErrorCode::InvalidRequest, message));
-        }
-        (topic, None) => Request::ElectPreferred {
-            partitions: topic.iter().flat_map(|topic| partitions_of(topic)).collect(),
-        },
-    };
-    match caller.context.metadata.propose(asked).await? {
-        Response::Elected { partitions } => Ok(partitions),
-        Response::Partition { id, state } => {
-            let partition = caller.context.metadata.image().partition_name(id);
-            tracing::warn!(
-                partition, leader = ?state.leader, by = caller.principal,
-                "a leader was elected that may lack acknowledged records"
-            );
-            Ok(1)
-        }
-        other => Err(unexpected(&other)),
-    }
-}
-
-fn partitions_of(topic: &Topic) -> impl Iterator<Item = TopicPartition> + '_ {
-    topic.partitions.iter().map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
-}
-
-fn find(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
+pub(super) fn find(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
     let image = caller.context.metadata.image();
     let unknown = || Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),

@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod describe;
+pub(crate) mod elections;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod join;

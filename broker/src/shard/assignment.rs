@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_engine::controller::Image;
 use quire_engine::controller::image::{BrokerState, Partition};
+use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{Membership, Replica};
 use quire_protocol::{BrokerId, LeaderEpoch};
 
@@ -24,6 +24,8 @@ pub struct Assignment {
     pub is_counted: bool,
     /// The last leadership that began without a replica that held everything committed.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// Whether this leader epoch began with an unclean election of the broker's replica.
+    pub is_elected_uncleanly: bool,
     /// The witnesses that the broker's replica waits for, if all of them are down.
     pub absent_witnesses: Vec<BrokerId>,
 }
@@ -39,6 +41,7 @@ impl Assignment {
             membership: Membership::alone(broker, 1),
             is_counted: true,
             unclean_epoch: None,
+            is_elected_uncleanly: false,
             absent_witnesses: Vec::new(),
         }
     }
@@ -72,6 +75,10 @@ impl Assignment {
             },
             is_counted: partition.counts_on(broker),
             unclean_epoch: partition.unclean_epoch,
+            is_elected_uncleanly: is_current
+                && partition.leader == Some(broker)
+                && partition.unclean_epoch == Some(partition.leader_epoch)
+                && image.supports(Feature::ElectionByContents),
             absent_witnesses: partition.awaited().filter(|_| is_stuck).collect(),
         }
     }

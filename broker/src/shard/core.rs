@@ -195,6 +195,19 @@ impl Core {
         is_alone || (is_intact && assignment.leader_epoch >= self.log.leader_epoch())
     }
 
+    /// Takes note that the replica is elected. Returns whether its log must be salvaged before it leads.
+    pub(super) fn on_elected(&mut self, assignment: &Assignment) -> bool {
+        if assignment.leader_epoch < self.log.leader_epoch() {
+            return false;
+        }
+        if !self.shared.accept_election(assignment) {
+            // A salvage was interrupted, or the other replicas were given up while this one was fetched again.
+            return assignment.membership.replicas.len() == 1 && self.log.has_records_aside();
+        }
+        (self.lack, self.is_untold) = (None, false);
+        self.log.is_corrupt() || self.log.is_poisoned() || self.log.has_records_aside()
+    }
+
     /// The log may lack what was acknowledged. The broker tells that when it registers, unless it did not know of the
     /// partition yet: its own metadata may be older than its logs.
     pub(super) fn may_lack(&mut self) {
@@ -307,7 +320,8 @@ impl Core {
             ),
             false => tracing::error!(
                 partition = %self.shared, what,
-                "the log is damaged: intact records can be read, and nothing is appended until the log is restored"
+                "the log is damaged: intact records can be read, and nothing is appended. Restore it from a backup, or \
+                 give up the damaged records: quire topic elect TOPIC --unclean PARTITION"
             ),
         }
         self.log.mark_corrupt();
@@ -330,7 +344,7 @@ impl Core {
         self.is_untold = false;
         self.shared.mark_suspect();
         if self.refusal.take().is_some() {
-            tracing::info!(partition = %self.shared, "the log was removed and is fetched again from the leader");
+            tracing::info!(partition = %self.shared, "the log was reset and is fetched again from the leader");
             self.shared.publish_state(PartitionState::Online);
         }
     }

@@ -52,7 +52,9 @@ impl FlusherQueue {
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(_) => &self.jobs,
-            Task::Open { .. } | Task::Replace { .. } | Task::Close(_) => &self.openings,
+            Task::Open { .. } | Task::Replace { .. } | Task::Salvage { .. } | Task::Close(_) => {
+                &self.openings
+            }
         };
         queue.send(submitted).expect("flushers run as long as a shard can reach them");
     }

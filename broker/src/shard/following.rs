@@ -508,7 +508,7 @@ impl Following {
         self.queued.clear();
         tracing::warn!(
             partition = %core.shared, %at, %end, is_committed, leader = %self.leader,
-            "removing the log: it is fetched again from the start of the leader's log"
+            "resetting the log: it is fetched again from the leader, and its segments are kept until the copy has passed them"
         );
         self.restarts_at = Some(at);
         core.begins_anew();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -140,6 +140,8 @@ pub struct Shared {
     is_suspect: AtomicBool,
     /// See [`Shared::was_missing`].
     is_missing: AtomicBool,
+    /// The last leader epoch in which this process found its replica elected.
+    elected_in: AtomicU32,
     /// Set once, when the log is open.
     reader: OnceLock<LogReader>,
     watermarks: watch::Sender<Watermarks>,
@@ -242,8 +244,7 @@ impl PartitionHandle {
                 }
                 other => other.to_string(),
             };
-            // A shard that has ended takes no more records anyway.
-            let _ = self.0.queue.send(Request::Damaged { partition: self.0.id, what }).await;
+            self.0.report_damage(what).await;
         }
         if is_replicated { damaged_here() } else { error.into() }
     }
@@ -291,6 +292,7 @@ impl Shared {
             state: ArcSwap::from_pointee(PartitionState::Opening),
             is_suspect: AtomicBool::new(false),
             is_missing: AtomicBool::new(false),
+            elected_in: AtomicU32::new(0),
             reader: OnceLock::new(),
             watermarks: watch::Sender::new(Watermarks::default()),
         }
@@ -309,6 +311,19 @@ impl Shared {
     /// Whether the log's files were missing when it was opened.
     pub(super) fn was_missing(&self) -> bool {
         self.is_missing.load(Ordering::Acquire)
+    }
+
+    /// Reports damage that a reader found to the shard.
+    pub(super) async fn report_damage(&self, what: String) {
+        // A shard that has ended takes no more records anyway.
+        let _ = self.queue.send(Request::Damaged { partition: self.id, what }).await;
+    }
+
+    /// Notes that the replica is elected, and returns whether it may give up records for that. It may do so once for each unclean
+    /// election: damage that is found later needs a decision of its own.
+    pub(super) fn accept_election(&self, assignment: &Assignment) -> bool {
+        let before = self.elected_in.fetch_max(assignment.leader_epoch.0, Ordering::AcqRel);
+        assignment.is_elected_uncleanly && before < assignment.leader_epoch.0
     }
 
     /// The topic's name, as far as it was told.

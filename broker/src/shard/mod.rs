@@ -10,6 +10,7 @@
 //! - One `partition`: `core` is its log, `leading` and `following` are its roles, `waiters` its unanswered batches.
 //! - Other brokers: `replication` is what goes to them and comes from them, `link` where it is left for them.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` is whether the broker can write.
+//!   `salvage` rebuilds a log after an unclean election.
 //! - `assign` follows the metadata, of which a partition needs its `assignment`. `pool` starts and stops it all.
 
 mod assign;
@@ -35,6 +36,7 @@ mod reply;
 mod request;
 mod router;
 mod run;
+mod salvage;
 mod scrubbing;
 mod task;
 #[cfg(test)]
@@ -281,6 +283,8 @@ impl Shard {
             partition.answer();
             if end.is_some() && partition.is_idle() {
                 self.let_go(id, tasks);
+            } else if partition.awaits_salvage && partition.is_idle() {
+                self.salvage(id, tasks);
             }
         }
         self.finish_close();
@@ -398,7 +402,7 @@ impl Shard {
             unreachable!("only a partition being opened has its log opened");
         };
         let slot = match opened {
-            Ok(OpenedLog { log, report, producers }) => {
+            Ok(OpenedLog { log, report, producers, is_salvaged }) => {
                 report_recovery(&shared, &report);
                 // One that is opened again may have had no room to note what is held against it.
                 let is_suspect = report.is_suspect || report.corruption.is_some() || shared.is_distrusted();
@@ -407,7 +411,7 @@ impl Shard {
                 }
                 let (broker, limits, metrics) = (self.broker, self.limits, self.metrics.clone());
                 let trouble = self.troubles.get(&id).copied();
-                let opened = Opened { log, producers, is_suspect, trouble };
+                let opened = Opened { log, producers, is_suspect: is_suspect && !is_salvaged, trouble };
                 let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
                 if let Some(end) = &end {
                     partition.stop(refusal(end));
@@ -457,19 +461,22 @@ impl Shard {
         let Some(Slot::Failed { shared, mend }) = self.slots.get(&id) else { return };
         let (shared, mend) = (shared.clone(), *mend);
         let assignment = shared.assignment();
+        let salvages = mend == Mend::Replace
+            && assignment.leader == Some(self.broker)
+            && shared.accept_election(&assignment);
         // There is a leader only as far as the metadata knows of this registration.
-        if assignment.leader.is_none() || assignment.membership.replicas.len() < 2 {
+        if !salvages && (assignment.leader.is_none() || assignment.membership.replicas.len() < 2) {
             return;
         }
-        if assignment.is_counted {
+        if assignment.is_counted && !salvages {
             self.replication.distrust(id);
         } else if mend == Mend::Replace {
             if !shared.was_missing() {
-                tracing::warn!(partition = %shared, "removing what is left of the log: it is fetched again from the leader");
+                tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");
             }
             let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
             let (options, readers) = (core::log_options(&shared.config()), shared.reader());
-            tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers }));
+            tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
         }
     }
@@ -507,20 +514,25 @@ impl Shard {
     /// Opens a log again that failed for a lack of something. Nothing is appended to the failed one, and no sync of it repeated:
     /// what was not synced is written again to new files. A replica is suspect until it has caught up. Reads continue.
     fn open_again(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+        let shared = self.take_open(id).shared().clone();
+        tasks.push((id, open_task(&self.store, &shared)));
+        self.slots.insert(id, Slot::Opening { shared, end: None });
+    }
+
+    /// Ends the role of an open partition whose log is about to be replaced, and takes it out of its slot.
+    fn take_open(&mut self, id: TopicPartition) -> Box<Partition> {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
             partition.give_up();
         }
         self.unlink(id);
         let Some(Slot::Open { partition, .. }) = self.slots.remove(&id) else {
-            unreachable!("only an open partition fails");
+            unreachable!("the partition is open");
         };
         if let Some(scheduled) = partition.scheduled {
             self.deadlines.remove(&(scheduled, id));
         }
-        let shared = partition.shared().clone();
-        shared.mark_suspect();
-        tasks.push((id, open_task(&self.store, &shared)));
-        self.slots.insert(id, Slot::Opening { shared, end: None });
+        partition.shared().mark_suspect();
+        partition
     }
 
     /// Parts with a partition that has nothing under way.

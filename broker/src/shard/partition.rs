@@ -40,6 +40,8 @@ pub(super) struct Partition {
     assignment: Arc<Assignment>,
     /// Whether `role` is not yet what the assignment says.
     is_waiting: bool,
+    /// The replica was elected, and plays no role until its log is salvaged.
+    pub(super) awaits_salvage: bool,
     /// Whether the role is another than when the shard last asked.
     has_new_role: bool,
     #[cfg(feature = "mutants")]
@@ -106,6 +108,7 @@ impl Partition {
             role: Role::Idle,
             assignment,
             is_waiting: true,
+            awaits_salvage: false,
             has_new_role: false,
             #[cfg(feature = "mutants")]
             earlier: None,
@@ -220,9 +223,15 @@ impl Partition {
         self.has_new_role = true;
         let assignment = Arc::clone(&self.assignment);
         self.core.heard_of(&assignment);
-        let leads = assignment.leader == Some(self.core.broker) && self.core.is_usable(&assignment);
+        let is_elected = assignment.leader == Some(self.core.broker);
+        self.awaits_salvage |= is_elected && self.core.on_elected(&assignment);
+        let leads = is_elected && !self.awaits_salvage && self.core.is_usable(&assignment);
         let unanswered = self.end_role(leads);
         self.role = match assignment.leader {
+            _ if self.awaits_salvage => {
+                self.core.log.cancel_compaction();
+                Role::Idle
+            }
             Some(_) if leads => self.lead(now, &assignment, unanswered),
             Some(leader) if leader != self.core.broker && self.core.is_followable(&assignment) => {
                 if assignment.is_counted && self.core.is_lacking() {
@@ -363,7 +372,7 @@ impl Partition {
 
     /// Who is in sync by a decision about this registration, in which what is held against it was told, holds everything.
     fn trust(&mut self) {
-        let is_current = self.assignment.leader.is_some() && !self.is_waiting;
+        let is_current = self.assignment.leader.is_some() && !self.is_waiting && !self.awaits_salvage;
         if is_current && self.assignment.membership.in_sync.contains(&self.core.broker) {
             self.core.trust();
         }

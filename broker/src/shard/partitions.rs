@@ -8,6 +8,7 @@ use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
+use super::Store;
 use super::handle::{PartitionHandle, PartitionState, Shared, not_leader};
 use super::health::DiskHealth;
 use super::request::Request;
@@ -26,6 +27,7 @@ pub struct Partitions {
     queues: Arc<[mpsc::Sender<Request>]>,
     router: Router,
     health: Arc<DiskHealth>,
+    store: Store,
 }
 
 /// The held partitions; replaced whole when some come or go.
@@ -47,6 +49,7 @@ impl Partitions {
         queues: Arc<[mpsc::Sender<Request>]>,
         router: Router,
         health: Arc<DiskHealth>,
+        store: Store,
     ) -> Partitions {
         Partitions {
             held: Arc::default(),
@@ -56,7 +59,12 @@ impl Partitions {
             queues,
             router,
             health,
+            store,
         }
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
     }
 
     /// Whether the broker can write.
@@ -217,7 +225,7 @@ impl Partitions {
         while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
     }
 
-    fn why_not_held(&self, id: TopicPartition) -> RequestError {
+    pub(super) fn why_not_held(&self, id: TopicPartition) -> RequestError {
         let image = self.metadata.image();
         let Some(topic) = image.topic(id.topic) else {
             return RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic));

@@ -97,10 +97,12 @@ impl Shards {
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.way_in.requests.clone()).collect();
         let router = Router(shards.iter().map(|shard| shard.way_in.direct.clone()).collect());
-        let partitions = Partitions::new(metadata.clone(), options.broker, queues, router, health);
+        let store = Store { disk: options.disk, dir: options.dir };
+        let partitions =
+            Partitions::new(metadata.clone(), options.broker, queues, router, health, store.clone());
         let assigner = Assigner {
             broker: options.broker,
-            store: Store { disk: options.disk, dir: options.dir },
+            store,
             ways_in: shards.iter().map(|shard| shard.way_in.clone()).collect(),
             partitions: partitions.clone(),
             metadata,

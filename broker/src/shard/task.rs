@@ -9,7 +9,7 @@ use quire_protocol::TopicPartition;
 use quire_storage::disk::Disk;
 use quire_storage::{
     CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, ReadError, RecoveryReport,
-    Scrub, Scrubbed, prove_room, remove_log,
+    Scrub, Scrubbed, prove_room, set_log_aside,
 };
 
 use super::producers;
@@ -36,7 +36,7 @@ pub enum Task {
         /// Those of the same log before a write or sync of it failed, which read this one then.
         readers: Option<LogReader>,
     },
-    /// Remove what is left of a log of which nothing can be read, and create a new one.
+    /// Set aside the segments of a log that cannot be opened, and create a new log.
     Replace {
         /// The file system.
         disk: Arc<dyn Disk>,
@@ -48,6 +48,15 @@ pub enum Task {
         options: LogOptions,
         /// As in [`Task::Open`].
         readers: Option<LogReader>,
+        /// Whether the new log is filled with the intact records of those segments.
+        salvages: bool,
+    },
+    /// Rebuild a log from its intact records.
+    Salvage {
+        /// The log's directory.
+        dir: PathBuf,
+        /// The log, with no job under way.
+        log: Box<Log>,
     },
     /// A log's own file job.
     Job(Job),
@@ -64,6 +73,8 @@ pub struct OpenedLog {
     pub report: RecoveryReport,
     /// What it tells of its producers.
     pub producers: ProducerStates,
+    /// Whether it was salvaged: what it holds is the partition now.
+    pub is_salvaged: bool,
 }
 
 /// A task's result.
@@ -108,27 +119,39 @@ impl Task {
                         source,
                     })
                     .and_then(open);
-                opened_log(opened, readers.as_ref())
+                opened_log(opened, readers.as_ref(), false)
             }
-            Task::Replace { disk, dir, partition, options, readers } => opened_log(
-                remove_log(&*disk, &dir)
-                    .map_err(|source| OpenError::Io { operation: "removing", path: dir.clone(), source })
-                    .and_then(|()| Log::open(disk, &dir, partition, options)),
-                readers.as_ref(),
-            ),
+            Task::Replace { disk, dir, partition, options, readers, salvages } => {
+                let created = set_log_aside(&*disk, &dir)
+                    .map_err(|source| OpenError::Io { operation: "emptying", path: dir.clone(), source })
+                    .and_then(|()| Log::open(disk, &dir, partition, options));
+                let opened = if salvages { created.and_then(|(log, _)| salvage(log, dir)) } else { created };
+                opened_log(opened, readers.as_ref(), salvages)
+            }
+            Task::Salvage { dir, log } => opened_log(salvage(*log, dir), None, true),
             Task::Job(job) => TaskDone::Job(job.run()),
             Task::Close(log) => TaskDone::Closed(log.close()),
         }
     }
 }
 
-fn opened_log(opened: Result<(Log, RecoveryReport), OpenError>, readers: Option<&LogReader>) -> TaskDone {
+fn salvage(mut log: Log, dir: PathBuf) -> Result<(Log, RecoveryReport), OpenError> {
+    let gaps = log.salvage().map_err(|source| OpenError::Io { operation: "salvaging", path: dir, source })?;
+    tracing::warn!(start = %log.start_offset(), end = %log.end_offset(), ?gaps, "the log was rebuilt from its intact records");
+    Ok((log, RecoveryReport { was_clean: true, ..RecoveryReport::default() }))
+}
+
+fn opened_log(
+    opened: Result<(Log, RecoveryReport), OpenError>,
+    readers: Option<&LogReader>,
+    is_salvaged: bool,
+) -> TaskDone {
     TaskDone::Opened(Box::new(opened.map(|(mut log, report)| {
         if let Some(readers) = readers {
             log.serve(readers);
         }
         let producers = producers::load(&log);
-        OpenedLog { log, report, producers }
+        OpenedLog { log, report, producers, is_salvaged }
     })))
 }
 

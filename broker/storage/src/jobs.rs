@@ -12,6 +12,7 @@ use std::sync::Arc;
 use quire_protocol::ids::Offset;
 use rustix::io::Errno;
 
+use crate::aside::AsideFile;
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::EpochCache;
@@ -120,6 +121,8 @@ pub(crate) enum UpkeepWork {
     Cut(CutWork),
     /// Nothing lies beyond the cut.
     CutNothing,
+    /// The log has replaced these files.
+    DeleteAside(Vec<AsideFile>),
     Judge(Verdict),
     Swap(SwapWork),
     /// This manifest differs in what it says of compaction alone.
@@ -203,6 +206,7 @@ pub(crate) enum UpkeepDone {
     Cut(Box<CutDone>),
     CutNothing,
     CutRefused,
+    AsideDeleted,
     Judged(Verdict),
     Compacted { manifest: Manifest, replaced: Vec<SegmentName> },
     Marked { manifest: Manifest },
@@ -261,7 +265,7 @@ impl Job {
             Task::Upkeep(_, UpkeepWork::Open(_)) => JobKind::Open,
             Task::Upkeep(_, UpkeepWork::Grow(_)) => JobKind::Grow,
             Task::Upkeep(_, UpkeepWork::Roll(_)) => JobKind::Roll,
-            Task::Upkeep(_, UpkeepWork::Retain(_)) => JobKind::Retain,
+            Task::Upkeep(_, UpkeepWork::Retain(_) | UpkeepWork::DeleteAside(_)) => JobKind::Retain,
             Task::Upkeep(_, UpkeepWork::Checkpoint(_)) => JobKind::Checkpoint,
             Task::Upkeep(_, UpkeepWork::Cut(_) | UpkeepWork::CutNothing) => JobKind::Cut,
             Task::Upkeep(_, UpkeepWork::Judge(_)) => JobKind::Judge,
@@ -271,7 +275,7 @@ impl Job {
         }
     }
 
-    /// Whether it removes the whole log.
+    /// Whether it resets the whole log.
     pub fn is_reset(&self) -> bool {
         matches!(&self.task, Task::Upkeep(_, UpkeepWork::Cut(CutWork { to: CutTo::Anew(_), .. })))
     }
@@ -363,6 +367,12 @@ impl Place {
             UpkeepWork::Checkpoint(work) => self.checkpoint(work),
             UpkeepWork::Cut(work) => self.cut(work),
             UpkeepWork::CutNothing => Ok(UpkeepDone::CutNothing),
+            UpkeepWork::DeleteAside(files) => {
+                for aside in files {
+                    recovery::remove_garbage(&*self.disk, &self.dir, &aside.file.name);
+                }
+                Ok(UpkeepDone::AsideDeleted)
+            }
             UpkeepWork::Judge(verdict) => self.judge(verdict),
             UpkeepWork::Swap(work) => self.swap(work),
             UpkeepWork::Mark(manifest) => {

@@ -13,6 +13,7 @@
 //! Where to read on: `log.rs` for the owner's side, `jobs.rs` for what runs elsewhere, `reader.rs` for reads,
 //! `recovery.rs` for what a start trusts, `FORMAT.md` for the files.
 
+mod aside;
 mod checkpoint;
 pub mod disk;
 pub mod epochs;
@@ -36,6 +37,7 @@ mod recency;
 mod recovery;
 mod retention;
 mod room;
+mod salvage;
 mod segment;
 mod shared;
 pub mod small_file;
@@ -43,6 +45,7 @@ mod suspicion;
 mod synced_end;
 mod unwritten;
 
+pub use aside::set_log_aside;
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
@@ -55,4 +58,5 @@ pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice
 pub use recovery::{Corruption, RecoveryReport, TornTail};
 pub use retention::{Retained, RetentionClocks, RetentionReason, remove_log};
 pub use room::prove_room;
+pub use salvage::survey;
 pub use suspicion::Suspicion;

@@ -11,6 +11,7 @@
 mod compacting;
 mod merging;
 mod replica;
+mod salvaging;
 mod work;
 
 use std::io::{self, IoSlice};
@@ -23,6 +24,7 @@ use quire_protocol::frame::{self, Chain, Digest, FrameHeader, Placement};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use quire_protocol::limits;
 
+use crate::aside::Aside;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
@@ -131,6 +133,8 @@ pub struct Log {
     is_marked_corrupt: bool,
     /// What is held against the replica.
     suspicion: Suspicion,
+    /// Segments of the log before it was reset, until this log has replaced them.
+    aside: Aside,
     /// What the owner knew of the producers last, for the next checkpoint that covers as much.
     producers: Option<ProducerSnapshot>,
     /// Up to where the owner told what it knows of the producers.
@@ -195,7 +199,7 @@ impl Log {
         Ok(Log::from_recovered(recovered, options))
     }
 
-    fn from_recovered(recovered: Recovered, options: LogOptions) -> (Log, RecoveryReport) {
+    fn from_recovered((recovered, aside): (Recovered, Aside), options: LogOptions) -> (Log, RecoveryReport) {
         let Recovered {
             shared,
             manifest,
@@ -234,6 +238,7 @@ impl Log {
             corruption: report.corruption.clone(),
             is_marked_corrupt: report.suspicion.is_damaged && report.corruption.is_none(),
             suspicion: report.suspicion,
+            aside,
             producers: None,
             producers_told_to: tail.next_offset,
         };
@@ -417,6 +422,7 @@ impl Log {
     pub fn trust(&mut self) {
         if self.suspicion.is_any() && !self.is_corrupt() {
             self.upkeep.verdict = Some(Verdict::Trusted);
+            self.aside.log_is_complete_at(self.tail.next_offset);
         }
     }
 

@@ -5,6 +5,7 @@ use std::cell::Cell;
 std::thread_local! {
     static KEEPS_FILES: Cell<bool> = const { Cell::new(false) };
     static FORGETS_SYNCED_END: Cell<bool> = const { Cell::new(false) };
+    static DELETES_BEFORE_REFETCH: Cell<bool> = const { Cell::new(false) };
     static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -34,4 +35,13 @@ pub fn treat_records_as_damage(treats: bool) {
 
 pub(crate) fn treats_records_as_damage() -> bool {
     RECORDS_ARE_DAMAGE.get()
+}
+
+/// Whether logs that this thread resets delete their segments at once, instead of setting them aside.
+pub fn delete_before_refetch(deletes: bool) {
+    DELETES_BEFORE_REFETCH.set(deletes);
+}
+
+pub(crate) fn deletes_before_refetch() -> bool {
+    DELETES_BEFORE_REFETCH.get()
 }

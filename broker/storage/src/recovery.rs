@@ -24,6 +24,7 @@ use bytes::Bytes;
 use quire_protocol::frame::{self, Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
+use crate::aside::{self, Aside};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::EpochCache;
@@ -44,7 +45,7 @@ use crate::unwritten;
 const NEW_PARENTS_MAX: usize = 3;
 
 pub(crate) use derived::{load_active_index, load_index};
-pub(crate) use unclean::{remove_indexes, remove_segment};
+pub(crate) use unclean::{remove_garbage, remove_indexes, remove_segment};
 
 /// What opening a log found and did.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -156,18 +157,25 @@ pub(crate) fn recover(
     options: &LogOptions,
     absent: Absent,
     has_failed: bool,
-) -> Result<Recovered, OpenError> {
-    let names = match disk.list(dir) {
+) -> Result<(Recovered, Aside), OpenError> {
+    let mut names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(OpenError::io("listing", dir))?,
     };
+    aside::undo_interrupted_reset(&*disk, dir, &mut names)
+        .map_err(OpenError::io("restoring segments in", dir))?;
     let opening = Opening { disk, dir: dir.to_owned(), partition, options, has_failed, names };
     let mut recovered = opening.recover(absent)?;
     opening.note_first_append_times(&recovered);
     let report = &mut recovered.report;
     report.suspicion.is_damaged |= report.corruption.is_some();
     report.is_suspect = report.suspicion.is_any();
-    Ok(recovered)
+    let mut aside = Aside::among(&opening.names);
+    if !report.is_suspect {
+        // The replica had caught up, and stopped before it deleted them.
+        aside.log_is_complete_at(recovered.tail.next_offset);
+    }
+    Ok((recovered, aside))
 }
 
 impl Opening<'_> {

@@ -205,7 +205,7 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// What is gone already needs no removing.
-fn or_gone<T: Default>(done: io::Result<T>) -> io::Result<T> {
+pub(crate) fn or_gone<T: Default>(done: io::Result<T>) -> io::Result<T> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         done => done,

@@ -191,17 +191,6 @@ pub enum AclOperation {
     Administer,
 }
 
-/// Asks, and takes the answer of its kind.
-macro_rules! ask {
-    ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
-        let connection = $admin.client.brokers().any().await?;
-        match connection.rpc($what, request::Body::$kind($request)).await? {
-            response::Body::$kind(answer) => (answer, connection),
-            _ => return Err(other_answer(&connection, $what)),
-        }
-    }};
-}
-
 impl Admin {
     /// How the cluster is. Each broker is asked for its own replicas, for at most two seconds, or 400 ms if it is fenced. The
     /// metadata are those of the broker that is closest to the active controller.
@@ -405,29 +394,6 @@ impl Admin {
         let partition =
             answer.partition.ok_or_else(|| connection.protocol("its answer lacks the partition"))?;
         Ok(describe_partition(partition))
-    }
-
-    /// Has preferred leaders lead where they are in sync: of one topic, or of all. Answers how many leaders changed.
-    ///
-    /// # Errors
-    /// If the principal is no administrator, there is no such topic, or as every request.
-    pub async fn elect_preferred_leaders(&self, topic: Option<&str>) -> Result<u32, Error> {
-        let topic = topic.unwrap_or_default().to_owned();
-        let request = control::ElectLeadersRequest { topic, unclean_partition: None };
-        let (answer, _) = ask!(self, "elect leaders", ElectLeaders, request);
-        Ok(answer.elected)
-    }
-
-    /// Has somebody lead a partition that nobody can lead without loss. **Acknowledged records are lost.**
-    ///
-    /// # Errors
-    /// If the principal is no administrator, the partition has a leader, no broker that holds it is there, or as every
-    /// request.
-    pub async fn elect_unclean_leader(&self, topic: &str, partition: PartitionIndex) -> Result<(), Error> {
-        let request =
-            control::ElectLeadersRequest { topic: topic.to_owned(), unclean_partition: Some(partition.0) };
-        ask!(self, "elect leaders", ElectLeaders, request);
-        Ok(())
     }
 
     /// Gives a right.

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
 /// What older brokers say to a request that they do not know.
-const UNKNOWN_REQUEST: &str = "asks for nothing this broker knows";
+pub(super) const UNKNOWN_REQUEST: &str = "asks for nothing this broker knows";
 
 /// How long in-sync replicas are given to delete what their leaders have deleted.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);

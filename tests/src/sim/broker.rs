@@ -20,7 +20,7 @@ use quire_broker::simulation::{
 };
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
-use quire_engine::controller::{ChangeInSync, Image, RegisterBroker, Request, Response};
+use quire_engine::controller::{ChangeInSync, Image, Level, RegisterBroker, Request, Response};
 use quire_engine::coordination::RequestId;
 use quire_engine::group::Topics;
 use quire_engine::replication::Progress;
@@ -702,6 +702,7 @@ impl Running {
                 suspects: suspects.map(|(id, _)| *id).collect(),
                 remembered_epoch: Some(self.remembered),
                 replaces: Some(self.replaces),
+                level: Level::CURRENT,
                 ..RegisterBroker::default()
             };
             self.ask(Purpose::Register, Request::RegisterBroker(request), effects);

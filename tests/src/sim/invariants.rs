@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quire_broker::simulation::PartitionHandle;
 use quire_engine::Time;
-use quire_protocol::batch::{BatchHeader, Records};
+use quire_protocol::batch::{BatchHeader, Compression, Records};
 use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_storage::{ReadError, Residency};
@@ -61,6 +61,10 @@ pub enum Violation {
     TrustedAfterFailure { broker: BrokerId, partition: TopicPartition },
     /// A replica became suspect although nothing had happened to its data.
     SuspectWithoutCause { broker: BrokerId, partition: TopicPartition },
+    /// A broker deleted the last intact copy of a committed frame.
+    LastCopyDeleted { broker: BrokerId, partition: TopicPartition, end: Offset },
+    /// An unclean election lost more than it had to, or more than its plan said.
+    Election { partition: TopicPartition, leader: BrokerId, what: String },
     /// A consumer was given something else than what is committed where it was.
     FalseRead { consumer: u32, partition: TopicPartition, from: Offset, end: Offset },
     /// What a consumer has read is not there any more.
@@ -175,6 +179,8 @@ struct Truth {
 #[derive(Debug, Default)]
 pub struct Invariants {
     partitions: BTreeMap<TopicPartition, Truth>,
+    /// Partitions of which an operator has accepted a loss. They are not watched any more.
+    given_up: BTreeSet<TopicPartition>,
     writes: BTreeMap<Value, Write>,
     /// The writes without an answer, and since when they wait.
     open: BTreeMap<Value, Time>,
@@ -197,6 +203,24 @@ impl Invariants {
     pub fn know(&mut self, partition: TopicPartition, is_synced: bool, is_internal: bool) {
         let truth = || Truth { is_synced, is_internal, ..Truth::default() };
         self.partitions.entry(partition).or_insert_with(truth);
+    }
+
+    /// An operator accepts that the partition loses records.
+    pub fn give_up(&mut self, partition: TopicPartition) {
+        self.partitions.remove(&partition);
+        self.given_up.insert(partition);
+    }
+
+    /// See [`Invariants::give_up`].
+    pub fn is_given_up(&self, partition: TopicPartition) -> bool {
+        self.given_up.contains(&partition)
+    }
+
+    /// Whether this frame was ever exposed as committed.
+    pub fn is_committed(&self, partition: TopicPartition, header: &FrameHeader) -> bool {
+        let known =
+            self.partitions.get(&partition).and_then(|truth| truth.committed.get(&header.next_offset().0));
+        known.is_some_and(|known| known.chain == header.chain)
     }
 
     /// The first offset of a partition that nobody ever exposed as committed.
@@ -346,6 +370,9 @@ impl Invariants {
         retention: Option<Duration>,
     ) -> Result<bool, Violation> {
         let partition = handle.id();
+        if self.is_given_up(partition) {
+            return Ok(false);
+        }
         let truth = self.partitions.entry(partition).or_default();
         truth.retention = truth.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
@@ -644,6 +671,10 @@ pub fn joined(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
 /// What a batch's records say.
 fn values(batch: &bytes::Bytes) -> Result<Vec<Value>, String> {
     let header = BatchHeader::check_stored(batch).map_err(|error| error.to_string())?;
+    // Clients compress nothing here: this is a malformed batch of `world/damage.rs`.
+    if header.compression == Compression::Gzip {
+        return Ok(Vec::new());
+    }
     let records = Records::open(&header, batch).map_err(|error| error.to_string())?;
     let value = |record: Result<quire_protocol::batch::RecordView, _>| match record {
         Ok(record) => match record.value.as_deref().and_then(|value| value.get(..8)) {

@@ -30,4 +30,6 @@ pub fn kill(mutant: Mutant, seeds_max: u64) -> Option<Killed> {
 fn leave_out(mutant: Option<Mutant>) {
     mutant::set(mutant);
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
+    quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));
+    quire_storage::mutant::treat_records_as_damage(mutant == Some(Mutant::RecordsAreNotDamage));
 }

@@ -10,7 +10,9 @@ mod clocks;
 mod consumers;
 mod controllers;
 mod copies;
+mod damage;
 mod disks;
+mod elections;
 mod faults;
 mod healing;
 mod hosting;
@@ -193,6 +195,12 @@ pub struct Coverage {
     pub reliefs: u64,
     /// Bits flipped.
     pub flips: u64,
+    /// Frames damaged together with frames of the partition's other replicas.
+    pub replicas_damaged: u64,
+    /// Lookups by time that ended at a malformed batch.
+    pub malformed_found: u64,
+    /// Offline partitions that got a leader at the end of the run.
+    pub unclean_elections: u64,
     /// Links that were cut.
     pub cuts: u64,
     /// Changes of the in-sync replicas that leaders asked for.
@@ -251,7 +259,7 @@ impl Coverage {
     /// Adds another run's.
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
-            power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, cuts, in_sync_changes, controller_elections, snapshots,
+            power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
             clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
@@ -416,6 +424,8 @@ enum Happening {
         between: BrokerId,
     },
     Fault,
+    DamageReplicas,
+    SendMalformed,
     /// A copy of a broker's disk is started.
     SecondStarts(BrokerId),
     /// A disk is copied.
@@ -481,6 +491,7 @@ pub struct World {
     dice_of_members: Dice,
     consumers: consumers::Consumers,
     dice_of_copies: Dice,
+    dice_of_damage: Dice,
     operator: Operator,
     invariants: Invariants,
     next_value: u64,
@@ -553,6 +564,7 @@ impl World {
             dice_of_members: Dice::new(seed ^ 0x3e3b_e125),
             consumers: consumers::Consumers::new(seed),
             dice_of_copies: Dice::new(seed ^ 0xc0_91e6),
+            dice_of_damage: Dice::new(seed ^ 0xda_3a6e),
             next_value: 0,
             next_attempt: 0,
             blind: BTreeMap::new(),
@@ -646,7 +658,10 @@ impl World {
                 (moved_most, end) = (moved, look + HEALING_TIME_MAX);
             }
             match self.why_not_healed() {
-                None if self.is_relieved()? && self.has_handed_over()? => return self.check_healed(),
+                None if self.is_relieved()? && self.has_handed_over()? => {
+                    self.check_healed()?;
+                    return self.elect_offline();
+                }
                 None => end = self.schedule.now() + HEALING_TIME_MAX,
                 Some(what) if look >= end => return Err(Violation::NotHealed { what }),
                 Some(_) => {}
@@ -763,6 +778,8 @@ impl World {
                 self.lead_again(partition, leader, between);
             }
             Happening::Fault => self.fault()?,
+            Happening::DamageReplicas => self.damage_replicas(),
+            Happening::SendMalformed => self.send_malformed()?,
             Happening::SecondStarts(broker) => self.start_second(broker)?,
             Happening::Copy(broker) => self.copy(broker),
             Happening::PutBack(broker, copy) => self.put_back(broker, copy),

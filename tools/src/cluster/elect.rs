@@ -1,29 +1,38 @@
-//! `quire cluster elect`: leaders for all partitions that have none, after a cluster was restored from copies.
+//! `quire cluster elect`: leaders for all partitions that have none, after damage or a restore from copies.
 //!
-//! Copies that were made one after the other end at different offsets. A replica never follows a leader that lacks records which it
-//! knows to be committed, so that after a restore some partitions may have no leader until a person decides.
+//! A replica never follows a leader that lacks records which it knows to be committed, and a damaged replica never leads. So a partition
+//! may have no leader until a person accepts the loss.
 
 use clap::Args;
+use futures_util::{StreamExt, stream};
 use quire_client::{BrokerState, Client, PartitionIndex};
 use quire_protocol::ErrorCode;
 use serde::Serialize;
 
+use crate::election::{Election, ElectionJson};
 use crate::failure::Failure;
 use crate::flags::JsonArg;
-use crate::output::{self, counted};
+use crate::output::{self, Palette, counted};
 use crate::question;
+
+/// So many partitions are planned at the same time.
+const PLANS_AT_ONCE: usize = 8;
 
 /// Whether to ask, and how to answer.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use it after a cluster was restored from copies that were made one after the other. All brokers must serve. Of each partition
-without a leader, a replica leads that no other one reported to lack records; records that only other replicas have are lost.
+Use it when all replicas of a partition are damaged or suspect, or after a cluster was restored from copies. All brokers must
+serve. They read the logs of each partition without a leader, and the replica with the most intact records is elected. The
+command shows what each replica holds and what would be lost before it asks.
 
 'quire topic elect TOPIC --unclean PARTITION' does the same for one partition.")]
 pub struct ElectArgs {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
+    /// Only show what would be elected and lost
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -38,27 +47,64 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
         ))
         .hint("start it first: its replicas may hold records that the others lack"));
     }
-    let offline = offline(client).await?;
-    let count = counted(offline.len() as u64, "partition");
-    let question = format!("elect leaders for {count}, and lose what they lack?");
-    if !offline.is_empty() && !args.yes {
-        question::agree(&question, "no leader was elected")?;
+    let (elections, impossible) = plan(client).await?;
+    let count = counted(elections.len() as u64, "partition");
+    for election in &elections {
+        match (args.dry_run, args.output.json) {
+            (true, true) => print_json(election)?,
+            (true, false) => output::print(&election.describe(Palette::stdout()))?,
+            (false, _) => output::note(election.describe(Palette::stderr()).trim_end()),
+        }
     }
-    for (topic, partition) in &offline {
-        match client.admin().elect_unclean_leader(topic, *partition).await {
+    if !args.dry_run && !elections.is_empty() {
+        if !args.yes {
+            question::agree(
+                &format!("elect leaders for {count}, and lose what they lack?"),
+                "no leader was elected",
+            )?;
+        }
+        for election in &elections {
+            match election.carry_out(client).await {
+                // It has got a leader meanwhile.
+                Err(error) if error.code() == Some(ErrorCode::NotPossible) => {}
+                elected => elected?,
+            }
+            if args.output.json {
+                print_json(election)?;
+            }
+        }
+        if !args.output.json {
+            output::print(&format!("elected leaders for {count}\n"))?;
+        }
+    }
+    match impossible {
+        Some(error) => Err(error.into()),
+        None if elections.is_empty() && !args.output.json => output::print("every partition has a leader\n"),
+        None => Ok(()),
+    }
+}
+
+/// The elections that are possible, and the reason for the first one that is not.
+async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Error>), Failure> {
+    let offline = offline(client).await?;
+    if !offline.is_empty() {
+        output::note(&format!("reading the logs of {}", counted(offline.len() as u64, "partition")));
+    }
+    let planned = stream::iter(offline)
+        .map(|(topic, partition)| async move { Election::plan(client, &topic, partition).await });
+    let (mut elections, mut impossible) = (Vec::new(), None);
+    for planned in planned.buffered(PLANS_AT_ONCE).collect::<Vec<_>>().await {
+        match planned {
+            Ok(election) => elections.push(election),
             // It has got a leader meanwhile.
             Err(error) if error.code() == Some(ErrorCode::NotPossible) => {}
-            elected => elected?,
-        }
-        if args.output.json {
-            output::print_json(&ElectedJson { topic, partition: partition.0 })?;
+            Err(error) if error.code() == Some(ErrorCode::NotEnoughReplicas) => {
+                _ = impossible.get_or_insert(error)
+            }
+            Err(error) => return Err(error.into()),
         }
     }
-    match (args.output.json, offline.is_empty()) {
-        (true, _) => Ok(()),
-        (false, true) => output::print("every partition has a leader\n"),
-        (false, false) => output::print(&format!("elected leaders for {count}\n")),
-    }
+    Ok((elections, impossible))
 }
 
 async fn offline(client: &Client) -> Result<Vec<(String, PartitionIndex)>, Failure> {
@@ -71,8 +117,18 @@ async fn offline(client: &Client) -> Result<Vec<(String, PartitionIndex)>, Failu
     Ok(offline)
 }
 
+fn print_json(election: &Election) -> Result<(), Failure> {
+    output::print_json(&ElectedJson {
+        topic: &election.topic,
+        partition: election.partition.0,
+        election: election.json(),
+    })
+}
+
 #[derive(Serialize)]
 struct ElectedJson<'a> {
     topic: &'a str,
     partition: u32,
+    #[serde(flatten)]
+    election: ElectionJson<'a>,
 }

@@ -8,6 +8,7 @@ mod chains;
 mod cluster;
 mod demo;
 mod drill;
+mod elections;
 mod errors;
 mod groups;
 mod help;

@@ -19,8 +19,8 @@ pub struct Level(pub u32);
 /// A form that brokers below its level cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// The metadata records the cluster's level.
-    RecordedLevel,
+    /// Brokers report what their logs hold intact, and salvage them when they are elected uncleanly. Nothing new is stored for it.
+    ElectionByContents,
 }
 
 impl Level {
@@ -38,7 +38,7 @@ impl Feature {
     /// The lowest level that can read it.
     pub fn level(self) -> Level {
         match self {
-            Feature::RecordedLevel => Level(2),
+            Feature::ElectionByContents => Level(2),
         }
     }
 }

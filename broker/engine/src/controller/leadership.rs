@@ -7,12 +7,12 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
 use super::successors::Successors;
-use super::{Refusal, reassignment, topics};
+use super::{Feature, Refusal, reassignment, topics};
 use crate::mutant::{self, Mutant};
 
 /// What a partition is judged by: the cluster as it will be, and who may lack what was committed.
@@ -106,10 +106,17 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
-    } else if rules.topic.config.is_unclean_election_enabled {
+    } else if rules.topic.config.is_unclean_election_enabled && !must_read_logs(rules.image, partition) {
         return lead_uncleanly(rules.image, partition);
     }
     false
+}
+
+/// Whether only the logs can tell which replica loses least, because every replica that is alive is suspect or new.
+fn must_read_logs(image: &Image, partition: &Partition) -> bool {
+    let is_intact =
+        |id: &BrokerId| image.is_active(*id) && !partition.suspects.contains(id) && !is_new(partition, *id);
+    image.supports(Feature::ElectionByContents) && !partition.replicas.iter().any(is_intact)
 }
 
 /// Whether a reassignment adds this replica, which may have no record yet.
@@ -216,6 +223,33 @@ pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Rec
         None => _ = lead_uncleanly(image, &mut draft),
     }
     let changed = settle(Rules::new(image, topic), before, draft);
+    let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
+    let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
+    Ok(changed_in(id.topic, vec![changed]).into_iter().collect())
+}
+
+/// Decides that this replica leads, whatever it lacks. A partition's only replica gets a new leader epoch, in which it gives up its
+/// damaged records.
+///
+/// # Errors
+/// If the partition has had a leader since the logs were read, or the replica's broker is down.
+pub(super) fn elect_replica(
+    image: &Image,
+    id: TopicPartition,
+    leader: BrokerId,
+    read_in: LeaderEpoch,
+) -> Result<Vec<Record>, Refusal> {
+    let (topic, before) = topics::find_partition(image, id)?;
+    if let Some(leader) = before.leader.filter(|_| before.replicas.len() > 1) {
+        return Err(Refusal::HasLeader { partition: image.partition_name(id), leader });
+    }
+    if before.leader_epoch != read_in {
+        return Err(Refusal::LeaderEpoch { partition: id, have: before.leader_epoch, given: read_in });
+    }
+    let leaderless = Partition { leader: None, ..Partition::clone(before) };
+    let mut draft = leaderless.clone();
+    accept_loss(&mut draft, leader);
+    let changed = settle(Rules::new(image, topic), &leaderless, draft).filter(|it| it.leader == Some(leader));
     let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
     Ok(changed_in(id.topic, vec![changed]).into_iter().collect())

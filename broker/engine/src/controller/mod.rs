@@ -13,6 +13,7 @@
 mod access;
 mod brokers;
 pub mod clocks;
+pub mod election;
 mod features;
 pub mod image;
 mod in_sync;
@@ -160,6 +161,10 @@ impl Controller {
             }
             Request::ElectUnclean { partition } => {
                 let records = leadership::elect_unclean(image, partition)?;
+                Ok(self.decide_partition(partition, records))
+            }
+            Request::ElectReplica { partition, leader, leader_epoch } => {
+                let records = leadership::elect_replica(image, partition, leader, leader_epoch)?;
                 Ok(self.decide_partition(partition, records))
             }
             Request::AllocateProducerIds { broker, epoch } => {

@@ -85,6 +85,15 @@ pub enum Request {
         /// The partition.
         partition: TopicPartition,
     },
+    /// Elects the replica that an [`election::plan`](super::election::plan) has chosen. Its log is the partition from here on.
+    ElectReplica {
+        /// A partition without a leader, or with one damaged replica.
+        partition: TopicPartition,
+        /// The replica's broker.
+        leader: BrokerId,
+        /// The leader epoch in which the logs were read.
+        leader_epoch: LeaderEpoch,
+    },
     /// Make a topic.
     CreateTopic(CreateTopic),
     /// Add partitions to a topic, or change its settings.

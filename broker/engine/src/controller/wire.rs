@@ -81,6 +81,13 @@ impl Request {
                 partitions: partitions.into_iter().map(partition_id).collect(),
             }),
             Request::ElectUnclean { partition } => Body::ElectUnclean(partition_id(partition)),
+            Request::ElectReplica { partition, leader, leader_epoch } => {
+                Body::ElectReplica(sent::ElectReplica {
+                    partition: Some(partition_id(partition)),
+                    leader: leader.0,
+                    leader_epoch: leader_epoch.0,
+                })
+            }
             Request::CreateTopic(request) => Body::CreateTopic(request.into_sent()),
             Request::CreateTopicOn { topic, replicas } => Body::CreateTopicOn(sent::CreateTopicOn {
                 topic: Some(topic.into_sent()),
@@ -180,6 +187,11 @@ impl Request {
                     .collect::<Result<_, _>>()?,
             },
             Body::ElectUnclean(sent) => Request::ElectUnclean { partition: partition(Some(sent))? },
+            Body::ElectReplica(sent) => Request::ElectReplica {
+                partition: partition(sent.partition)?,
+                leader: BrokerId(sent.leader),
+                leader_epoch: LeaderEpoch(sent.leader_epoch),
+            },
             Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic::from_sent(sent)),
             Body::CreateTopicOn(sent) => Request::CreateTopicOn {
                 topic: CreateTopic::from_sent(sent.topic.ok_or(DecodeError::Field("topic"))?),

@@ -8,7 +8,8 @@
 //!      │               ▼  │ └──── Restarting ◄─────────────┘
 //!   link down     Truncating
 //! ```
-//! A leader that lacks what was committed is not followed: it is reported, and asked again later.
+//! A leader that lacks what was committed is not followed: it is reported, and asked again later. A damaged replica checks that too,
+//! in the phase `Comparing`, before it resets its log.
 //! It truncates before it appends or publishes anything in a new leadership: only `Fetching` does either.
 
 use quire_protocol::topic_config::Sync;
@@ -60,6 +61,8 @@ pub struct Follower {
     is_counted: bool,
     /// The log is to be dropped and fetched whole.
     begins_anew: bool,
+    /// The last leader epoch and the end with which a damaged log must still be compared to the leader's.
+    uncompared: Option<(Option<LeaderEpoch>, Offset)>,
     /// The controller was told that nobody is to count on this replica.
     is_distrusted: bool,
     phase: Phase,
@@ -85,6 +88,8 @@ enum Phase {
     Waiting,
     /// It asked to follow and has no answer.
     Asking,
+    /// It asked with the end of a damaged log, only to learn whether the leader has all that is committed in it.
+    Comparing,
     /// The log is being cut; then it asks again.
     Truncating,
     /// The log is being dropped; then it asks again.
@@ -108,6 +113,7 @@ impl Follower {
             ends: start.ends,
             is_counted: start.is_counted,
             begins_anew: start.is_damaged,
+            uncompared: None,
             is_distrusted: false,
             phase: Phase::Waiting,
             is_linked: false,
@@ -121,6 +127,7 @@ impl Follower {
         };
         follower.check();
         if follower.begins_anew {
+            follower.require_comparison();
             follower.distrust(actions);
         }
         follower
@@ -163,13 +170,21 @@ impl Follower {
             self.phase = Phase::Waiting;
             return;
         }
-        self.phase = Phase::Asking;
         self.retry_at = None;
-        let (last_epoch, end) = match self.begins_anew {
-            true => (None, Offset::ZERO),
-            false => (self.last_epoch, self.ends.log_end),
+        let (last_epoch, end);
+        (self.phase, (last_epoch, end)) = match self.uncompared {
+            Some(uncompared) if !self.is_counted => (Phase::Comparing, uncompared),
+            _ if self.begins_anew => (Phase::Asking, (None, Offset::ZERO)),
+            _ => (Phase::Asking, (self.last_epoch, self.ends.log_end)),
         };
         actions.push(FollowerAction::Follow { leader_epoch: self.leader_epoch, last_epoch, end });
+    }
+
+    /// Has a damaged log compared before it is reset, unless this leader has accepted it already or nothing in it is committed.
+    fn require_comparison(&mut self) {
+        if self.leader_start.is_none() && self.is_to_keep(self.log_start) {
+            self.uncompared = Some((self.last_epoch, self.ends.log_end));
+        }
     }
 
     fn begin_anew(&mut self, actions: &mut Vec<FollowerAction>) {
@@ -187,10 +202,10 @@ impl Follower {
     }
 
     /// Whether committed records of this log lie behind the end of what the leader shares with it, and nobody decided to do
-    /// without them. A log that is dropped for its damage gives up what it has in any case.
+    /// without them.
     fn is_to_keep(&self, shared: Offset) -> bool {
         let is_void = self.last_epoch.is_none_or(|last| last < self.void_before);
-        shared < self.high_watermark && !self.begins_anew && !is_void && !mutant::is_on(Mutant::KeepCommitted)
+        shared < self.high_watermark && !is_void && !mutant::is_on(Mutant::KeepCommitted)
     }
 
     /// Keeps the log as it is, and follows no leader that lacks what is in it.
@@ -209,7 +224,7 @@ impl Follower {
         log_start: Offset,
         actions: &mut Vec<FollowerAction>,
     ) {
-        if self.phase != Phase::Asking {
+        if !matches!(self.phase, Phase::Asking | Phase::Comparing) {
             return;
         }
         if self.begins_anew && self.is_counted {
@@ -220,6 +235,17 @@ impl Follower {
             self.distrust(actions);
             return;
         }
+        if let Some((_, end)) = self.uncompared {
+            if self.phase == Phase::Comparing {
+                if from != end && self.is_to_keep(from) {
+                    self.keep(now, from, actions);
+                    return;
+                }
+                self.uncompared = None;
+            }
+            self.ask(actions);
+            return;
+        }
         if let Some(to) = self.cut_later.take() {
             self.phase = Phase::Fetching;
             self.publish(high_watermark, log_start, actions);
@@ -227,7 +253,7 @@ impl Follower {
             actions.push(FollowerAction::Truncate { to, is_committed: true });
             return;
         }
-        if from != self.ends.log_end && self.is_to_keep(from) {
+        if !self.begins_anew && from != self.ends.log_end && self.is_to_keep(from) {
             self.keep(now, from, actions);
             return;
         }
@@ -251,7 +277,7 @@ impl Follower {
         own: Option<EpochEnd>,
         actions: &mut Vec<FollowerAction>,
     ) {
-        if self.phase != Phase::Asking {
+        if !matches!(self.phase, Phase::Asking | Phase::Comparing) {
             return;
         }
         let shared = truncation_point(leader, own).filter(|to| *to >= self.log_start);
@@ -262,6 +288,10 @@ impl Follower {
             return;
         }
         match shared {
+            _ if self.phase == Phase::Comparing => {
+                self.uncompared = shared.map(|to| (own.map(|own| own.epoch), to));
+                self.ask(actions);
+            }
             Some(to) if mutant::is_on(Mutant::TruncateBeforeHighWatermark) => {
                 self.cut_later = Some(to);
                 let last_epoch = own.map(|own| own.epoch);
@@ -354,7 +384,7 @@ impl Reactive for Follower {
             }
             FollowerInput::Diverging { leader, own } => self.diverging(now, leader, own, actions),
             FollowerInput::Refused => {
-                if matches!(self.phase, Phase::Asking | Phase::Fetching) {
+                if matches!(self.phase, Phase::Asking | Phase::Comparing | Phase::Fetching) {
                     self.phase = Phase::Waiting;
                     self.retry_at = Some(now + limits::FOLLOW_RETRY_INTERVAL);
                 }
@@ -407,6 +437,9 @@ impl Reactive for Follower {
             }
             FollowerInput::Damaged => {
                 if !self.is_cutting() {
+                    if !self.begins_anew {
+                        self.require_comparison();
+                    }
                     actions.push(FollowerAction::Unfollow);
                     self.begin_anew(actions);
                 }

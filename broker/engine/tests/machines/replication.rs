@@ -507,6 +507,33 @@ fn a_log_that_can_not_be_cut_begins_anew() {
     assert_eq!(hear(&mut follower, is_accepted(2, 5)), [restart]);
 }
 
+/// A damaged replica asked with nothing, and so reset its log for a leader that had come back from an older copy.
+#[test]
+fn a_damaged_follower_resets_its_log_only_for_a_leader_that_has_what_it_committed() {
+    let diverging = |epoch, end| FollowerInput::Diverging {
+        leader: EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) },
+        own: Some(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(10) }),
+    };
+    let damaged = || {
+        let mut follower = follower(10, 8, false);
+        hear(&mut follower, FollowerInput::Damaged);
+        assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(4), 10)]);
+        follower
+    };
+    let lacks = FollowerAction::LeaderLacks { from: Offset(7) };
+    assert_eq!(hear(&mut damaged(), diverging(4, 7)), [FollowerAction::Unfollow, lacks]);
+
+    let mut follower = damaged();
+    assert_eq!(
+        hear(&mut follower, diverging(3, 9)),
+        [asks(Some(3), 9)],
+        "it compares, and truncates nothing"
+    );
+    assert_eq!(hear(&mut follower, is_accepted(9, 8)), [asks(None, 0)]);
+    let restart = FollowerAction::Restart { at: Offset::ZERO, is_committed: true };
+    assert_eq!(hear(&mut follower, is_accepted(0, 8)), [restart]);
+}
+
 /// A log as far as histories are compared: the leadership of each record.
 type History = Vec<u32>;
 

@@ -272,6 +272,19 @@ fn what_was_cut_while_the_broker_stopped_is_no_duplicate() {
         rig.apply(Event::Close { done });
         rig.run_all();
         assert_eq!(closed.try_recv().expect("closed").clean, 1);
+        if is_dropped {
+            // As the only replica it gets back what the reset has set aside, with the state of its producers.
+            let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
+            let mut again = Stream::new(Acks::All);
+            alone.round((0..3).map(|sequence| alone.numbered(&again, 0, sequence)).collect::<Vec<_>>());
+            alone.run_all();
+            assert_eq!((again.outcomes(), alone.read()), (vec![Ok(1), Ok(2), Ok(3)], vec![0, 1, 2, 3]));
+
+            let dir = rig.shard.store.partition_dir(PARTITION);
+            for name in rig.disk.list(&dir).expect("the log").iter().filter(|name| name.ends_with(".aside")) {
+                rig.disk.remove(&dir.join(name)).expect("it was listed");
+            }
+        }
         let mut rig = Rig::led(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(4));
         let end = rig.handle().reader().end_offset().0;
         assert_eq!(end, if is_dropped { 0 } else { 1 });

@@ -9,9 +9,7 @@
 //! later record goes, but those that compaction took for it would be missing. Nor so that nothing is left behind the log
 //! start. Such a log stays as it is, and begins anew.
 //!
-//! A log that begins anew deletes what it had, damaged or not. Nobody waits for it any more: the replica left the in-sync
-//! and the eligible ones before, and its leader has the records. A copy kept aside would take the room that fetching them
-//! again needs, and would never be served from; who wants to look at it copies the directory of the stopped broker.
+//! A reset first sets the segments aside that hold offsets from its new start on (`aside.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -20,6 +18,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Failure, FailureKind, Place, UpkeepDone};
+use crate::aside::{self, Aside};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{DiskFile, OpenMode};
 use crate::epochs::EpochCache;
@@ -47,6 +46,7 @@ pub(crate) struct CutWork {
     pub(crate) epochs: EpochCache,
     /// With frames that no sync covered yet: what is kept of them is synced.
     pub(crate) unsynced: Vec<Arc<dyn DiskFile>>,
+    pub(crate) durable_end: Offset,
     pub(crate) to: CutTo,
     pub(crate) index_interval: u64,
     /// The log acknowledges nothing that it did not sync.
@@ -77,6 +77,8 @@ pub(crate) struct CutDone {
     pub(crate) is_chain_known: bool,
     /// There is no segment yet, and a marker says so.
     pub(crate) is_new: bool,
+    /// After a reset, all files that are set aside.
+    pub(crate) aside: Option<Aside>,
 }
 
 /// What was found of the last segment that is kept.
@@ -102,7 +104,7 @@ impl Place {
                 Some(done) => done,
                 None => return Ok(UpkeepDone::CutRefused),
             },
-            CutTo::Anew(at) => self.restart(&work, at)?,
+            CutTo::Anew(at) => self.reset(&work, at)?,
         };
         for entry in &work.manifest.segments {
             if !done.manifest.lists(entry.name) {
@@ -153,7 +155,15 @@ impl Place {
         let mut segments = work.shared.segments()[..kept.count - 1].to_vec();
         segments.push(kept.segment);
         let point = kept.point;
-        Ok(Some(CutDone { manifest, segments, epochs, point, is_chain_known: true, is_new: false }))
+        Ok(Some(CutDone {
+            manifest,
+            segments,
+            epochs,
+            point,
+            is_chain_known: true,
+            is_new: false,
+            aside: None,
+        }))
     }
 
     /// Whether compaction, here or by a leader, may have gone by records beyond `to`. A leader compacts what is committed.
@@ -247,6 +257,20 @@ impl Place {
         Ok(Some(Kept { count, segment, sealed, point }))
     }
 
+    /// Sets the segments aside, and continues with an empty log.
+    fn reset(&self, work: &CutWork, at: Offset) -> Result<CutDone, Failure> {
+        let (disk, dir) = (&*self.disk, self.dir.as_path());
+        let segments = aside::listed_segments(&work.manifest, at..work.shared.end());
+        if !segments.is_empty() {
+            // After a crash the old log may come back without its checkpoint, and its damage must not pass for a torn tail.
+            synced_end::note(disk, dir, work.durable_end);
+        }
+        let aside = aside::set_aside(disk, dir, &segments).map_err(fatal("setting the segments aside"))?;
+        let done = self.restart(work, at)?;
+        synced_end::remove(disk, dir).map_err(fatal("removing the note of the synced end"))?;
+        Ok(CutDone { aside: Some(aside), ..done })
+    }
+
     fn restart(&self, work: &CutWork, at: Offset) -> Result<CutDone, Failure> {
         let manifest =
             Manifest { log_start: at, compacted: None, segments: Vec::new(), ..work.manifest.clone() };
@@ -269,6 +293,7 @@ impl Place {
             point,
             is_chain_known: at == Offset::ZERO,
             is_new,
+            aside: None,
         };
         if is_new {
             return Ok(done);

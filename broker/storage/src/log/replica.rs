@@ -123,8 +123,8 @@ impl Log {
         self.upkeep.cut = Some(CutTo::End(to));
     }
 
-    /// Drops all that is in the log, and begins anew at `at` in other files, damage and failed syncs forgotten; what it has to catch up with is held against
-    /// it until [`Log::trust`]. As [`Log::truncate`].
+    /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
+    /// passed them again, and the replica is suspect until [`Log::trust`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
         self.upkeep.cut = Some(CutTo::Anew(at));
     }
@@ -161,6 +161,7 @@ impl Log {
             manifest: self.manifest.clone(),
             epochs: self.epochs.clone(),
             unsynced: sealed.chain(active.and_then(|active| active.file.clone())).collect(),
+            durable_end: self.durable.next_offset,
             to,
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
@@ -170,7 +171,7 @@ impl Log {
 
     /// Goes on with what is left. Gives the log's end.
     pub(super) fn was_cut(&mut self, done: CutDone) -> Offset {
-        let CutDone { manifest, segments, epochs, point, is_chain_known, is_new } = done;
+        let CutDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
         let end = point.next_offset;
         let is_anew = matches!(self.upkeep.cut, Some(CutTo::Anew(_)));
         self.shared.cut(segments, manifest.log_start, end);
@@ -188,11 +189,13 @@ impl Log {
         self.flush.written_back = None;
         self.producers = self.producers.take().filter(|known| known.covers <= end && !is_anew);
         self.producers_told_to = self.producers.as_ref().map_or(self.start_offset(), |known| known.covers);
-        if is_anew {
+        if let Some(aside) = aside {
+            self.aside = aside;
             self.poison = Poison::default();
             self.corruption = None;
             self.is_marked_corrupt = false;
-            self.suspicion = if is_new { Suspicion::default() } else { Suspicion::UNCLEAN };
+            let is_unwritten = is_new && self.aside.files().is_empty();
+            self.suspicion = if is_unwritten { Suspicion::default() } else { Suspicion::UNCLEAN };
         }
         let verdict = self.upkeep.verdict.take().filter(|_| !is_anew);
         self.upkeep = Upkeep::new(false, false, is_new, end, self.high_watermark());

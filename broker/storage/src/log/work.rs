@@ -381,6 +381,9 @@ impl Log {
         if let Some(verdict) = self.upkeep.verdict.take() {
             return Some(UpkeepWork::Judge(verdict));
         }
+        if let Some(files) = self.aside.take_replaced(self.durable.next_offset) {
+            return Some(UpkeepWork::DeleteAside(files));
+        }
         let wanted = self.upkeep.space.take();
         self.upkeep.is_for_append = wanted.is_some();
         if let Some(wanted) = wanted {
@@ -655,6 +658,7 @@ impl Log {
                 completed.cut = Some(self.was_cut(*done));
                 completed.space = true;
             }
+            UpkeepDone::AsideDeleted => {}
             UpkeepDone::CutNothing => {
                 self.upkeep.cut = None;
                 completed.cut = Some(self.tail.next_offset);

@@ -98,7 +98,7 @@ pub(crate) fn remove_indexes(disk: &dyn Disk, dir: &Path, name: SegmentName) {
     }
 }
 
-pub(super) fn remove_garbage(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
+pub(crate) fn remove_garbage(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
     match disk.remove(&dir.join(name)) {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,

@@ -13,6 +13,7 @@ mod merging;
 mod os_disk;
 mod replica;
 mod retention;
+mod salvage;
 mod unchecked_batches;
 mod unreserved;
 mod upkeep;

@@ -11,7 +11,7 @@ use quire_storage::epochs::EpochCache;
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobKind, Log};
 
 /// Frames of a leader in epochs 0, 1, 2 …, one batch each; as many as there are lengths.
-fn leader(lens: &[usize]) -> Harness {
+pub fn leader(lens: &[usize]) -> Harness {
     let mut leader = Harness::new(SimDisk::new(1), options());
     for (number, len) in lens.iter().enumerate() {
         leader.epoch = LeaderEpoch(number as u32 / 3);
@@ -26,7 +26,7 @@ fn follower(seed: u64) -> Harness {
 }
 
 /// Appends frames as they are, making space as needed.
-fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendFramesErrorKind> {
+pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendFramesErrorKind> {
     let mut frames: Vec<Bytes> = frames.iter().map(|frame| frame.bytes.clone().into()).collect();
     for _ in 0..6 {
         match log.append_frames(frames) {

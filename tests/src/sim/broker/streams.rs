@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use quire_broker::simulation::{Downlink, Event, Feed, Next, ProduceRequest, Requests, admit, split};
+use bytes::{Bytes, BytesMut};
+use quire_broker::simulation::{
+    Downlink, Event, Feed, Next, PartitionHandle, ProduceRequest, Requests, admit, split,
+};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
-use quire_protocol::stream::ProduceHeader;
+use quire_protocol::stream::{Acks, ProduceHeader};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_storage::ReadError;
 use tokio::sync::mpsc;
@@ -208,6 +210,19 @@ impl Running {
             Err(code) => Wire::Failed(code),
         };
         effects.push(Effect::Send(stream, End::Opener, wire));
+    }
+
+    /// Takes a batch of a producer that wants no answer.
+    pub fn produce_unanswered(&mut self, handle: &PartitionHandle, batch: BytesMut) {
+        let request = ProduceRequest {
+            header: BatchHeader::check(&batch).expect("its header is right"),
+            batch,
+            leader_epoch: handle.leader_epoch(),
+            acks: Acks::None,
+            permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room"),
+            reply: mpsc::channel(1).0.into(),
+        };
+        self.events.push(Event::Produce(handle.id(), request));
     }
 
     fn produce(&mut self, stream: StreamId, batch: &Bytes, effects: &mut Vec<Effect>) {

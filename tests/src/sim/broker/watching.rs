@@ -1,9 +1,10 @@
 //! What the checks observe of a broker: its disk, and its replicas after each round.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quire_broker::simulation::{PartitionHandle, Standing};
+use quire_broker::simulation::{PartitionHandle, PartitionState, Standing};
 use quire_engine::replication::Progress;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_storage::disk::Operation;
@@ -57,6 +58,11 @@ impl Running {
             }
         }
         changed
+    }
+
+    /// What a partition that it replicates can do.
+    pub fn state(&self, id: TopicPartition) -> Option<Arc<PartitionState>> {
+        self.held.get(&id).map(|held| held.shared.state())
     }
 
     /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.

@@ -241,7 +241,9 @@ impl World {
         }
         self.note_task(id, partition, &task);
         let is_replaced = matches!(task, Task::Replace { .. });
+        let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();
+        self.check_copies_left(id, partition, at_risk)?;
         self.tell(id, |running, effects| {
             if is_replaced {
                 // The controller stopped counting on the replica before its files were removed.

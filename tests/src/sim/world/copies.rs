@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quire_engine::controller::{RegisterBroker, Request};
+use quire_engine::controller::{Level, RegisterBroker, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
 use super::super::broker::{Copy, Evidence};
@@ -167,6 +167,7 @@ impl World {
                 directory: directory.unwrap_or_default(),
                 peer_host: "copy".to_owned(),
                 remembered_epoch: epoch,
+                level: Level::CURRENT,
                 ..RegisterBroker::default()
             };
             self.coverage.second_processes += 1;

@@ -182,7 +182,7 @@ impl World {
         let (from, end) = (left.log_start().max(right.log_start()), left.end_offset());
         let ((ours, our_error), (theirs, their_error)) = (intact(left, from, end), intact(right, from, end));
         let shared = ours.len().min(theirs.len());
-        let is_damaged = self.options.damaged.is_some_and(|id| id == one || id == other);
+        let is_damaged = self.may_be_damaged(one) || self.may_be_damaged(other);
         let what = match our_error.or(their_error) {
             None if ours == theirs => return Ok(()),
             Some(_) if is_damaged && ours[..shared] == theirs[..shared] => return Ok(()),

@@ -98,6 +98,9 @@ impl World {
         let now = self.schedule.now();
         let Some(reading) = self.readings.get(&(reader, partition)) else { return };
         let from = reading.next;
+        if self.invariants.is_given_up(partition) {
+            return;
+        }
         // Scripted runs are long, and their consumers wait for records without polling.
         if self.hosting.is_some() && from.0 == self.invariants.exposed(partition) {
             return;

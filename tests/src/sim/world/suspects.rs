@@ -80,10 +80,11 @@ impl World {
 
     fn may_be_suspect(&mut self, id: BrokerId, partition: TopicPartition) -> bool {
         let (is_synced, replica) = (self.invariants.is_synced(partition), (id, partition));
+        let may_be_damaged = self.may_be_damaged(id);
         let Suspicions { reset, listed, reported, .. } = &self.suspicions;
         let broker = self.brokers.get_mut(&id).expect("it has a replica");
         broker.has_lost_data()
-            || self.options.damaged == Some(id)
+            || may_be_damaged
             || broker.has_crashed && (!is_synced || listed.contains(&replica))
             || reset.contains(&replica)
             || reported.contains(&replica)

@@ -25,6 +25,10 @@ pub(super) enum Trouble {
     ClockJumps(BrokerId),
     /// Many requests to controllers arrive when nobody waits for them any more, and other requests have been decided since.
     LateRequests,
+    /// All replicas of a partition are damaged at the same time.
+    DamagedReplicas,
+    /// Leaders append batches whose records cannot be read.
+    MalformedBatches,
 }
 
 /// What a seed's run has of them. A broker whose logs are damaged keeps its disk.
@@ -43,7 +47,12 @@ pub(super) fn draw(seed: u64, brokers: u32, damaged: Option<BrokerId>) -> Vec<Tr
     };
     let jumping = some(&mut Dice::new(seed ^ 0xc10c_c10c), 400).map(Trouble::ClockJumps);
     let late = Dice::new(seed ^ 0x1a7e_ca11).happens(250).then_some(Trouble::LateRequests);
-    [put_back, doubled, disks, jumping, late].into_iter().flatten().collect()
+    // Each of the other two already uses up a partition's spare copies.
+    let is_spared = damaged.is_none() && put_back.is_none();
+    let replicas =
+        (is_spared && Dice::new(seed ^ 0xa11_da3a).happens(200)).then_some(Trouble::DamagedReplicas);
+    let malformed = Dice::new(seed ^ 0xbad_ba7c).happens(250).then_some(Trouble::MalformedBatches);
+    [put_back, doubled, disks, jumping, late, replicas, malformed].into_iter().flatten().collect()
 }
 
 impl World {
@@ -56,6 +65,8 @@ impl World {
             Trouble::SecondProcesses(id) => (Duration::from_millis(900), Happening::SecondStarts(id)),
             Trouble::Disks(trouble) => (Duration::from_millis(1500), Happening::TroubleDisk(trouble)),
             Trouble::ClockJumps(id) => (self.first_clock_jump(), Happening::ClockJumps(id)),
+            Trouble::DamagedReplicas => (Duration::from_millis(2000), Happening::DamageReplicas),
+            Trouble::MalformedBatches => (Duration::from_millis(800), Happening::SendMalformed),
             Trouble::LateRequests => {
                 let weather = &mut self.network.weather;
                 (weather.stray_per_mille, weather.stray_delay_max) = (300, LATE_MAX);

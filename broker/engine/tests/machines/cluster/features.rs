@@ -7,7 +7,7 @@ use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
 
 use super::*;
 
-const FEATURE: Feature = Feature::RecordedLevel;
+const FEATURE: Feature = Feature::ElectionByContents;
 
 impl Cluster {
     fn restart_with(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {

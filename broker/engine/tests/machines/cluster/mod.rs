@@ -1,6 +1,7 @@
 //! Brokers, leaders and in-sync replicas: what each change makes of a partition, and what holds after any of them.
 
 mod copies;
+mod election;
 mod features;
 mod membership;
 mod moving;

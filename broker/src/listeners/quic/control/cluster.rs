@@ -7,9 +7,9 @@ use quire_engine::controller::image::{self, BrokerState};
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::rpc::control::{
     self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
-    DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, ElectLeadersRequest,
-    ElectLeadersResponse, PartitionMove, PlanRebalanceRequest, PlanRebalanceResponse, ReassignRequest,
-    ReassignResponse, RemoveBrokerRequest, RemoveBrokerResponse, SuspectReplica,
+    DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, PartitionMove, PlanRebalanceRequest,
+    PlanRebalanceResponse, ReassignRequest, ReassignResponse, RemoveBrokerRequest, RemoveBrokerResponse,
+    SuspectReplica,
 };
 use quire_protocol::{BrokerId, PartitionIndex};
 
@@ -142,15 +142,6 @@ pub(super) async fn reassign(
     let replicas = (!asked.give_up).then(|| asked.replicas.into_iter().map(BrokerId).collect());
     let state = cluster::reassign(caller, &asked.topic, PartitionIndex(asked.partition), replicas).await?;
     Ok(ReassignResponse { partition: Some(assignment(&state)) })
-}
-
-pub(super) async fn elect(
-    caller: &Caller,
-    asked: ElectLeadersRequest,
-) -> Result<ElectLeadersResponse, RequestError> {
-    let topic = Some(asked.topic.as_str()).filter(|name| !name.is_empty());
-    let elected = cluster::elect(caller, topic, asked.unclean_partition.map(PartitionIndex)).await?;
-    Ok(ElectLeadersResponse { elected })
 }
 
 fn details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {

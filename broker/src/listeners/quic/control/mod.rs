@@ -2,6 +2,7 @@
 
 mod acl;
 mod cluster;
+mod elections;
 mod groups;
 mod offsets;
 mod topics;
@@ -39,7 +40,8 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
         Asked::RemoveBroker(asked) => Answered::RemoveBroker(cluster::remove(caller, asked).await?),
         Asked::PlanRebalance(asked) => Answered::PlanRebalance(cluster::plan(caller, &asked).await?),
         Asked::Reassign(asked) => Answered::Reassign(cluster::reassign(caller, asked).await?),
-        Asked::ElectLeaders(asked) => Answered::ElectLeaders(cluster::elect(caller, asked).await?),
+        Asked::ElectLeaders(asked) => Answered::ElectLeaders(elections::elect(caller, asked).await?),
+        Asked::PlanElection(asked) => Answered::PlanElection(elections::plan(caller, asked).await?),
         Asked::ChangeAcl(asked) => Answered::ChangeAcl(acl::change(caller, asked).await?),
         Asked::CertifyUser(asked) => Answered::CertifyUser(users::certify(caller, asked).await?),
         Asked::ChangeUser(asked) => Answered::ChangeUser(users::change(caller, asked).await?),
@@ -85,6 +87,7 @@ pub(super) fn kind(asked: Option<&Asked>) -> &'static str {
         Asked::PlanRebalance(_) => "plan_rebalance",
         Asked::Reassign(_) => "reassign",
         Asked::ElectLeaders(_) => "elect_leaders",
+        Asked::PlanElection(_) => "plan_election",
         Asked::ChangeAcl(_) => "change_acl",
         Asked::CertifyUser(_) => "certify_user",
         Asked::ChangeUser(_) => "change_user",

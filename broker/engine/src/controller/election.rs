@@ -1,0 +1,89 @@
+//! Chooses the leader of a partition that no replica can lead without a possible loss, by what each log holds intact.
+//!
+//! A record counts unless a later leader replaced it. The replica with the most records that count leads. The plan names the records that
+//! this gives up, so that a person can decide.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quire_protocol::contents::{LogContents, Run, union};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+
+use super::image::{Image, Partition};
+use crate::mutant::{self, Mutant};
+
+/// The result of an unclean election, before it is made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The replica that leads.
+    pub leader: BrokerId,
+    /// Offsets that it lacks, and that another replica holds or knows to be committed.
+    pub lost: Vec<Range<Offset>>,
+}
+
+/// Plans the election among the replicas whose logs were read. `None` if none of them can lead: a log that is damaged and holds no record
+/// cannot, because its files may only be out of place.
+pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Option<Plan> {
+    let start = logs.values().map(|log| log.start).max()?;
+    let epoch_starts = epoch_starts(logs.values());
+    // An earlier unclean election has given up what a replica knows to be committed, unless the replica followed since.
+    let committed = |log: &LogContents| match log.runs.last() {
+        Some(last) if Some(last.leader_epoch) < partition.unclean_epoch => start,
+        _ => log.high_watermark,
+    };
+    let counted = |log: &LogContents| -> Vec<Run> {
+        let count = |run: &Run| {
+            let later = epoch_starts.range(run.leader_epoch..).find(|(epoch, _)| **epoch > run.leader_epoch);
+            let end =
+                later.map_or(run.offsets.end, |(_, from)| run.offsets.end.min(committed(log).max(*from)));
+            Run { leader_epoch: run.leader_epoch, offsets: run.offsets.start.max(start)..end }
+        };
+        log.runs.iter().map(count).filter(|run| !run.offsets.is_empty()).collect()
+    };
+    let candidates = partition.replicas.iter().filter_map(|id| Some((*id, logs.get(id)?)));
+    let (leader, log) =
+        candidates.filter(|(_, log)| !log.is_damaged || !log.runs.is_empty()).min_by_key(|(id, log)| {
+            let records: u64 = counted(log).iter().map(|run| run.offsets.end.since(run.offsets.start)).sum();
+            let records = if mutant::is_on(Mutant::ElectByContents) { 0 } else { records };
+            (Reverse(records), log.is_damaged, partition.suspects.contains(id))
+        })?;
+
+    let mut lost = difference(start..logs.values().map(committed).max()?, &log.ranges());
+    for run in logs.values().flat_map(counted) {
+        let first = log.runs.partition_point(|own| own.leader_epoch < run.leader_epoch);
+        let same_epoch = log.runs[first..].iter().take_while(|own| own.leader_epoch == run.leader_epoch);
+        lost.extend(difference(run.offsets, &Vec::from_iter(same_epoch.map(|own| own.offsets.clone()))));
+    }
+    Some(Plan { leader, lost: union(lost) })
+}
+
+/// The partitions without a leader whose topics allow unclean elections, and of which a replica's broker is alive. The controller
+/// has elected none because all of those replicas are suspect or new.
+pub fn pending(image: &Image) -> Vec<TopicPartition> {
+    let topics = image.topics().filter(|topic| topic.config.is_unclean_election_enabled);
+    let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, partition)));
+    partitions
+        .filter(|(_, it)| it.leader.is_none() && it.replicas.iter().any(|id| image.is_active(*id)))
+        .map(|(topic, it)| TopicPartition { topic, partition: it.index })
+        .collect()
+}
+
+/// For each leader epoch, the lowest offset at which any log has a record of that epoch or a later one.
+fn epoch_starts<'a>(logs: impl Iterator<Item = &'a LogContents>) -> BTreeMap<LeaderEpoch, Offset> {
+    let mut runs = Vec::from_iter(logs.flat_map(|log| &log.runs));
+    runs.sort_by_key(|run| Reverse(run.leader_epoch));
+    let (mut starts, mut lowest) = (BTreeMap::new(), Offset(u64::MAX));
+    for run in runs {
+        lowest = lowest.min(run.offsets.start);
+        starts.insert(run.leader_epoch, lowest);
+    }
+    starts
+}
+
+/// The parts of `range` that lie outside the sorted ranges `held`.
+fn difference(range: Range<Offset>, held: &[Range<Offset>]) -> Vec<Range<Offset>> {
+    let starts = [range.start].into_iter().chain(held.iter().map(|held| held.end.max(range.start)));
+    let ends = held.iter().map(|held| held.start.min(range.end)).chain([range.end]);
+    starts.zip(ends).map(|(start, end)| start..end).filter(|part| !part.is_empty()).collect()
+}

@@ -1,0 +1,126 @@
+//! Unclean elections by what each log holds intact.
+
+use quire_engine::controller::{Level, election};
+use quire_protocol::Offset;
+use quire_protocol::contents::{LogContents, Run};
+
+use super::*;
+
+/// A log with these runs of leader epoch, first offset and end.
+fn log(high_watermark: u64, runs: &[(u32, u64, u64)]) -> LogContents {
+    let run =
+        |&(epoch, from, to)| Run { leader_epoch: LeaderEpoch(epoch), offsets: Offset(from)..Offset(to) };
+    LogContents {
+        high_watermark: Offset(high_watermark),
+        runs: runs.iter().map(run).collect(),
+        ..LogContents::default()
+    }
+}
+
+fn damaged(log: LogContents) -> LogContents {
+    LogContents { is_damaged: true, ..log }
+}
+
+/// The leader, and the offsets that are lost.
+fn plan(
+    unclean_epoch: Option<u32>,
+    logs: impl IntoIterator<Item = LogContents>,
+) -> Option<(u32, Vec<(u64, u64)>)> {
+    let (cluster, id) = Cluster::of_three("2");
+    let partition = Partition { unclean_epoch: unclean_epoch.map(LeaderEpoch), ..cluster.partition(id) };
+    let plan = election::plan(&partition, &(0..).map(BrokerId).zip(logs).collect())?;
+    Some((plan.leader.0, plan.lost.iter().map(|lost| (lost.start.0, lost.end.0)).collect()))
+}
+
+/// Two replicas had lost their files and the third one byte. An empty one was elected, and emptied the third.
+#[test]
+fn the_replica_with_the_most_intact_records_leads() {
+    let logs = [log(0, &[]), damaged(log(5001, &[(1, 0, 5000)])), log(0, &[])];
+    assert_eq!(plan(None, logs), Some((1, vec![(5000, 5001)])));
+    let logs = [log(60, &[(1, 0, 60)]), damaged(log(90, &[(1, 0, 10), (1, 12, 60), (2, 60, 100)]))];
+    assert_eq!(plan(None, logs), Some((1, vec![(10, 12)])));
+}
+
+#[test]
+fn an_intact_replica_wins_a_tie() {
+    assert_eq!(plan(None, [damaged(log(9, &[(1, 0, 9)])), log(9, &[(1, 0, 9)])]), Some((1, vec![])));
+}
+
+#[test]
+fn an_uncommitted_end_that_a_later_leader_replaced_does_not_count() {
+    let logs = [log(10, &[(1, 0, 500)]), log(20, &[(1, 0, 10), (2, 10, 20)])];
+    assert_eq!(plan(None, logs), Some((1, vec![])));
+}
+
+#[test]
+fn committed_records_count_although_a_restored_leader_wrote_others_in_their_place() {
+    let logs = || [log(10, &[(1, 0, 10), (3, 10, 12)]), log(500, &[(1, 0, 500)])];
+    assert_eq!(plan(None, logs()), Some((1, vec![(10, 12)])));
+    assert_eq!(plan(Some(3), logs()), Some((0, vec![])), "an earlier election has given them up");
+}
+
+#[test]
+fn records_that_retention_deleted_elsewhere_do_not_count() {
+    let trimmed = LogContents { start: Offset(900), ..log(1100, &[(1, 900, 1100)]) };
+    assert_eq!(plan(None, [log(1000, &[(1, 0, 1000)]), trimmed]), Some((1, vec![])));
+}
+
+#[test]
+fn a_log_whose_files_are_missing_does_not_lead() {
+    assert_eq!(plan(None, [damaged(log(0, &[])), damaged(log(0, &[]))]), None);
+}
+
+/// Three upgraded brokers that are alive, with suspect replicas.
+fn all_suspect(allows_unclean: bool) -> (Cluster, TopicPartition) {
+    let (mut cluster, id) = Cluster::of_three("2");
+    for broker in 0..3 {
+        let registration =
+            RegisterBroker { suspects: vec![id], level: Level::CURRENT, ..cluster.registration(broker) };
+        cluster.ask(Request::RegisterBroker(registration));
+    }
+    let set_config =
+        BTreeMap::from([("unclean.leader.election.enable".to_owned(), allows_unclean.to_string())]);
+    cluster.ask(Request::AlterTopic(AlterTopic {
+        name: "flights".into(),
+        set_config,
+        ..AlterTopic::default()
+    }));
+    (0..3).for_each(|broker| cluster.unfence(broker));
+    (cluster, id)
+}
+
+#[test]
+fn a_topic_that_allows_unclean_elections_waits_until_suspect_logs_are_read() {
+    let (cluster, id) = all_suspect(true);
+    assert_eq!((cluster.partition(id).leader, election::pending(cluster.image())), (None, vec![id]));
+    assert_eq!(election::pending(all_suspect(false).0.image()), []);
+}
+
+#[test]
+fn a_plan_is_carried_out_only_in_the_leader_epoch_of_its_survey() {
+    let (mut cluster, partition) = all_suspect(false);
+    let epoch = cluster.partition(partition).leader_epoch;
+    let elect = |leader, leader_epoch| {
+        let request = Request::ElectReplica { partition, leader: BrokerId(leader), leader_epoch };
+        Request::decode(&request.encode()).expect("a request")
+    };
+    assert!(matches!(cluster.try_ask(elect(2, LeaderEpoch(0))), Err(Refusal::LeaderEpoch { .. })));
+    cluster.fence(1);
+    assert!(matches!(cluster.try_ask(elect(1, epoch)), Err(Refusal::NobodyToLead { .. })));
+    cluster.ask(elect(2, epoch));
+    let after = cluster.partition(partition);
+    assert_eq!((after.leader, after.unclean_epoch), (Some(BrokerId(2)), Some(LeaderEpoch(epoch.0 + 1))));
+    assert!(matches!(cluster.try_ask(elect(0, after.leader_epoch)), Err(Refusal::HasLeader { .. })));
+}
+
+#[test]
+fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
+    let (mut cluster, _) = Cluster::of_three("2");
+    let partition = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("single") });
+    for _ in 0..2 {
+        let Partition { leader, leader_epoch, .. } = cluster.partition(partition);
+        cluster.ask(Request::ElectReplica { partition, leader: leader.expect("it leads"), leader_epoch });
+        let after = cluster.partition(partition);
+        assert_eq!((after.leader, after.unclean_epoch), (leader, Some(LeaderEpoch(leader_epoch.0 + 1))));
+    }
+}

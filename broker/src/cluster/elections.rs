@@ -1,0 +1,192 @@
+//! Unclean elections by what the logs hold: asks the replicas' brokers, and drives the engine's [`election`].
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, join_all};
+use quire_engine::controller::election::{self, Plan};
+use quire_engine::controller::{Feature, Image, Request};
+use quire_protocol::contents::LogContents;
+use quire_protocol::rpc::peer::{Failure, SurveyRequest, SurveyResponse, request, response};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::ClusterView;
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+use crate::shard::Partitions;
+
+/// A broker that has not read its log by then answers that it must be asked again.
+const SURVEY_WAIT: Duration = Duration::from_secs(1);
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const AUTOMATIC_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What is known about one replica.
+#[derive(Debug, Clone)]
+pub(crate) enum ReplicaSurvey {
+    Read(LogContents),
+    /// Its broker is still reading the log, or has not answered.
+    Pending,
+    /// Its broker is down or cannot read the log, for this reason.
+    Unknown(String),
+}
+
+/// What is known about all replicas of a partition.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    partition: TopicPartition,
+    leader_epoch: LeaderEpoch,
+    pub(crate) replicas: Vec<(BrokerId, ReplicaSurvey)>,
+    /// `None` while a replica is pending, or if none can lead.
+    pub(crate) plan: Option<Plan>,
+}
+
+type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
+
+/// This broker's surveys of its own logs. Each is kept for its leader epoch, because reading a log outlasts a request.
+pub(super) struct LocalSurveys {
+    surveys: Mutex<HashMap<(TopicPartition, LeaderEpoch), LocalSurvey>>,
+    readers: Arc<Semaphore>,
+}
+
+impl Survey {
+    pub(crate) fn is_pending(&self) -> bool {
+        self.replicas.iter().any(|(_, replica)| matches!(replica, ReplicaSurvey::Pending))
+    }
+
+    /// The request that carries out the plan. The controller refuses it if the partition has had a leader since the survey.
+    pub(crate) fn request(&self) -> Option<Request> {
+        let (partition, leader_epoch) = (self.partition, self.leader_epoch);
+        Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })
+    }
+}
+
+impl ClusterView {
+    /// Asks the brokers of a partition what its logs hold. `None` if there is no such partition.
+    pub(crate) async fn survey(&self, image: &Image, id: TopicPartition) -> Option<Survey> {
+        let partition = image.partition(id)?;
+        let leader_epoch = partition.leader_epoch;
+        let ask = async |broker: BrokerId| match image.is_active(broker) {
+            true => (broker, self.ask_replica(broker, id, leader_epoch).await),
+            false => (broker, ReplicaSurvey::Unknown("the broker is down".to_owned())),
+        };
+        let replicas = join_all(partition.replicas.iter().copied().map(ask)).await;
+        let read = |(broker, replica): &(BrokerId, ReplicaSurvey)| match replica {
+            ReplicaSurvey::Read(contents) => Some((*broker, contents.clone())),
+            ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => None,
+        };
+        let logs = BTreeMap::from_iter(replicas.iter().filter_map(read));
+        let mut survey = Survey { partition: id, leader_epoch, replicas, plan: None };
+        if !survey.is_pending() {
+            survey.plan = election::plan(partition, &logs);
+        }
+        Some(survey)
+    }
+
+    async fn ask_replica(&self, broker: BrokerId, id: TopicPartition, epoch: LeaderEpoch) -> ReplicaSurvey {
+        let asked = SurveyRequest {
+            topic_id: id.topic.0.to_vec().into(),
+            partition: id.partition.0,
+            leader_epoch: epoch.0,
+        };
+        match self.peers.call(broker, request::Body::Survey(asked), ANSWER_TIME_MAX).await {
+            Ok(response::Body::Survey(answer)) => match (answer.contents, answer.error) {
+                (Some(contents), _) => ReplicaSurvey::Read(contents.into()),
+                (None, error) if error.is_empty() => ReplicaSurvey::Pending,
+                (None, error) => ReplicaSurvey::Unknown(error),
+            },
+            // A broker that keeps silent is fenced after a session, and counts as down from then on.
+            Ok(_) | Err(_) => ReplicaSurvey::Pending,
+        }
+    }
+}
+
+impl LocalSurveys {
+    pub(super) fn new() -> LocalSurveys {
+        LocalSurveys { surveys: Mutex::default(), readers: Arc::new(Semaphore::new(limits::OPENERS)) }
+    }
+
+    /// Answers another broker. The first request starts the survey.
+    pub(super) async fn answer(
+        &self,
+        image: &Image,
+        partitions: Option<Partitions>,
+        asked: SurveyRequest,
+    ) -> response::Body {
+        let Some(topic) = TopicId::from_slice(&asked.topic_id) else {
+            return response::Body::Failure(Failure::new(
+                ErrorCode::InvalidRequest,
+                "a topic id has 16 bytes",
+            ));
+        };
+        let key = (
+            TopicPartition { topic, partition: PartitionIndex(asked.partition) },
+            LeaderEpoch(asked.leader_epoch),
+        );
+        let mut answer = SurveyResponse::default();
+        if let Some(survey) = partitions.and_then(|partitions| self.find_or_start(image, partitions, key)) {
+            match timeout(SURVEY_WAIT, survey).await {
+                Ok(Ok(contents)) => answer.contents = Some(contents.into()),
+                Ok(Err(error)) if error.code != ErrorCode::Unavailable => answer.error = error.message,
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        response::Body::Survey(answer)
+    }
+
+    /// `None` while this broker's metadata has another leader epoch than the asker's.
+    fn find_or_start(
+        &self,
+        image: &Image,
+        partitions: Partitions,
+        key: (TopicPartition, LeaderEpoch),
+    ) -> Option<LocalSurvey> {
+        let is_current = |(id, epoch): &(TopicPartition, LeaderEpoch)| {
+            image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
+        };
+        let mut surveys = self.surveys.lock().unwrap_or_else(PoisonError::into_inner);
+        surveys.retain(|key, survey| is_current(key) && !matches!(survey.peek(), Some(Err(_))));
+        let start = || {
+            let readers = Arc::clone(&self.readers);
+            let read = async move {
+                let _turn = readers.acquire().await;
+                partitions.survey(key.0).await
+            };
+            let survey = read.boxed().shared();
+            tokio::spawn(survey.clone());
+            survey
+        };
+        is_current(&key).then(|| surveys.entry(key).or_insert_with(start).clone())
+    }
+}
+
+/// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
+pub(super) async fn run(cluster: ClusterView) {
+    let mut images = cluster.metadata.changes();
+    loop {
+        let image = images.borrow_and_update().clone();
+        let pending = election::pending(&image);
+        if pending.is_empty() && images.changed().await.is_err() {
+            return;
+        }
+        if cluster.is_controller() && image.supports(Feature::ElectionByContents) {
+            join_all(pending.into_iter().map(|id| elect(&cluster, &image, id))).await;
+        }
+        sleep(AUTOMATIC_INTERVAL).await;
+    }
+}
+
+async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition) {
+    let Some(survey) = cluster.survey(image, id).await else { return };
+    let Some((request, plan)) = survey.request().zip(survey.plan) else { return };
+    let partition = image.partition_name(id);
+    match cluster.metadata.propose(request).await {
+        Ok(_) => {
+            tracing::warn!(partition, leader = %plan.leader, lost = ?plan.lost, "elected a suspect replica, as the topic allows")
+        }
+        Err(error) => tracing::debug!(partition, %error, "the unclean election is repeated"),
+    }
+}

@@ -1,0 +1,133 @@
+//! Elections that operators ask for: of preferred leaders, and of a replica that may lack acknowledged records.
+
+use std::time::Duration;
+
+use quire_engine::controller::image::Operation;
+use quire_engine::controller::{Feature, Refusal, Request, Response};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use tokio::time::{Instant, sleep};
+
+use super::access;
+use super::caller::Caller;
+use super::cluster::find;
+use crate::cluster::elections::{ReplicaSurvey, Survey};
+use crate::error::{RequestError, unexpected};
+
+/// An election waits so long for the logs to be read, because older clients do not plan it first.
+const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
+const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Elects the preferred leaders of one topic or of all. Returns how many were elected.
+///
+/// # Errors
+/// If that is not allowed, or there is no such topic.
+pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    let topic = topic.map(|name| find(caller, name)).transpose()?;
+    let partitions = topic.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
+    });
+    match caller
+        .context
+        .metadata
+        .propose(Request::ElectPreferred { partitions: partitions.collect() })
+        .await?
+    {
+        Response::Elected { partitions } => Ok(partitions),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Finds out which replica an unclean election would choose, and what it would lose. `None` if the logs do not decide that: some broker
+/// runs an older version, or the partition has a leader that only waits for a witness.
+///
+/// # Errors
+/// If that is not allowed, the partition needs no election, or none of its replicas can lead.
+pub(crate) async fn plan_unclean(
+    caller: &Caller,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Result<Option<Survey>, RequestError> {
+    access::check(caller, Operation::Administer, "")?;
+    let id = TopicPartition { topic: find(caller, topic)?.id, partition };
+    let image = caller.context.metadata.image();
+    let Some(known) = image.partition(id) else { return Ok(None) };
+    let has_leader = |leader| Refusal::HasLeader { partition: image.partition_name(id), leader }.into();
+    match known.leader {
+        Some(_) if known.lacks_witness(&image) => return Ok(None),
+        // The only replica leads even while it is damaged.
+        Some(leader) if known.replicas.len() > 1 => return Err(has_leader(leader)),
+        _ if !image.supports(Feature::ElectionByContents) => return Ok(None),
+        _ => {}
+    }
+    let survey = caller.context.cluster.survey(&image, id).await;
+    let Some(failed) = survey.as_ref().filter(|survey| survey.plan.is_none() && !survey.is_pending()) else {
+        return Ok(survey);
+    };
+    let reason = |(broker, replica): &(BrokerId, ReplicaSurvey)| match replica {
+        ReplicaSurvey::Unknown(why) => format!("broker {broker}: {why}"),
+        _ => format!("broker {broker}: the log is missing or holds no intact record"),
+    };
+    let reasons = Vec::from_iter(failed.replicas.iter().map(reason)).join("; ");
+    let name = image.partition_name(id);
+    Err(match known.leader {
+        Some(_) => RequestError::new(
+            ErrorCode::NotPossible,
+            format!("no election can repair partition {name} ({reasons})"),
+        ),
+        None => RequestError::new(
+            ErrorCode::NotEnoughReplicas,
+            format!(
+                "no replica of partition {name} can lead ({reasons}): start the brokers that are down, or restore a log from a backup"
+            ),
+        ),
+    })
+}
+
+/// Elects the replica that holds the most intact records. If that is not the `expected` one, nothing changes.
+///
+/// # Errors
+/// As [`plan_unclean`], and while the logs are still being read.
+pub(crate) async fn elect_unclean(
+    caller: &Caller,
+    topic: &str,
+    partition: PartitionIndex,
+    expected: Option<BrokerId>,
+) -> Result<(), RequestError> {
+    let deadline = Instant::now() + SURVEY_WAIT_MAX;
+    let mut survey = plan_unclean(caller, topic, partition).await?;
+    while survey.as_ref().is_some_and(Survey::is_pending) && Instant::now() < deadline {
+        sleep(SURVEY_INTERVAL).await;
+        survey = plan_unclean(caller, topic, partition).await?;
+    }
+    let id = TopicPartition { topic: find(caller, topic)?.id, partition };
+    let name = caller.context.metadata.image().partition_name(id);
+    let request = match &survey {
+        None => Request::ElectUnclean { partition: id },
+        Some(survey) => survey.request().ok_or_else(|| {
+            RequestError::unavailable(&format!(
+                "the logs of partition {name} are still being read: try again"
+            ))
+        })?,
+    };
+    let plan = survey.and_then(|survey| survey.plan);
+    if expected.is_some_and(|expected| plan.as_ref().is_none_or(|plan| plan.leader != expected)) {
+        let message = format!(
+            "the replicas of partition {name} have changed since the election was planned: plan it again"
+        );
+        return Err(RequestError::new(ErrorCode::PartitionChanged, message));
+    }
+    match caller.context.metadata.propose(request).await? {
+        Response::Partition { state, .. } => {
+            tracing::warn!(
+                partition = name, leader = ?state.leader, lost = ?plan.map(|plan| plan.lost), by = caller.principal,
+                "a leader was elected that may lack acknowledged records"
+            );
+            Ok(())
+        }
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,67 @@
+//! Requests about elections.
+
+use std::ops::Range;
+
+use quire_protocol::rpc::control::{
+    ElectLeadersRequest, ElectLeadersResponse, ElectionCandidate, OffsetRange, PlanElectionRequest,
+    PlanElectionResponse,
+};
+use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
+
+use crate::cluster::elections::ReplicaSurvey;
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::elections;
+
+pub(super) async fn elect(
+    caller: &Caller,
+    asked: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, RequestError> {
+    let topic = Some(asked.topic.as_str()).filter(|name| !name.is_empty());
+    let elected = match (topic, asked.unclean_partition) {
+        (topic, None) => elections::elect_preferred(caller, topic).await?,
+        (Some(topic), Some(partition)) => {
+            elections::elect_unclean(
+                caller,
+                topic,
+                PartitionIndex(partition),
+                asked.expected_leader.map(BrokerId),
+            )
+            .await?;
+            1
+        }
+        (None, Some(_)) => {
+            return Err(RequestError::new(ErrorCode::InvalidRequest, "an unclean election names its topic"));
+        }
+    };
+    Ok(ElectLeadersResponse { elected })
+}
+
+pub(super) async fn plan(
+    caller: &Caller,
+    asked: PlanElectionRequest,
+) -> Result<PlanElectionResponse, RequestError> {
+    let Some(survey) = elections::plan_unclean(caller, &asked.topic, PartitionIndex(asked.partition)).await?
+    else {
+        return Ok(PlanElectionResponse::default());
+    };
+    let is_pending = survey.is_pending();
+    let (leader, lost) = survey.plan.map(|plan| (plan.leader.0, ranges(plan.lost))).unzip();
+    let replicas = survey.replicas.into_iter().map(candidate).collect();
+    Ok(PlanElectionResponse { is_pending, leader, lost: lost.unwrap_or_default(), replicas })
+}
+
+fn candidate((broker, replica): (BrokerId, ReplicaSurvey)) -> ElectionCandidate {
+    let unknown = ElectionCandidate { broker_id: broker.0, ..ElectionCandidate::default() };
+    match replica {
+        ReplicaSurvey::Read(log) => {
+            ElectionCandidate { intact: ranges(log.ranges()), is_damaged: log.is_damaged, ..unknown }
+        }
+        ReplicaSurvey::Pending => unknown,
+        ReplicaSurvey::Unknown(error) => ElectionCandidate { error, ..unknown },
+    }
+}
+
+fn ranges(offsets: Vec<Range<Offset>>) -> Vec<OffsetRange> {
+    offsets.into_iter().map(|range| OffsetRange { from: range.start.0, to: range.end.0 }).collect()
+}

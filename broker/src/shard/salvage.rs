@@ -1,0 +1,59 @@
+//! A replica's part in an unclean election: it reports what its files hold intact, and if it is elected it rebuilds its log from that.
+
+use quire_protocol::contents::LogContents;
+use quire_protocol::{ErrorCode, TopicPartition};
+
+use super::handle::PartitionState;
+use super::partitions::Partitions;
+use super::task::Task;
+use super::{Shard, Slot};
+use crate::error::RequestError;
+use crate::threads::blocking;
+
+impl Shard {
+    /// Hands the log of an idle partition to a thread that salvages it. It comes back like a log that was opened.
+    pub(super) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+        let partition = self.take_open(id);
+        let shared = partition.shared().clone();
+        tracing::warn!(partition = %shared, "this replica was elected uncleanly: rebuilding its log from its intact records");
+        shared.publish_state(PartitionState::Opening);
+        tasks.push((
+            id,
+            Task::Salvage { dir: self.store.partition_dir(id), log: Box::new(partition.into_log()) },
+        ));
+        self.slots.insert(id, Slot::Opening { shared, end: None });
+    }
+}
+
+impl Partitions {
+    /// Reads all files of a replica that takes no records, and reports what they hold intact. Damage that this finds is marked.
+    ///
+    /// # Errors
+    /// `Unavailable` while the log is being opened, `NotPossible` if it takes records, and otherwise if it cannot be read.
+    pub(crate) async fn survey(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
+        let shared = self.held().get(&id).cloned().ok_or_else(|| self.why_not_held(id))?;
+        let (state, reader) = (shared.state(), shared.reader());
+        let is_marked = matches!(*state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. });
+        let is_readable = is_marked || (reader.is_some() && *state != PartitionState::Opening);
+        if let Some(error) = state.error().filter(|_| !is_readable) {
+            return Err(error);
+        }
+        if !is_marked && !shared.is_replicated() && shared.assignment().leader.is_some() {
+            return Err(RequestError::new(
+                ErrorCode::NotPossible,
+                format!("the log of {shared} is not damaged"),
+            ));
+        }
+        let (disk, dir) = (self.store().disk.clone(), self.store().partition_dir(id));
+        let end = reader.as_ref().map(|reader| reader.end_offset());
+        let surveyed = blocking(move || quire_storage::survey(&*disk, &dir, id, end)).await;
+        let mut contents = surveyed.map_err(|error| RequestError::storage_failed(&error.to_string()))?;
+        if contents.is_damaged {
+            shared.report_damage("found by reading it for an election".to_owned()).await;
+        }
+        contents.is_damaged |= is_marked;
+        let known = reader.map(|reader| reader.high_watermark());
+        contents.high_watermark = contents.high_watermark.max(known.unwrap_or_default());
+        Ok(contents)
+    }
+}

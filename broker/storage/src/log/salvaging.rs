@@ -1,0 +1,94 @@
+//! Rebuilds a log from the intact frames in its directory.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::frame;
+use quire_protocol::ids::Offset;
+
+use super::{Log, Want};
+use crate::aside;
+use crate::error::{AppendErrorKind, AppendFramesErrorKind};
+use crate::salvage::{IntactFrame, IntactFrames};
+
+/// Frames are appended and synced in groups of at most this size, or that of a segment (bytes).
+const GROUP_BYTES: u64 = 8 * 1024 * 1024;
+
+impl Log {
+    /// Whether segments that a reset has set aside may hold committed records beyond the log's end.
+    pub fn has_records_aside(&self) -> bool {
+        self.aside.reaches_beyond(self.end_offset())
+    }
+
+    /// Copies every intact frame, of the log and of the segments that were set aside, to new files, and gives up the rest. Offsets do not
+    /// change: lost records leave a gap, as compaction does. Returns the gaps. Blocks on the disk, and no job may be under way.
+    ///
+    /// # Errors
+    /// If the disk refuses. No intact frame is lost by that, nor by a crash.
+    pub fn salvage(&mut self) -> io::Result<Vec<Range<Offset>>> {
+        let shared = Arc::clone(&self.shared);
+        let (disk, dir, seed) = (&*shared.disk, shared.dir.as_path(), shared.seed);
+        let mut committed = self.high_watermark();
+        let live = aside::listed_segments(&self.manifest, Offset::ZERO..self.end_offset());
+        let start = IntactFrames::new(disk, dir, seed, self.start_offset(), live, &self.aside).start();
+        self.restart_at(start);
+        self.run_synced()?;
+
+        let mut frames = IntactFrames::new(disk, dir, seed, start, Vec::new(), &self.aside);
+        let (mut gaps, mut next) = (Vec::new(), start);
+        let (mut group, mut group_bytes) = (Vec::new(), 0);
+        while let Some(intact) = frames.next_frame()? {
+            if group_bytes + intact.bytes.len() as u64 > GROUP_BYTES.min(self.options.segment_bytes) {
+                self.append_synced(std::mem::take(&mut group))?;
+                group_bytes = 0;
+            }
+            gaps.extend(Some(next..intact.covers_from).filter(|gap| !gap.is_empty()));
+            committed = committed.max(intact.header.durable_floor);
+            group_bytes += intact.bytes.len() as u64;
+            let end = intact.header.next_offset();
+            group.push(self.following(next, intact));
+            next = end;
+        }
+        self.append_synced(group)?;
+        self.set_high_watermark(committed.clamp(start, next));
+        self.aside.log_is_complete_at(next);
+        self.request_checkpoint();
+        self.run_synced()?;
+        Ok(gaps)
+    }
+
+    /// The frame as it may stand behind one that ends at `next`. Only a frame that is marked as compacted may follow a gap.
+    fn following(&self, next: Offset, intact: IntactFrame) -> Bytes {
+        if intact.header.follows(next) {
+            return intact.bytes;
+        }
+        let batch = &intact.bytes[frame::HEADER_LEN..];
+        let parsed = BatchHeader::parse(batch).expect("the frame was checked");
+        [&intact.header.compacted(self.shared.seed, &parsed, batch).encode(), batch].concat().into()
+    }
+
+    fn append_synced(&mut self, mut frames: Vec<Bytes>) -> io::Result<()> {
+        loop {
+            let appended = self.append_frames(frames);
+            self.run_synced()?;
+            match appended {
+                Ok(_) => return Ok(()),
+                Err(error)
+                    if matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet)) =>
+                {
+                    frames = error.frames;
+                }
+                Err(error) => return Err(io::Error::other(error.kind.to_string())),
+            }
+        }
+    }
+
+    fn run_synced(&mut self) -> io::Result<()> {
+        self.run_jobs(Want { sync: true })
+            .poisoned
+            .map_or(Ok(()), |reason| Err(io::Error::other(reason.to_string())))
+    }
+}

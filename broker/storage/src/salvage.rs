@@ -1,0 +1,331 @@
+//! Finds every intact frame in a log's directory: in the log, behind its damage, and in the segments that resets have set aside.
+//!
+//! ```text
+//!   the log             ████████░░████
+//!   set aside, newer          ░░██████████░░░███        █ intact   ░ damaged
+//!   set aside, older                    ██████
+//!   result              ████████████████████████
+//! ```
+//! The newest generation that has an offset provides it. [`survey`] reports the result before an unclean election, and
+//! [`Log::salvage`](crate::Log::salvage) rebuilds the elected replica's log from it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use quire_protocol::contents::{LogContents, Run};
+use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
+use quire_protocol::ids::{Offset, TopicPartition};
+use quire_protocol::limits;
+use rustix::io::Errno;
+
+use crate::aside::{self, Aside, FrameFile, OPEN_END};
+use crate::checkpoint::Checkpoint;
+use crate::disk::{Disk, OpenMode};
+use crate::frames::{self, FrameBytes, Walk, WalkError};
+use crate::manifest::Manifest;
+use crate::recovery::FileBytes;
+use crate::retention::or_gone;
+use crate::small_file::LoadError;
+
+/// Bytes read at once.
+const WINDOW_BYTES: u64 = 1024 * 1024;
+/// After a read error, a range is read again in blocks of this size (bytes).
+const BLOCK_BYTES: u64 = 4096;
+
+/// An intact frame.
+#[derive(Debug)]
+pub(crate) struct IntactFrame {
+    pub(crate) header: FrameHeader,
+    pub(crate) bytes: Bytes,
+    /// No record is missing from here to the frame. It lies before the frame where compaction left a gap.
+    pub(crate) covers_from: Offset,
+}
+
+/// The intact frames of all generations, as one history in offset order.
+pub(crate) struct IntactFrames<'a> {
+    /// The newest first.
+    generations: Vec<Generation<'a>>,
+    start: Offset,
+    previous: Option<FrameHeader>,
+}
+
+/// The files of one log.
+struct Generation<'a> {
+    disk: &'a dyn Disk,
+    dir: &'a Path,
+    seed: FrameSeed,
+    files: VecDeque<FrameFile>,
+    /// The first of the files, once it is open, and the bytes of it that were not read yet.
+    open: Option<(Readable, Range<u64>)>,
+    /// Frames that were read and not taken.
+    ahead: VecDeque<IntactFrame>,
+    /// The end of the last frame that was read.
+    end: Offset,
+    /// Whether bytes or files were skipped since that frame.
+    has_skipped: bool,
+}
+
+/// A file whose unreadable blocks read as zeros.
+struct Readable(FileBytes);
+
+/// Reads all files of the log in `dir`, and reports what they hold intact. `end` is the log end offset if the log is open; nothing may
+/// be appended to it meanwhile. Blocks on the disk.
+///
+/// # Errors
+/// If the disk refuses, or the directory holds another partition's log.
+pub fn survey(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    end: Option<Offset>,
+) -> io::Result<LogContents> {
+    loop {
+        let manifest = load_manifest(disk, dir, partition)?;
+        let names = or_gone(disk.list(dir))?;
+        let (start, live) = match &manifest {
+            Some(it) => (it.log_start, aside::listed_segments(it, Offset::ZERO..end.unwrap_or(OPEN_END))),
+            None => (Offset::ZERO, aside::unlisted_segments(&names)),
+        };
+        let read = |aside| {
+            IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside).contents()
+        };
+        let (aside, none) = (Aside::among(&names), Aside::default());
+        let mut contents = read(&aside)?;
+        if let Ok(checkpoint) = Checkpoint::load(disk, dir) {
+            contents.high_watermark = contents.high_watermark.max(checkpoint.high_watermark);
+        }
+        if let Some((first, last)) = live.first().zip(live.last()).filter(|_| end.is_some()) {
+            let alone = if aside.files().is_empty() { contents.ranges() } else { read(&none)?.ranges() };
+            let is_whole =
+                |range: &Range<Offset>| range.start <= first.offsets.start && range.end >= last.offsets.end;
+            contents.is_damaged = !alone.first().is_some_and(is_whole);
+        }
+        // A compaction may have replaced files while they were read, which is no damage.
+        if load_manifest(disk, dir, partition)? == manifest {
+            return Ok(contents);
+        }
+    }
+}
+
+fn load_manifest(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<Option<Manifest>> {
+    match Manifest::load(disk, dir) {
+        Ok(manifest) if manifest.partition == partition => Ok(Some(manifest)),
+        Ok(other) => Err(io::Error::other(format!("{} holds the log of {}", dir.display(), other.partition))),
+        Err(LoadError::Io(error)) => Err(error),
+        Err(LoadError::Missing | LoadError::Damaged(_) | LoadError::Version { .. }) => Ok(None),
+    }
+}
+
+impl<'a> IntactFrames<'a> {
+    pub(crate) fn new(
+        disk: &'a dyn Disk,
+        dir: &'a Path,
+        seed: FrameSeed,
+        log_start: Offset,
+        live: Vec<FrameFile>,
+        aside: &Aside,
+    ) -> IntactFrames<'a> {
+        let mut older: BTreeMap<u32, Vec<FrameFile>> = BTreeMap::new();
+        for it in aside.files() {
+            older.entry(it.generation).or_default().push(it.file.clone());
+        }
+        let generation = |files: Vec<FrameFile>| {
+            let end = files.first()?.offsets.start;
+            let (files, ahead) = (files.into(), VecDeque::new());
+            Some(Generation { disk, dir, seed, files, open: None, ahead, end, has_skipped: false })
+        };
+        let generations =
+            Vec::from_iter([live].into_iter().chain(older.into_values().rev()).filter_map(generation));
+        let first = generations.iter().map(|generation| generation.end).min();
+        IntactFrames { generations, start: log_start.max(first.unwrap_or_default()), previous: None }
+    }
+
+    /// The first offset that was neither deleted nor lies before all files.
+    pub(crate) fn start(&self) -> Offset {
+        self.start
+    }
+
+    /// The next frame. It leaves a gap where no generation has an intact one.
+    pub(crate) fn next_frame(&mut self) -> io::Result<Option<IntactFrame>> {
+        let next = self.previous.map_or(self.start, |previous| previous.next_offset());
+        let mut nearest: Option<(Offset, usize)> = None;
+        for (at, generation) in self.generations.iter_mut().enumerate() {
+            // A frame that begins before the log start was partly deleted.
+            let first = generation.first_after(next)?.map(|frame| frame.header);
+            let partial = first.filter(|first| self.previous.is_none() && first.base_offset < next);
+            let Some(frame) = generation.first_after(partial.map_or(next, |it| it.next_offset()))? else {
+                continue;
+            };
+            if self.previous.is_some_and(|previous| !frame.may_follow(&previous)) {
+                // The generation has another history from here on, which a later leader replaced.
+                generation.discard();
+                continue;
+            }
+            let from = frame.covers_from.max(next);
+            if nearest.is_none_or(|(nearest, _)| from < nearest) {
+                nearest = Some((from, at));
+            }
+            if from == next {
+                break;
+            }
+        }
+        let Some((covers_from, at)) = nearest else { return Ok(None) };
+        let frame = self.generations[at].ahead.pop_front().expect("it was just found");
+        self.previous = Some(frame.header);
+        Ok(Some(IntactFrame { covers_from, ..frame }))
+    }
+
+    fn contents(mut self) -> io::Result<LogContents> {
+        let (mut runs, mut high_watermark) = (VecDeque::<Run>::new(), self.start);
+        while let Some(IntactFrame { header, covers_from, .. }) = self.next_frame()? {
+            high_watermark = high_watermark.max(header.durable_floor);
+            match runs.back_mut() {
+                Some(run) if (run.leader_epoch, run.offsets.end) == (header.leader_epoch, covers_from) => {
+                    run.offsets.end = header.next_offset();
+                }
+                _ => runs.push_back(Run {
+                    leader_epoch: header.leader_epoch,
+                    offsets: covers_from..header.next_offset(),
+                }),
+            }
+            if runs.len() > limits::LOG_RUNS_MAX {
+                runs.pop_front();
+            }
+        }
+        Ok(LogContents { start: self.start, high_watermark, runs: runs.into(), is_damaged: false })
+    }
+}
+
+impl IntactFrame {
+    fn may_follow(&self, previous: &FrameHeader) -> bool {
+        let header = &self.header;
+        let is_linked =
+            || header.chain_after(&previous.chain, &self.bytes[frame::HEADER_LEN..]) == header.chain;
+        header.leader_epoch >= previous.leader_epoch
+            && header.base_offset >= previous.next_offset()
+            && (header.base_offset > previous.next_offset() || header.is_compacted || is_linked())
+    }
+}
+
+impl Generation<'_> {
+    /// Skips to the first intact frame that ends after `offset`.
+    fn first_after(&mut self, offset: Offset) -> io::Result<Option<&IntactFrame>> {
+        loop {
+            while self.ahead.front().is_some_and(|frame| frame.header.next_offset() <= offset) {
+                self.ahead.pop_front();
+            }
+            let Some(file) = self.files.front().filter(|_| self.ahead.is_empty()) else {
+                return Ok(self.ahead.front());
+            };
+            let offsets = file.offsets.clone();
+            if offsets.end <= offset {
+                (self.end, self.has_skipped) = (offsets.end, false);
+                self.next_file();
+            } else if !self.read_window(offsets)? {
+                self.next_file();
+            }
+        }
+    }
+
+    fn discard(&mut self) {
+        self.files.clear();
+        self.ahead.clear();
+    }
+
+    fn next_file(&mut self) {
+        self.open = None;
+        self.files.pop_front();
+        self.has_skipped |= self.files.front().is_some_and(|file| file.offsets.start > self.end);
+    }
+
+    /// Reads about one window of the first file. Returns whether the file has more.
+    fn read_window(&mut self, offsets: Range<Offset>) -> io::Result<bool> {
+        let (file, unread) = match self.open.take() {
+            Some(open) => open,
+            None => match self.disk.open(&self.dir.join(&self.files[0].name), OpenMode::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+                opened => {
+                    let file = opened?;
+                    let len = file.len()?;
+                    (Readable(FileBytes(file)), 0..len)
+                }
+            },
+        };
+        let mut walk = Walk::new(&file, unread.clone(), WINDOW_BYTES);
+        let mut position = unread.start;
+        while position - unread.start < WINDOW_BYTES {
+            match walk.next_frame(self.seed) {
+                Ok(Some((_, header, bytes))) if header.next_offset() <= offsets.end => {
+                    position += bytes.len() as u64;
+                    self.push(header, bytes);
+                    if self.end >= offsets.end {
+                        return Ok(false);
+                    }
+                }
+                Ok(_) => return Ok(false),
+                Err(WalkError::Read(error)) => return Err(error),
+                Err(WalkError::Frame { error, .. }) => {
+                    self.has_skipped = true;
+                    let behind = position + file.damaged_len(position, &error)?;
+                    let Some((found, _)) = frames::search(&file, self.seed, behind..unread.end)? else {
+                        return Ok(false);
+                    };
+                    position = found;
+                    walk.seek(found);
+                }
+            }
+        }
+        self.open = Some((file, position..unread.end));
+        Ok(true)
+    }
+
+    fn push(&mut self, header: FrameHeader, bytes: Bytes) {
+        if header.next_offset() <= self.end {
+            // It lies before the log start.
+            self.has_skipped = false;
+            return;
+        }
+        let is_whole = !std::mem::take(&mut self.has_skipped) && header.follows(self.end);
+        let covers_from = if is_whole { self.end } else { header.base_offset };
+        self.end = header.next_offset();
+        self.ahead.push_back(IntactFrame { header, bytes, covers_from });
+    }
+}
+
+impl Readable {
+    /// How many bytes at `position` certainly begin no frame. Where only the batch is damaged it is skipped whole, because a record's
+    /// value may look like a frame.
+    fn damaged_len(&self, position: u64, error: &FrameError) -> io::Result<u64> {
+        if !matches!(error, FrameError::Batch(_)) {
+            return Ok(1);
+        }
+        let header = FrameHeader::parse(&self.bytes(position..position + frame::HEADER_LEN as u64)?);
+        Ok(header.map_or(1, |header| header.frame_len() as u64))
+    }
+}
+
+impl FrameBytes for Readable {
+    type Error = io::Error;
+
+    fn bytes(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let is_bad_block = |error: &io::Error| Errno::from_io_error(error) == Some(Errno::IO);
+        match self.0.bytes(range.clone()) {
+            Err(error) if is_bad_block(&error) => {}
+            read => return read,
+        }
+        let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+        let mut start = range.start;
+        while start < range.end {
+            let end = (start + 1).next_multiple_of(BLOCK_BYTES).min(range.end);
+            match self.0.bytes(start..end) {
+                Err(error) if is_bad_block(&error) => bytes.resize((end - range.start) as usize, 0),
+                block => bytes.extend_from_slice(&block?),
+            }
+            start = end;
+        }
+        Ok(bytes.into())
+    }
+}

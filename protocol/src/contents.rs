@@ -1,0 +1,81 @@
+//! What a replica's files hold intact, as its broker reports it before an unclean election.
+
+use std::ops::Range;
+
+use crate::rpc::peer;
+use crate::{LeaderEpoch, Offset, limits};
+
+/// The intact records of one replica.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LogContents {
+    /// The log start offset.
+    pub start: Offset,
+    /// The replica knows that the records before this offset were committed.
+    pub high_watermark: Offset,
+    /// In offset order; at most the latest [`limits::LOG_RUNS_MAX`].
+    pub runs: Vec<Run>,
+    /// Whether the log is damaged or cannot be opened.
+    pub is_damaged: bool,
+}
+
+/// Consecutive intact offsets of one leader epoch. Offsets that compaction removed count as intact.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Run {
+    /// The leader epoch in which they were appended.
+    pub leader_epoch: LeaderEpoch,
+    /// Never empty.
+    pub offsets: Range<Offset>,
+}
+
+impl LogContents {
+    /// The intact offsets, whatever their leader epochs.
+    pub fn ranges(&self) -> Vec<Range<Offset>> {
+        union(self.runs.iter().map(|run| run.offsets.clone()))
+    }
+}
+
+/// The offsets of all these ranges, as sorted ranges that do not touch each other.
+pub fn union(ranges: impl IntoIterator<Item = Range<Offset>>) -> Vec<Range<Offset>> {
+    let mut ranges = Vec::from_iter(ranges.into_iter().filter(|range| !range.is_empty()));
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, joined| {
+        let touches = next.start <= joined.end;
+        if touches {
+            joined.end = joined.end.max(next.end);
+        }
+        touches
+    });
+    ranges
+}
+
+impl From<LogContents> for peer::LogContents {
+    fn from(contents: LogContents) -> peer::LogContents {
+        let run = |Run { leader_epoch, offsets }| peer::Run {
+            leader_epoch: leader_epoch.0,
+            from: offsets.start.0,
+            to: offsets.end.0,
+        };
+        peer::LogContents {
+            log_start: contents.start.0,
+            high_watermark: contents.high_watermark.0,
+            runs: contents.runs.into_iter().map(run).collect(),
+            is_damaged: contents.is_damaged,
+        }
+    }
+}
+
+impl From<peer::LogContents> for LogContents {
+    fn from(sent: peer::LogContents) -> LogContents {
+        let run = |run: peer::Run| Run {
+            leader_epoch: LeaderEpoch(run.leader_epoch),
+            offsets: Offset(run.from)..Offset(run.to),
+        };
+        let runs = sent.runs.into_iter().map(run).filter(|run| !run.offsets.is_empty());
+        LogContents {
+            start: Offset(sent.log_start),
+            high_watermark: Offset(sent.high_watermark),
+            runs: runs.take(limits::LOG_RUNS_MAX).collect(),
+            is_damaged: sent.is_damaged,
+        }
+    }
+}

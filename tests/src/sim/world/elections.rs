@@ -1,0 +1,135 @@
+//! At the end of a run an operator elects leaders for the partitions that are offline, as `quire cluster elect` does.
+//!
+//! The replica with the most intact records must lead and keep all of them, the plan must name every committed record that is lost, and
+//! the other replicas must catch up.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quire_broker::simulation::{Event, PartitionState};
+use quire_engine::controller::{Request, election};
+use quire_protocol::contents::LogContents;
+use quire_protocol::{BrokerId, Offset, TopicPartition};
+
+use super::super::broker::Effect;
+use super::super::invariants::Violation;
+use super::World;
+use super::damage::log_dir;
+
+impl World {
+    pub(super) fn elect_offline(&mut self) -> Result<(), Violation> {
+        for partition in self.partitions() {
+            if self.is_lost(partition) && self.is_checked(partition) {
+                self.elect_uncleanly(partition)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn elect_uncleanly(&mut self, partition: TopicPartition) -> Result<(), Violation> {
+        let known = self.image().partition(partition).expect("it is offline").clone();
+        let mut logs = BTreeMap::new();
+        for id in &known.replicas {
+            logs.extend(self.survey(*id, partition)?.map(|log| (*id, log)));
+        }
+        let Some(plan) = election::plan(&known, &logs) else { return Ok(()) };
+        let start = logs.values().map(|log| log.start).max().expect("one leads");
+        let held =
+            BTreeMap::from_iter(logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))));
+        self.say(format_args!("operator: elects in {partition} by {logs:?}: {plan:?}"));
+        self.invariants.give_up(partition);
+        self.coverage.unclean_elections += 1;
+
+        let leader = plan.leader;
+        let request = Request::ElectReplica { partition, leader, leader_epoch: known.leader_epoch };
+        self.insist(&request, |image| image.partition(partition).is_some_and(|it| it.leader.is_some()))?;
+        self.wait("the elected replica leads", |world| {
+            world.handle(leader, partition).is_some_and(|handle| handle.standing().is_leading)
+        })?;
+        let has = self.survey(leader, partition)?.expect("it leads");
+        let wrong = |what: String| Err(Violation::Election { partition, leader, what });
+        let (kept, planned) = (has.ranges(), logs[&leader].ranges());
+        // Retention goes on meanwhile.
+        let is_kept = |offsets: &Range<Offset>| {
+            offsets.end <= has.start || covers(&kept, &(offsets.start.max(has.start)..offsets.end))
+        };
+        if let Some(missing) = planned.iter().chain(&held[&leader]).find(|offsets| !is_kept(offsets)) {
+            return wrong(format!("it had {missing:?}, and has {kept:?}"));
+        }
+        for (other, offsets) in &held {
+            if count(offsets) > count(&planned) {
+                return wrong(format!(
+                    "it had {planned:?}, and broker {other} {} committed records",
+                    count(offsets)
+                ));
+            }
+            if let Some(lost) = offsets.iter().find(|it| !is_kept(it) && !covers(&plan.lost, it)) {
+                return wrong(format!(
+                    "{lost:?} of broker {other} is lost, and the plan names {:?}",
+                    plan.lost
+                ));
+            }
+        }
+        self.wait_for_followers(partition)
+    }
+
+    /// What the broker's `Partitions::survey` does.
+    fn survey(&mut self, id: BrokerId, partition: TopicPartition) -> Result<Option<LogContents>, Violation> {
+        let Some(state) = self.running(id).and_then(|running| running.state(partition)) else {
+            return Ok(None);
+        };
+        let is_marked = matches!(*state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. });
+        let reader = self.handle(id, partition).map(|handle| handle.reader().clone());
+        let end = reader.as_ref().map(|reader| reader.end_offset());
+        let surveyed = quire_storage::survey(&self.brokers[&id].disk, &log_dir(partition), partition, end);
+        let Some(mut log) = surveyed.ok().filter(|_| is_marked || reader.is_some()) else { return Ok(None) };
+        if log.is_damaged {
+            self.tell(id, |running, effects| {
+                running.events.push(Event::Damaged { partition, what: "found by a survey".to_owned() });
+                effects.push(Effect::Round);
+            })?;
+        }
+        log.is_damaged |= is_marked;
+        log.high_watermark = log.high_watermark.max(reader.map(|it| it.high_watermark()).unwrap_or_default());
+        Ok(Some(log))
+    }
+
+    /// The committed frames from `start` on that a replica holds intact. Frames that its log has cut off do not count.
+    fn committed_offsets(
+        &self,
+        id: BrokerId,
+        partition: TopicPartition,
+        start: Offset,
+    ) -> Vec<Range<Offset>> {
+        let end = self.handle(id, partition).map_or(Offset::ZERO, |handle| handle.reader().end_offset());
+        let frames = self.committed_frames(id, partition).into_values();
+        let held = frames.filter(|found| {
+            found.header.base_offset >= start && (found.is_aside() || found.offsets().end <= end)
+        });
+        held.map(|found| found.offsets()).collect()
+    }
+
+    fn wait_for_followers(&mut self, partition: TopicPartition) -> Result<(), Violation> {
+        // Copying at a pace can take longer than a script waits.
+        if self
+            .image()
+            .topic(partition.topic)
+            .is_some_and(|topic| topic.config.catch_up_bytes_per_second.is_some())
+        {
+            return Ok(());
+        }
+        self.settle(|world| {
+            let known = world.image().partition(partition).expect("it exists");
+            let is_behind = known.leader.is_none() || known.is_under_replicated();
+            is_behind.then(|| format!("after an unclean election, {partition} is {known:?}"))
+        })
+    }
+}
+
+fn covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {
+    ranges.iter().any(|range| range.start <= offsets.start && offsets.end <= range.end)
+}
+
+fn count(ranges: &[Range<Offset>]) -> u64 {
+    ranges.iter().map(|range| range.end.since(range.start)).sum()
+}

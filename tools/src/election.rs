@@ -1,0 +1,139 @@
+//! Unclean elections on the command line: what each replica holds, and what would be lost.
+
+use std::ops::Range;
+
+use quire_client::{Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
+use serde::Serialize;
+
+use crate::output::{self, Align, Palette, Table, counted};
+
+/// More ranges than this are counted and not listed.
+const RANGES_SHOWN: usize = 4;
+
+/// The unclean election of one partition, before it is made.
+pub struct Election {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    /// `None` if the logs do not decide it.
+    plan: Option<ElectionPlan>,
+}
+
+/// The fields that `--json` has for an election. All are null if the logs do not decide it.
+#[derive(Serialize)]
+pub struct ElectionJson<'a> {
+    leader: Option<u32>,
+    lost: Option<Vec<RangeJson>>,
+    replicas: Option<Vec<CandidateJson<'a>>>,
+}
+
+#[derive(Serialize)]
+struct CandidateJson<'a> {
+    broker: u32,
+    intact: Vec<RangeJson>,
+    damaged: bool,
+    error: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct RangeJson {
+    from: u64,
+    to: u64,
+}
+
+impl Election {
+    /// Has the brokers read the partition's logs.
+    pub async fn plan(client: &Client, topic: &str, partition: PartitionIndex) -> Result<Election, Error> {
+        let plan = client.admin().plan_unclean_election(topic, partition).await?;
+        Ok(Election { topic: topic.to_owned(), partition, plan })
+    }
+
+    pub async fn carry_out(&self, client: &Client) -> Result<(), Error> {
+        match &self.plan {
+            Some(plan) => client.admin().elect_as_planned(plan).await,
+            None => client.admin().elect_unclean_leader(&self.topic, self.partition).await,
+        }
+    }
+
+    pub fn describe(&self, palette: Palette) -> String {
+        let name = format!("{} partition {}", self.topic, self.partition);
+        let Some(plan) = &self.plan else {
+            return format!(
+                "{name}: the loss is unknown, because its leader waits for a replica that is down, or a broker runs an older version\n"
+            );
+        };
+        let mut table = Table::new(&[
+            ("broker", Align::Right),
+            ("intact", Align::Right),
+            ("offsets", Align::Left),
+            ("log", Align::Left),
+        ]);
+        plan.replicas.iter().for_each(|replica| table.row(row(replica)));
+        let loss = match plan.lost.is_empty() {
+            true => "no record is known to be lost".to_owned(),
+            false => format!(
+                "{} would be lost (offsets {})",
+                counted(count(&plan.lost), "record"),
+                listed(&plan.lost)
+            ),
+        };
+        let unread = match plan.replicas.iter().any(|replica| replica.error.is_some()) {
+            true => "; the replicas that were not read may hold more",
+            false => "",
+        };
+        format!("{name}: broker {} would lead, and {loss}{unread}\n{}", plan.leader, table.render(palette))
+    }
+
+    pub fn json(&self) -> ElectionJson<'_> {
+        let ranges = |ranges: &[Range<Offset>]| {
+            Vec::from_iter(ranges.iter().map(|it| RangeJson { from: it.start.0, to: it.end.0 }))
+        };
+        let plan = self.plan.as_ref();
+        let replicas = plan.map(|plan| {
+            let replicas = plan.replicas.iter().map(|replica| CandidateJson {
+                broker: replica.broker.0,
+                intact: ranges(&replica.intact),
+                damaged: replica.is_damaged,
+                error: replica.error.as_deref(),
+            });
+            replicas.collect()
+        });
+        ElectionJson {
+            leader: plan.map(|plan| plan.leader.0),
+            lost: plan.map(|plan| ranges(&plan.lost)),
+            replicas,
+        }
+    }
+}
+
+fn row(replica: &ElectionCandidate) -> Vec<String> {
+    let (intact, state) = match &replica.error {
+        Some(error) => ("-".to_owned(), format!("not read: {}", output::one_line(error))),
+        None => {
+            let state = match (replica.is_damaged, replica.intact.is_empty()) {
+                (true, true) => "lost",
+                (true, false) => "damaged",
+                (false, true) => "empty",
+                (false, false) => "intact",
+            };
+            (output::thousands(count(&replica.intact)), state.to_owned())
+        }
+    };
+    vec![replica.broker.to_string(), intact, listed(&replica.intact), state]
+}
+
+fn count(ranges: &[Range<Offset>]) -> u64 {
+    ranges.iter().map(|range| range.end.since(range.start)).sum()
+}
+
+/// `0 to 9, 12`, with the last offset of each range included.
+fn listed(ranges: &[Range<Offset>]) -> String {
+    let one = |range: &Range<Offset>| match range.end.since(range.start) {
+        1 => range.start.to_string(),
+        _ => format!("{} to {}", range.start, range.end.0 - 1),
+    };
+    let mut parts = Vec::from_iter(ranges.iter().take(RANGES_SHOWN).map(one));
+    if ranges.len() > RANGES_SHOWN {
+        parts.push(format!("and {} more", counted((ranges.len() - RANGES_SHOWN) as u64, "range")));
+    }
+    if parts.is_empty() { "-".to_owned() } else { parts.join(", ") }
+}

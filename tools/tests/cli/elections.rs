@@ -1,0 +1,132 @@
+//! Unclean elections after damage: what the commands show, and which records are left.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::support::{Dev, Home, is_left_out, path, text};
+use crate::three::Three;
+
+const VALUES: [&str; 5] = ["first", "second", "DAMAGED", "fourth", "fifth"];
+const INTACT: &str = "0 first\n1 second\n3 fourth\n4 fifth\n";
+
+/// Each value becomes a batch of its own.
+fn fill(home: &Home, options: &[&str]) {
+    home.stdout(&[&["topic", "create", "orders", "--partitions", "1"], options].concat());
+    for value in VALUES {
+        home.answer(&["produce", "orders", value]);
+    }
+}
+
+/// The segment that holds the third value, and the value's position.
+fn third_value(data: &Path) -> (PathBuf, usize) {
+    let entries =
+        |dir: PathBuf| fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let mut files = entries(data.join("topics")).flat_map(entries).flat_map(entries);
+    let found = files.find_map(|file| {
+        let bytes = fs::read(&file).expect("a file");
+        Some((file, bytes.windows(VALUES[2].len()).position(|window| window == VALUES[2].as_bytes())?))
+    });
+    found.expect("the record is stored")
+}
+
+fn damage(data: &Path) {
+    let (file, position) = third_value(data);
+    let mut bytes = fs::read(&file).expect("a file");
+    bytes[position] ^= 1;
+    fs::write(file, bytes).expect("it is writable");
+}
+
+fn consumed(home: &Home, count: &str) -> String {
+    home.answer(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
+}
+
+/// The leader's log is damaged, and the other two replicas have lost their files. Returns the leader.
+fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
+    fill(&three.home, &[&["--replicas", "3"], options].concat());
+    let leader =
+        three.home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["leader"].as_u64();
+    let leader = leader.expect("it has a leader") as u32;
+    (1..=3).for_each(|broker| three.kill(broker));
+    for broker in (1..=3).filter(|broker| *broker != leader) {
+        let (segment, _) = third_value(&three.data(broker));
+        fs::remove_dir_all(segment.parent().expect("the log")).expect("it is writable");
+    }
+    damage(&three.data(leader));
+    (1..=3).for_each(|broker| three.restart(broker));
+    leader
+}
+
+fn check_repaired(three: &Three) {
+    three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
+    three.home.answer(&["produce", "orders", "sixth"]);
+    assert_eq!(consumed(&three.home, "5"), format!("{INTACT}5 sixth\n"));
+}
+
+/// An empty replica was elected, and the damaged one deleted its log to follow it.
+#[test]
+fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
+    if is_left_out() {
+        return;
+    }
+    let mut three = Three::start();
+    let leader = lose_two_and_damage_one(&mut three, &[]);
+    three.wait_for_status(1, "all serve, and the partition is offline", |status| {
+        let brokers = status["brokers"].as_array().into_iter().flatten();
+        status["offline"] == 1
+            && brokers.filter(|it| it["state"] == "serving" && it["epoch"] == 2).count() == 3
+    });
+    let home = &three.home;
+    let shown = home.answer(&["cluster", "elect", "--dry-run"]);
+    let headline =
+        format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)\n");
+    assert!(shown.starts_with(&headline) && shown.contains("4  0 to 1, 3 to 4  damaged"), "{shown}");
+    assert!(home.failure(&["cluster", "elect"], 1).contains("--yes"));
+
+    let elected = home.quire(&["cluster", "elect", "--yes", "--json"]).output().expect("it runs");
+    let elected: serde_json::Value = serde_json::from_slice(&elected.stdout).expect("one partition");
+    assert_eq!((&elected["leader"], &elected["lost"]), (&json!(leader), &json!([{"from": 2, "to": 3}])));
+    check_repaired(&three);
+}
+
+#[test]
+fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
+    if is_left_out() {
+        return;
+    }
+    let mut three = Three::start();
+    let leader = lose_two_and_damage_one(&mut three, &["-c", "unclean.leader.election.enable=true"]);
+    three.wait_for_status(leader, "all have started again", |status| {
+        status["brokers"].as_array().is_some_and(|brokers| brokers.iter().all(|it| it["epoch"] == 2))
+    });
+    check_repaired(&three);
+}
+
+#[test]
+fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
+    let home = Home::new();
+    let data = home.path().join("data");
+    let dev = Dev::start_in(home, &["--data", path(&data)]);
+    fill(&dev.home, &[]);
+    let elect = ["topic", "elect", "orders", "--unclean", "0"];
+    assert!(dev.home.failure(&elect, 1).contains("is not damaged"));
+    let (home, _) = dev.stop();
+    damage(&data);
+
+    let dev = Dev::start_in(home, &["--data", path(&data)]);
+    let home = &dev.home;
+    assert!(
+        home.failure(&["consume", "orders", "--from", "beginning", "--no-follow"], 1).contains("damaged")
+    );
+    assert!(home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
+    let elected = home.quire(&elect).output().expect("it runs");
+    assert!(
+        elected.status.success() && text(&elected.stderr).contains("1 record would be lost (offsets 2)"),
+        "{elected:?}"
+    );
+    home.answer(&["produce", "orders", "sixth"]);
+    assert_eq!(consumed(home, "5"), format!("{INTACT}5 sixth\n"));
+    let (home, _) = dev.stop();
+    home.answer(&["log", "verify", path(&data)]);
+}
