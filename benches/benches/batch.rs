@@ -2,13 +2,15 @@
 
 use std::hint::black_box;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quire_benches::payload::incompressible;
 use quire_engine::producer::{ProducerStates, Unknown};
-use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, Records};
+use quire_protocol::batch::{
+    self, BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, RecordRules, Records,
+};
 use quire_protocol::frame::{Chain, Digest, FrameHeader, FrameSeed, Placement};
-use quire_protocol::limits::BATCH_BYTES_TARGET;
+use quire_protocol::limits::{BATCH_BYTES_TARGET, BATCH_DECOMPRESSED_BYTES_MAX};
 use quire_protocol::{
     LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
@@ -57,6 +59,41 @@ fn decode(c: &mut Criterion) {
         });
     }
     group.finish();
+}
+
+/// What the leader does with a produced batch: the CRC, and then the records. Throughput counts bytes before compression.
+fn validate(c: &mut Criterion) {
+    let rules = RecordRules { needs_keys: true, decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX };
+    let mut group = c.benchmark_group("validate 256 KiB batch");
+    for size in RECORD_SIZES {
+        for compression in (0..).map_while(Compression::from_number) {
+            let mut builder = BatchBuilder::new(compression);
+            while builder.encoded_len() < BATCH_BYTES_TARGET {
+                let number = builder.len();
+                builder
+                    .push(&Record::new(number.to_string(), json_like(number, size)), Timestamp(0))
+                    .expect("it fits");
+            }
+            group.throughput(Throughput::Bytes(builder.encoded_len() as u64));
+            let mut bytes = BytesMut::from(builder.finish().expect("it compresses"));
+            let mut header = BatchHeader::check(&bytes).expect("just built");
+            group.bench_function(BenchmarkId::new(format!("CRC, {compression:?}"), size), |b| {
+                b.iter(|| BatchHeader::check(black_box(&bytes)).expect("intact"));
+            });
+            group.bench_function(BenchmarkId::new(format!("records, {compression:?}"), size), |b| {
+                b.iter(|| batch::validate(&mut header, black_box(&mut bytes), rules).expect("well formed"));
+            });
+        }
+    }
+    group.finish();
+}
+
+/// A value that compresses about as well as JSON does.
+fn json_like(number: usize, size: usize) -> Vec<u8> {
+    let field = |at: usize| {
+        format!("\"field_{}\":{},", at % 12, (number * 131 + at).wrapping_mul(2_654_435_761) % 9973)
+    };
+    (0..).flat_map(|at| field(at).into_bytes()).take(size).collect()
 }
 
 fn frame(c: &mut Criterion) {
@@ -133,5 +170,5 @@ fn idempotence(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, encode, decode, frame, idempotence);
+criterion_group!(benches, encode, decode, validate, frame, idempotence);
 criterion_main!(benches);

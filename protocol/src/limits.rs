@@ -13,9 +13,25 @@ pub const BATCH_BYTES_TARGET: usize = 256 * 1024;
 /// Most records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 1_000_000;
 /// Most bytes one batch may decompress to, however small it is compressed.
-pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Most headers on one record.
-pub const RECORD_HEADERS_MAX: usize = 1024;
+pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// Most bytes that are decompressed into memory in one piece: a record, or a Snappy block.
+pub const DECOMPRESSION_BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Most headers on one record. A consumer needs 56 bytes for each; an uncompressed batch of the default size holds half as many.
+pub const RECORD_HEADERS_MAX: usize = 1_000_000;
+/// Most refused records that one answer to a Kafka client names.
+pub const RECORD_ERRORS_MAX: usize = 1024;
+/// Uncompressed batches of up to this length together are checked on the network thread that received them (bytes).
+pub const VALIDATION_INLINE_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Bytes of records that a thread checks for one connection before the next one has its turn. A batch with more is *large*.
+pub const VALIDATION_TURN_BYTES: usize = 16 * 1024 * 1024;
+/// Fewest threads that check ordinary batches, so that one user cannot hold all. Otherwise there is one for each core.
+pub const VALIDATION_THREADS_MIN: usize = 4;
+/// Most threads that check ordinary batches.
+pub const VALIDATION_THREADS_MAX: usize = 16;
+/// Memory that the check of one large batch may need: a record, and zstd's largest window (bytes).
+pub const LARGE_VALIDATION_BYTES: usize = DECOMPRESSION_BUFFER_BYTES_MAX + 128 * 1024 * 1024;
+/// Memory for all checks of large batches (bytes). Two fit, and one fits into a user's share.
+pub const LARGE_VALIDATIONS_MEMORY_BYTES: usize = 448 * 1024 * 1024;
 
 /// Largest control message (bytes).
 pub const RPC_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -486,7 +502,10 @@ pub const OFFSETS_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 const _: () = {
     assert!(MESSAGE_BYTES_DEFAULT <= BATCH_BYTES_MAX);
     assert!(BATCH_BYTES_TARGET <= MESSAGE_BYTES_DEFAULT);
-    assert!(BATCH_BYTES_MAX <= BATCH_DECOMPRESSED_BYTES_MAX);
+    assert!(
+        BATCH_BYTES_MAX <= VALIDATION_TURN_BYTES && VALIDATION_TURN_BYTES <= DECOMPRESSION_BUFFER_BYTES_MAX
+    );
+    assert!(DECOMPRESSION_BUFFER_BYTES_MAX <= BATCH_DECOMPRESSED_BYTES_MAX);
     assert!(BATCH_BYTES_MAX as u64 <= CONSUME_CREDIT_BYTES_MAX);
     assert!(HELLO_BYTES_MAX <= RPC_BYTES_MAX);
     assert!(STREAMS_FOR_REQUESTS as usize <= RPC_CONNECTION_REQUESTS);

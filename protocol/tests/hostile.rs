@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cap::Cap;
 use prost::Message;
 use quire_protocol::batch::{BatchHeader, Compression, Records};
@@ -34,7 +34,8 @@ type Budget = fn(usize) -> usize;
 /// What any decoder may use: proportional to what the sender paid for.
 const PROPORTIONAL: Budget = |input| 4 * input + 1024 * 1024;
 /// What decompression may use: its cap, a doubling on the way there, and the decoder's window.
-const DECOMPRESSION: Budget = |input| 4 * input + 2 * limits::BATCH_DECOMPRESSED_BYTES_MAX + 32 * 1024 * 1024;
+const DECOMPRESSION: Budget =
+    |input| 4 * input + 2 * limits::DECOMPRESSION_BUFFER_BYTES_MAX + 32 * 1024 * 1024;
 
 #[test]
 fn decoders_survive_what_strangers_send() {
@@ -79,10 +80,27 @@ fn compressed_records(input: &[u8]) {
 fn read_records(input: &[u8], compression: Option<Compression>) {
     let Ok(mut header) = BatchHeader::parse(input) else { return };
     header.compression = compression.unwrap_or(header.compression);
+    validated_records_are_read(header, input);
     let Ok(records) = Records::open(&header, &Bytes::copy_from_slice(input)) else { return };
     for record in records {
         let Ok(record) = record else { return };
         assert!(record.headers.len() <= limits::RECORD_HEADERS_MAX);
+    }
+}
+
+/// Whatever the check of produced batches accepts, consumers and compaction read.
+fn validated_records_are_read(header: BatchHeader, input: &[u8]) {
+    let mut batch = BytesMut::from(input);
+    batch[8..12].copy_from_slice(&(input.len() as u32 - 12).to_be_bytes());
+    batch[22] = header.compression.number();
+    batch::seal(&mut batch);
+    let Ok(mut header) = BatchHeader::check(&batch) else { return };
+    let rules =
+        batch::RecordRules { needs_keys: false, decompressed_bytes_max: limits::VALIDATION_TURN_BYTES };
+    if batch::validate(&mut header, &mut batch, rules).is_ok() {
+        assert!(batch::Compactable::open(&header, &batch).is_ok());
+        let records = Records::open(&header, &batch.freeze()).expect("it was accepted");
+        assert_eq!(records.filter(Result::is_ok).count(), header.record_count as usize);
     }
 }
 

@@ -4,6 +4,7 @@ mod at_end;
 mod ends;
 mod filter;
 mod group;
+mod skipped;
 mod sources;
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
@@ -27,6 +28,7 @@ use crate::time;
 
 use at_end::AtEnd;
 use filter::FilterArgs;
+pub(crate) use skipped::Skipped;
 use sources::{Sources, Watch};
 
 /// How long it may take to find out where partitions begin, which is for people.
@@ -167,7 +169,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
     output::note(&format!("{written}, {}", describe(ending, args)));
-    Ok(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done })
+    Ok(writer.skipped.exit(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done }))
 }
 
 fn watch(client: &Client, args: &ConsumeArgs) -> Watch {
@@ -296,7 +298,14 @@ async fn pump(
         };
         let Some(next) = ready else { return Ok(Ending::Interrupted) };
         let Some(record) = next else { return Ok(Ending::End) };
-        let record = record?;
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => {
+                writer.out.flush()?;
+                writer.skipped.note(error)?;
+                continue;
+            }
+        };
         read += 1;
         if args.filter.is_met_by(&record) {
             writer.write(&record)?;
@@ -315,6 +324,7 @@ pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     pub(crate) out: W,
     form: Form,
     pub(crate) records: u64,
+    pub(crate) skipped: Skipped,
 }
 
 /// How records are written.
@@ -351,7 +361,7 @@ impl RecordWriter {
 impl<W: Write> RecordWriter<W> {
     /// To something else.
     pub(crate) fn to(form: Form, out: W) -> RecordWriter<W> {
-        RecordWriter { out, form, records: 0 }
+        RecordWriter { out, form, records: 0, skipped: Skipped::default() }
     }
 
     pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {

@@ -222,7 +222,8 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     };
     let mut run = Run::start(args, &replay, outline, copy)?;
     let ending = run.play(&mut replay).await;
-    run.end(ending).await
+    let skipped = run.skipped;
+    run.end(ending).await.map(|exit| skipped.exit(exit))
 }
 
 /// Where records go.
@@ -242,6 +243,7 @@ struct Run<'a> {
     started: Instant,
     first: Option<i64>,
     last: Option<i64>,
+    skipped: consume::Skipped,
 }
 
 /// What happened while a record was waited for.
@@ -278,7 +280,18 @@ impl<'a> Run<'a> {
         };
         let control = replay.control();
         let started = Instant::now();
-        Ok(Run { args, sink, control, keyboard, status, stop, started, first: None, last: None })
+        Ok(Run {
+            args,
+            sink,
+            control,
+            keyboard,
+            status,
+            stop,
+            started,
+            first: None,
+            last: None,
+            skipped: consume::Skipped::default(),
+        })
     }
 
     /// Takes what is due until there is no more. Output is flushed whenever nothing more is ready.
@@ -300,8 +313,17 @@ impl<'a> Run<'a> {
                 }
             };
             let Some(record) = next else { return Ok(Ending::End) };
-            if let Some(ending) = self.take(record?).await? {
-                return Ok(ending);
+            match record {
+                Ok(record) => {
+                    if let Some(ending) = self.take(record).await? {
+                        return Ok(ending);
+                    }
+                }
+                Err(error) => {
+                    self.flush()?;
+                    self.status.clear();
+                    self.skipped.note(error)?;
+                }
             }
             taken += 1;
             if taken.is_multiple_of(RECORDS_BETWEEN_LOOKS)

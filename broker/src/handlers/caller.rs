@@ -7,6 +7,7 @@ use quire_protocol::limits;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
+use super::validation::Validator;
 use crate::budget::Account;
 
 /// One client's connection, as handlers see it.
@@ -14,6 +15,7 @@ pub(crate) struct Caller {
     pub(crate) context: Arc<Context>,
     pub(crate) principal: String,
     pub(crate) host: IpAddr,
+    pub(crate) validator: Validator,
     /// One permit for each read from the disk that its consumers have in hand.
     pub(crate) cold_reads: Semaphore,
     /// Its accounts in the broker's budgets of the same names.
@@ -28,6 +30,7 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr) -> Caller {
         Caller {
+            validator: context.memory.validation.validator(&principal),
             produce: context.memory.produce.account(&principal),
             cold_read: context.memory.cold_read.account(&principal),
             time_lookups: context.memory.time_lookups.account(&principal),

@@ -8,6 +8,7 @@ use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
 use super::producer_ids::ProducerIds;
+use super::validation::ValidationPool;
 use crate::budget::Budget;
 use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
@@ -66,6 +67,8 @@ pub(crate) struct Memory {
     pub(crate) read_aheads: Arc<Semaphore>,
     /// One permit for each lookup of a time. Apart from reads, which wait for clients: a lookup waits only for the disk.
     pub(crate) time_lookups: Arc<Budget>,
+    /// Threads and memory for checking produced records.
+    pub(crate) validation: ValidationPool,
     /// Control requests being read, and answers being written.
     pub(crate) rpc: Arc<Budget>,
 }
@@ -80,6 +83,7 @@ impl Memory {
             cold_read: Budget::new(cold_read, cold_read / 4),
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
+            validation: ValidationPool::new(),
             rpc: Budget::new(limits::RPC_MEMORY_BYTES, limits::RPC_CONNECTION_BYTES),
         }
     }

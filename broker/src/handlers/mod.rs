@@ -24,3 +24,4 @@ pub(crate) mod status;
 pub(crate) mod topics;
 pub(crate) mod trim;
 pub(crate) mod users;
+pub(crate) mod validation;

@@ -157,19 +157,14 @@ pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), Requ
     Ok(())
 }
 
-/// Checks a whole batch as clients send them, whatever their protocol.
+/// Checks the header and the CRC of a whole batch as clients send them, whatever their protocol. The caller's
+/// [`Validator`](super::validation::Validator) checks the records.
 ///
 /// # Errors
 /// If it is damaged, or not to be appended.
-pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), RequestError> {
-    let checked = BatchHeader::check(batch).and_then(|header| Ok((header, header.numbering()?)));
-    let (header, numbering) = checked.map_err(|error| {
-        let code = match error {
-            BatchError::Crc { .. } => ErrorCode::CorruptBatch,
-            _ => ErrorCode::InvalidBatch,
-        };
-        RequestError::new(code, error.to_string())
-    })?;
+pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
+    let header = BatchHeader::check(batch)?;
+    let numbering = header.numbering()?;
     let refused = if header.is_control {
         Some("only brokers write control batches")
     } else if header.is_transactional {
@@ -179,5 +174,24 @@ pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), Re
     } else {
         None
     };
-    refused.map_or(Ok((header, numbering)), |why| Err(RequestError::new(ErrorCode::InvalidBatch, why)))
+    refused.map_or(Ok((header, numbering)), |why| Err(HeaderError::NotAllowed(why)))
+}
+
+/// Why [`check`] refuses a batch.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeaderError {
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    #[error("{0}")]
+    NotAllowed(&'static str),
+}
+
+impl From<HeaderError> for RequestError {
+    fn from(error: HeaderError) -> RequestError {
+        let code = match error {
+            HeaderError::Batch(BatchError::Crc { .. }) => ErrorCode::CorruptBatch,
+            _ => ErrorCode::InvalidBatch,
+        };
+        RequestError::new(code, error.to_string())
+    }
 }

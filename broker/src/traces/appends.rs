@@ -1,6 +1,6 @@
 //! A span for each sampled `traceparent` in a produced batch, from the batch's arrival to its answer.
 //!
-//! Brokers do not open batches otherwise, and that may mean decompressing them. So a thread of its own reads a copy, while the batch
+//! Reading headers may mean decompressing the batch again. So a thread of its own reads a copy, while the batch
 //! is appended. The spans leave once both are done.
 
 use std::collections::BTreeMap;

@@ -1,12 +1,15 @@
 //! Produce, consume and control streams, spoken by hand: what is promised, and what is refused.
 
 use anyhow::{Result, bail, ensure};
+use quire_protocol::batch::{BatchBuilder, Compression, Record, seal};
 use quire_protocol::rpc::control::{
     DeleteTopicRequest, DescribeTopicsRequest, ListOffsetsRequest, PartitionPosition, Position, position::At,
     request, response,
 };
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, Start, StreamKind};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
+};
 
 use crate::support::{PATIENCE, RawClient, batch, code, failure, start};
 
@@ -76,6 +79,22 @@ async fn a_batch_too_large_is_refused_by_its_length_alone() -> Result<()> {
     Ok(())
 }
 
+/// The first batch is checked in two turns on other threads, the second at once. Neither has keys.
+#[tokio::test]
+async fn batches_keep_their_order_however_long_their_check_takes() -> Result<()> {
+    let started = start().await?;
+    let client = RawClient::connect(&started.broker).await?;
+    let partition = client.create_topic("flights", &[("cleanup.policy", "compact")]).await?;
+    let mut large = BatchBuilder::new(Compression::Lz4);
+    let record =
+        Record { value: Some(vec![0; limits::VALIDATION_TURN_BYTES / 2].into()), ..Record::default() };
+    (0..3).try_for_each(|_| large.push(&record, Timestamp(1)))?;
+    let (mut producer, _) = client.produce(partition).await?;
+    producer.send.write_all(&[large.finish()?.to_vec(), batch(&["small"])?].concat()).await?;
+    assert_eq!([producer.ack().await?, producer.ack().await?], [Offset(0), Offset(3)]);
+    Ok(())
+}
+
 #[tokio::test]
 async fn damaged_and_impossible_batches_end_their_stream_with_their_code() -> Result<()> {
     let started = start().await?;
@@ -86,12 +105,20 @@ async fn damaged_and_impossible_batches_end_their_stream_with_their_code() -> Re
     *damaged.last_mut().expect("not empty") ^= 1;
     let mut old_format = good.clone();
     old_format[16] = 1;
+    let mut false_gzip = good.clone();
+    false_gzip[22] = Compression::Gzip.number();
+    seal(&mut false_gzip);
+    let mut missing_header = good.clone();
+    *missing_header.last_mut().expect("not empty") = 2;
+    seal(&mut missing_header);
     let mut negative = good;
     negative[8] = 0xff;
     let cases = [
         (damaged, ErrorCode::CorruptBatch),
         (old_format, ErrorCode::InvalidBatch),
         (negative, ErrorCode::InvalidBatch),
+        (false_gzip, ErrorCode::InvalidBatch),
+        (missing_header, ErrorCode::InvalidBatch),
     ];
     for (bytes, expected) in cases {
         let (mut producer, _) = client.produce(partition).await?;

@@ -289,7 +289,7 @@ impl Assigned {
     }
 
     /// The next record, its partition's id, and the position after it. Never ends. After a retriable error a partition continues
-    /// where it was; after another error only a seek continues it.
+    /// where it was, and after an unreadable batch behind it; after another error only a seek continues it.
     pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,

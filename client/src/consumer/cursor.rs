@@ -1,9 +1,10 @@
 //! Decodes one partition's slices record by record, from its start to its end.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use quire_protocol::batch::{BatchHeader, RecordView, Records};
+use quire_protocol::batch::{BatchHeader, RecordView, Records, RecordsError};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
@@ -45,8 +46,8 @@ pub(super) struct Cursor {
     frames: Bytes,
     /// Length of the slice in use (bytes).
     slice_len: usize,
-    /// The opened frame's records, and the offset after them.
-    records: Option<(Records, Offset)>,
+    /// The opened frame's records, and its offsets.
+    records: Option<(Records, Range<Offset>)>,
     /// What was verified of the slices so far.
     chain: PartitionChain,
 }
@@ -61,6 +62,8 @@ pub(super) enum Next {
     },
     /// The partition was read to its end.
     Finished,
+    /// The rest of a batch cannot be read. The cursor is behind it.
+    Unreadable(ConsumeError),
     /// The partition cannot be read any further.
     Failed(ConsumeError),
 }
@@ -168,12 +171,17 @@ impl Cursor {
 
     pub(super) fn next(&mut self) -> Next {
         while !self.is_finished {
-            let Some((records, next_offset)) = &mut self.records else {
+            let Some((records, offsets)) = &mut self.records else {
+                if self.is_end(self.position) {
+                    self.is_finished = true;
+                    break;
+                }
                 if self.frames.is_empty() {
                     return Next::SliceNeeded { used: std::mem::take(&mut self.slice_len) };
                 }
                 match self.open_frame() {
-                    Ok(()) => continue,
+                    Ok(None) => continue,
+                    Ok(Some(next)) => return next,
                     Err(why) => return self.fail(why),
                 }
             };
@@ -187,12 +195,14 @@ impl Cursor {
                     self.passed(Offset(record.offset.0 + 1));
                     return Next::Record(self.consumed(record));
                 }
-                Some(Err(error)) => return self.fail(error.to_string()),
+                Some(Err(error)) => {
+                    let offsets = offsets.clone();
+                    return self.skip(offsets, &error);
+                }
                 None => {
-                    let end = self.position.max(*next_offset);
+                    let end = self.position.max(offsets.end);
                     self.passed(end);
                     self.records = None;
-                    self.is_finished = self.is_end(self.position);
                 }
             }
         }
@@ -204,23 +214,45 @@ impl Cursor {
         (self.position, self.last_epoch) = (position, Some(self.frame_epoch));
     }
 
-    fn open_frame(&mut self) -> Result<(), String> {
+    /// Returns what takes the place of the frame's records, if they cannot be opened.
+    fn open_frame(&mut self) -> Result<Option<Next>, String> {
         let frame = FrameHeader::parse(&self.frames).map_err(|error| error.to_string())?;
         self.frames.advance(HEADER_LEN);
         let batch = self.frames.split_to(frame.batch_len as usize);
         if frame.next_offset() <= self.position {
-            return Ok(());
+            return Ok(None);
         }
         self.frame_epoch = frame.leader_epoch;
         let header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
         // The markers of transactions are no records.
         if header.is_control {
             self.passed(frame.next_offset());
-            return Ok(());
+            return Ok(None);
         }
-        let records = Records::open(&header, &batch).map_err(|error| error.to_string())?;
-        self.records = Some((records, frame.next_offset()));
-        Ok(())
+        let offsets = frame.base_offset..frame.next_offset();
+        match Records::open(&header, &batch) {
+            Ok(records) => self.records = Some((records, offsets)),
+            Err(error) => return Ok(Some(self.skip(offsets, &error))),
+        }
+        Ok(None)
+    }
+
+    /// Moves behind a batch whose remaining records cannot be read, unless reading ends before them.
+    fn skip(&mut self, offsets: Range<Offset>, error: &RecordsError) -> Next {
+        self.records = None;
+        let unread = self.position.max(offsets.start);
+        if unread < offsets.end && self.is_end(unread) {
+            self.is_finished = true;
+            return Next::Finished;
+        }
+        self.passed(offsets.end);
+        Next::Unreadable(ConsumeError::UnreadableBatch {
+            topic: Arc::clone(&self.topic),
+            partition: self.partition,
+            base_offset: offsets.start,
+            last_offset: Offset(offsets.end.0 - 1),
+            why: error.to_string(),
+        })
     }
 
     fn fail(&mut self, why: String) -> Next {

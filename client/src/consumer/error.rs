@@ -67,6 +67,23 @@ pub enum ConsumeError {
         /// What is wrong.
         why: String,
     },
+    /// A batch arrived intact, but its producer wrote malformed records. Only logs from before brokers checked records hold such
+    /// batches. The partition is not ended: the next record comes from behind the batch.
+    #[error(
+        "partition {partition} of \"{topic}\" has an unreadable batch at offsets {base_offset} to {last_offset}: {why}"
+    )]
+    UnreadableBatch {
+        /// The topic.
+        topic: Arc<str>,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The batch's first offset. Its records before the malformed one were handed out.
+        base_offset: Offset,
+        /// The batch's last offset.
+        last_offset: Offset,
+        /// What is wrong.
+        why: String,
+    },
     /// More partitions than one client can consume.
     #[error("one client consumes at most {limit} partitions, not {partitions}; use several clients")]
     TooManyPartitions {
@@ -119,6 +136,12 @@ impl ConsumeError {
             }
             ConsumeError::UnknownPartition { .. } => ErrorCode::UnknownPartition.advice().into(),
             ConsumeError::CorruptFrame { .. } => ErrorCode::CorruptLog.advice().into(),
+            ConsumeError::UnreadableBatch { last_offset, .. } => {
+                format!(
+                    "Its producer wrote it so. Keep reading: the partition continues at offset {}.",
+                    last_offset.0 + 1
+                )
+            }
             ConsumeError::TooManyPartitions { .. } => {
                 "Choose some of the partitions, and consume the others with other clients.".into()
             }

@@ -117,7 +117,8 @@ pub struct PartitionChain {
 /// Reads records; a [`Stream`] of them. Made by [`Client::consumer`].
 ///
 /// A lost connection is made again, and reading continues at the next offset. A partition that cannot be read any
-/// further gives one error and then nothing; the others go on. A consumer that is not to follow ends (`None`) when
+/// further gives one error and then nothing; the others go on. A batch with malformed records gives
+/// [`ConsumeError::UnreadableBatch`], and its partition continues behind it. A consumer that is not to follow ends (`None`) when
 /// every partition has been read to its end.
 ///
 /// One that is not polled holds at most its memory's bytes, and one frame a partition.
@@ -129,8 +130,8 @@ pub struct Consumer {
     cursors: Vec<Cursor>,
     shelves: Arc<Shelves>,
     order: Order,
-    /// Errors of partitions that have ended, yet to be handed out.
-    failures: VecDeque<ConsumeError>,
+    /// Errors yet to be handed out, each with its partition's place.
+    failures: VecDeque<(usize, ConsumeError)>,
     /// Partitions that may yet give records.
     unfinished: usize,
     /// Dropped, and with it every fetcher, when the consumer is.
@@ -272,6 +273,7 @@ impl Consumer {
             }
             match cursor.next() {
                 Next::Record(record) => return Advance::Record(record),
+                Next::Unreadable(error) => return Advance::Unreadable(error),
                 Next::Finished => {
                     self.finish(place);
                     return Advance::Nothing(Status::Ended);
@@ -326,6 +328,10 @@ impl Consumer {
                     self.order = Order::Turns(Some(place));
                     return Poll::Ready(Some((place, Ok(record))));
                 }
+                Advance::Unreadable(error) => {
+                    self.order = Order::Turns(Some(place));
+                    return Poll::Ready(Some((place, Err(error))));
+                }
                 Advance::Nothing(status) => {
                     self.order = Order::Turns(None);
                     if let Status::Failed(error) = status {
@@ -342,7 +348,9 @@ impl Consumer {
         while let Some(place) = self.shelves.next_changed(context.waker()) {
             self.show_front(place);
         }
-        if let Some(error) = self.failures.pop_front() {
+        if let Some((place, error)) = self.failures.pop_front() {
+            // After an unreadable batch the partition continues.
+            self.show_front(place);
             return Poll::Ready(Some(Err(error)));
         }
         let Order::ByTime { merge, fronts, .. } = &mut self.order else { return Poll::Pending };
@@ -370,12 +378,16 @@ impl Consumer {
                 fronts[place] = Some(record);
                 Front::Record(timestamp)
             }
+            Advance::Unreadable(error) => {
+                self.failures.push_back((place, error));
+                Front::Awaited
+            }
             Advance::Nothing(Status::Reading) => Front::Awaited,
             Advance::Nothing(Status::CaughtUp) if *follow => Front::None,
             Advance::Nothing(Status::CaughtUp) => Front::Awaited,
             Advance::Nothing(Status::Ended) => Front::None,
             Advance::Nothing(Status::Failed(error)) => {
-                self.failures.push_back(error);
+                self.failures.push_back((place, error));
                 Front::None
             }
         };
@@ -386,6 +398,7 @@ impl Consumer {
 /// What a partition gave.
 enum Advance {
     Record(ConsumedRecord),
+    Unreadable(ConsumeError),
     Nothing(Status),
 }
 

@@ -93,6 +93,7 @@ pub struct GroupLag {
 /// timeout, and is tried again. If retention removed records before they were read, the error says so, and reading continues after
 /// the gap. After a truncated log or an unclean election, reading goes back to the first record that differs from what was
 /// read, with a warning in the log (`tracing`). A member that restarted may go back further, and receives records twice.
+/// A batch with malformed records returns [`ConsumeError::UnreadableBatch`] once; reading and commits continue behind it.
 /// An error that ends the membership is returned by every further call.
 pub struct GroupConsumer {
     member: Arc<str>,

@@ -367,7 +367,10 @@ mod tests {
     #[test]
     fn a_record_that_can_not_be_encoded_leaves_no_batch_behind() {
         let mut accumulator = accumulator(1_000, Duration::ZERO);
-        let headers = vec![quire_protocol::batch::Header { key: "h".into(), value: None }; 2000];
+        let headers = vec![
+            quire_protocol::batch::Header { key: "h".into(), value: None };
+            limits::RECORD_HEADERS_MAX + 1
+        ];
         let record = Record { headers, ..Record::default() };
         let refused = accumulator.append(&record, record_bytes(&record), Timestamp(1), Instant::now);
         assert!(refused.is_err() && accumulator.is_empty());

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use futures_core::Stream;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
-use crate::consumer::{ConsumeError, Consumer};
+use crate::consumer::{ConsumeError, ConsumedRecord, Consumer};
 
 use super::ReplayBuilder;
 use super::tape::{Due, Speed};
@@ -56,7 +58,7 @@ impl ReplayBuilder {
         let ranges: BTreeMap<_, _> =
             consumer.ranges().into_iter().filter(|(_, range)| !range.is_empty()).collect();
         let records_max = ranges.values().map(|range| range.end.since(range.start)).sum();
-        let first = consumer.next().await.transpose()?.map(|record| record.timestamp);
+        let first = next_readable(&mut consumer).await?.map(|record| record.timestamp);
         let last = match first {
             Some(_) => last_of(&mut consumer, ranges).await?,
             None => None,
@@ -75,7 +77,7 @@ impl ReplayBuilder {
         let start = Instant::now();
         let mut now = start;
         let mut rehearsal = Rehearsal { records: 0, first: None, last: None, takes: Duration::ZERO };
-        while let Some(record) = replay.next().await.transpose()? {
+        while let Some(record) = next_readable(&mut replay).await? {
             if let Due::At(at) = tape.due(now, record.timestamp) {
                 now = at;
             }
@@ -100,10 +102,22 @@ async fn last_of(
             let from = Offset(range.end.0.saturating_sub(back)).max(range.start);
             consumer.jump_to(*partition, from);
         }
-        while let Some(record) = consumer.next().await.transpose()? {
+        while let Some(record) = next_readable(consumer).await? {
             unseen.remove(&record.partition);
             last = last.max(Some(record.timestamp));
         }
     }
     Ok(last)
+}
+
+/// The next record. Unreadable batches are logged and skipped, because a replay continues behind them too.
+async fn next_readable(
+    records: &mut (impl Stream<Item = Result<ConsumedRecord, ConsumeError>> + Unpin),
+) -> Result<Option<ConsumedRecord>, ConsumeError> {
+    loop {
+        match std::future::poll_fn(|context| Pin::new(&mut *records).poll_next(context)).await {
+            Some(Err(error @ ConsumeError::UnreadableBatch { .. })) => tracing::warn!("{error}"),
+            next => return next.transpose(),
+        }
+    }
 }

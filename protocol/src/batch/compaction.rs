@@ -9,17 +9,23 @@ use std::borrow::Cow;
 use crate::ids::Timestamp;
 use crate::limits;
 
-use super::header::{self, BatchHeader, Compacted, HEADER_LEN, TimestampType};
-use super::records::{RecordsError, check_delta, take_length};
-use super::{Compression, varint};
+use super::compression::Encoder;
+use super::header::{self, BatchHeader, HEADER_LEN, Rewritten, TimestampType};
+use super::raw::{self, RawRecord};
+use super::{Compression, CompressionError, RecordsError};
+
+/// Bytes of kept records that are compressed at once.
+const WRITE_BYTES: usize = 1024 * 1024;
 
 /// A whole batch whose records compaction looks at.
 #[derive(Debug)]
 pub struct Compactable<'a> {
     header: BatchHeader,
     batch: &'a [u8],
-    /// The records as they were before they were compressed.
+    /// The records: decompressed if they fit into memory, otherwise decompressed again for each pass.
     records: Cow<'a, [u8]>,
+    /// How `records` is compressed.
+    compression: Compression,
 }
 
 /// What compaction knows a record by.
@@ -33,44 +39,31 @@ pub struct RecordKey<'a> {
     pub is_tombstone: bool,
 }
 
-/// One record, and the parts of it that are written anew if its timestamp is to be told otherwise.
-#[derive(Debug, Clone, Copy)]
-struct RawRecord<'a> {
-    known_by: RecordKey<'a>,
-    /// All of it, its length included.
-    bytes: &'a [u8],
-    attributes: u8,
-    timestamp_delta: i64,
-    /// Everything behind the timestamp delta.
-    rest: &'a [u8],
-}
-
 impl<'a> Compactable<'a> {
-    /// Opens a whole batch whose header was parsed from it. Decompresses at once if needed, within
-    /// [`limits::BATCH_DECOMPRESSED_BYTES_MAX`], and looks at every record.
+    /// Opens a whole batch whose header was parsed from it, and checks every record up to its value.
     ///
     /// # Errors
     /// If the records are not what the header says: such a batch is nothing to compact.
     pub fn open(header: &BatchHeader, batch: &'a [u8]) -> Result<Compactable<'a>, RecordsError> {
         let body = batch.get(HEADER_LEN..).unwrap_or_default();
-        let records = match header.compression {
-            compression if header.record_count > 0 && compression != Compression::None => {
-                compression.decompress(body)?.into()
-            }
-            _ => body.into(),
-        };
-        let opened = Compactable { header: *header, batch, records };
-        let mut walk = opened.walk();
-        walk.by_ref().try_for_each(|record| record.map(drop))?;
-        match walk.rest.len() {
-            0 => Ok(opened),
-            left => Err(RecordsError::LeftOver(left)),
-        }
+        let (records, compression) =
+            match raw::is_compressed(header).then(|| header.compression.decompress(body)) {
+                None => (body.into(), Compression::None),
+                Some(Err(CompressionError::TooLarge)) => (body.into(), header.compression),
+                Some(records) => (records?.into(), Compression::None),
+            };
+        let opened = Compactable { header: *header, batch, records, compression };
+        opened.walk(|_, _| Ok(()))?;
+        Ok(opened)
     }
 
-    /// What each record is known by, in offset order.
-    pub fn keys(&self) -> impl Iterator<Item = RecordKey<'_>> {
-        self.walk().map_while(Result::ok).map(|record| record.known_by)
+    /// Passes what each record is known by to `each`, in offset order.
+    pub fn each_key(&self, mut each: impl FnMut(RecordKey<'_>)) {
+        let walked = self.walk(|key, _| {
+            each(key);
+            Ok(())
+        });
+        walked.expect("opening has checked the records");
     }
 
     /// The batch with those records alone for which `is_kept` holds; with this delete horizon, if it has none yet. All
@@ -86,99 +79,69 @@ impl<'a> Compactable<'a> {
         let header = &self.header;
         let delete_horizon = delete_horizon.filter(|_| header.delete_horizon.is_none());
         let base_timestamp = delete_horizon.unwrap_or(header.base_timestamp);
-        let (mut kept, mut record_count, mut latest) = (Vec::with_capacity(self.records.len()), 0, None);
-        for record in self.walk().map_while(Result::ok).filter(|record| is_kept(&record.known_by)) {
+        let mut out = self.batch[..HEADER_LEN].to_vec();
+        let mut encoder = Encoder::new(header.compression, &mut out).ok()?;
+        let (mut kept, mut kept_len, mut record_count, mut latest) = (Vec::new(), 0, 0, None);
+        let walked = self.walk(|key, mut record| {
+            if !is_kept(&key) {
+                return Ok(());
+            }
             let timestamp = header.base_timestamp.0.wrapping_add(record.timestamp_delta);
             latest = latest.max(Some(timestamp));
             record_count += 1;
+            let start = kept.len();
+            record.timestamp_delta = timestamp.wrapping_sub(base_timestamp.0);
             match delete_horizon {
-                Some(base) => record.put(&mut kept, timestamp.wrapping_sub(base.0)),
+                Some(_) => record.put(&mut kept),
                 None => kept.extend_from_slice(record.bytes),
             }
+            kept_len += kept.len() - start;
+            let mut fits = kept.len() - start <= limits::DECOMPRESSION_BUFFER_BYTES_MAX
+                && kept_len <= limits::BATCH_DECOMPRESSED_BYTES_MAX;
+            if kept.len() >= WRITE_BYTES {
+                fits &= encoder.write(&kept).is_ok_and(|len| len <= limits::BATCH_BYTES_MAX);
+                kept.clear();
+            }
+            if fits { Ok(()) } else { Err("the batch would be too large") }
+        });
+        walked.ok()?;
+        encoder.write(&kept).and_then(|_| encoder.finish()).ok()?;
+        if record_count == 0 {
+            out.truncate(HEADER_LEN);
+        }
+        if out.len() > limits::BATCH_BYTES_MAX {
+            return None;
         }
         let max_timestamp = match header.timestamp_type {
             TimestampType::CreateTime => latest.map_or(header.max_timestamp, Timestamp),
             TimestampType::LogAppendTime => header.max_timestamp,
         };
         let is_compressed = record_count > 0 && header.compression != Compression::None;
-        let mut out = self.batch[..HEADER_LEN].to_vec();
-        if is_compressed {
-            header.compression.compress(&kept, &mut out).ok()?;
-        } else {
-            out.extend_from_slice(&kept);
-        }
-        if out.len() > limits::BATCH_BYTES_MAX || kept.len() > limits::BATCH_DECOMPRESSED_BYTES_MAX {
-            return None;
-        }
-        let new = Compacted { is_compressed, delete_horizon, base_timestamp, max_timestamp, record_count };
+        let new = Rewritten { is_compressed, delete_horizon, base_timestamp, max_timestamp, record_count };
         header::rewrite(&mut out, &new);
         Some(out)
     }
 
-    fn walk(&self) -> RawRecords<'_> {
-        RawRecords { header: &self.header, rest: &self.records, read: 0, delta_min: 0 }
+    fn walk(
+        &self,
+        mut each: impl FnMut(RecordKey<'_>, RawRecord<'_>) -> Result<(), &'static str>,
+    ) -> Result<usize, RecordsError> {
+        let header = BatchHeader { compression: self.compression, ..self.header };
+        let mut delta_min = 0;
+        raw::each_record::<false>(
+            &header,
+            &self.records,
+            limits::BATCH_DECOMPRESSED_BYTES_MAX,
+            |_, record| {
+                let offset_delta = record.checked_delta(&header, delta_min)?;
+                delta_min = offset_delta + 1;
+                each(
+                    RecordKey { offset_delta, key: record.key, is_tombstone: record.value.is_none() },
+                    record,
+                )
+            },
+        )
     }
-}
-
-/// Goes from record to record.
-struct RawRecords<'a> {
-    header: &'a BatchHeader,
-    rest: &'a [u8],
-    read: u32,
-    delta_min: u32,
-}
-
-impl<'a> RawRecords<'a> {
-    fn take(&mut self) -> Result<RawRecord<'a>, &'static str> {
-        let mut cursor = self.rest;
-        let length = take_length(&mut cursor)?.ok_or("length is negative")?;
-        let body = cursor.get(..length).ok_or("length runs past the batch")?;
-        let (bytes, after) = self.rest.split_at(self.rest.len() - cursor.len() + length);
-        let (attributes, mut cursor) = body.split_first().ok_or("attributes are missing")?;
-        let timestamp_delta = varint::take(&mut cursor).ok_or("timestamp is cut short")?;
-        let rest = cursor;
-        let offset_delta = varint::take(&mut cursor).ok_or("offset is cut short")?;
-        let offset_delta = check_delta(self.header, self.delta_min, offset_delta)?;
-        let key = take_field(&mut cursor)?;
-        let is_tombstone = take_field(&mut cursor)?.is_none();
-        let known_by = RecordKey { offset_delta, key, is_tombstone };
-        self.delta_min = offset_delta + 1;
-        self.rest = after;
-        Ok(RawRecord { known_by, bytes, attributes: *attributes, timestamp_delta, rest })
-    }
-}
-
-impl<'a> Iterator for RawRecords<'a> {
-    type Item = Result<RawRecord<'a>, RecordsError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.read == self.header.record_count {
-            return None;
-        }
-        let (base_offset, index) = (self.header.base_offset, self.read);
-        self.read += 1;
-        Some(self.take().map_err(|what| {
-            self.read = self.header.record_count;
-            RecordsError::Malformed { base_offset, index, what }
-        }))
-    }
-}
-
-impl RawRecord<'_> {
-    fn put(&self, out: &mut Vec<u8>, timestamp_delta: i64) {
-        let length = 1 + varint::len(timestamp_delta) + self.rest.len();
-        varint::put(out, length as i64);
-        out.push(self.attributes);
-        varint::put(out, timestamp_delta);
-        out.extend_from_slice(self.rest);
-    }
-}
-
-fn take_field<'a>(cursor: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
-    let Some(length) = take_length(cursor)? else { return Ok(None) };
-    let (field, rest) = cursor.split_at_checked(length).ok_or("a field runs past its record")?;
-    *cursor = rest;
-    Ok(Some(field))
 }
 
 /// Tells keys apart by 128 bits of a keyed BLAKE3, in place of the keys themselves.
@@ -252,11 +215,10 @@ mod tests {
             let original = batch(&records, compression);
             let (header, before) = read(&original);
             let opened = Compactable::open(&header, &original).expect("well formed");
-            let keys: Vec<_> = opened.keys().collect();
-            for (key, record) in keys.iter().zip(&records) {
-                prop_assert_eq!(key.key, record.key.as_deref());
-                prop_assert_eq!(key.is_tombstone, record.value.is_none());
-            }
+            let mut keys = Vec::new();
+            opened.each_key(|key| keys.push((key.key.map(Bytes::copy_from_slice), key.is_tombstone)));
+            let expected: Vec<_> = records.iter().map(|record| (record.key.clone(), record.value.is_none())).collect();
+            prop_assert_eq!(keys, expected);
             let is_kept = |key: &RecordKey<'_>| kept[key.offset_delta as usize];
             let rewritten = opened.retain(horizon.map(Timestamp), is_kept).expect("small");
             let (after, left) = read(&rewritten);

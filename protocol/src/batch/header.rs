@@ -250,6 +250,25 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, leader_epoch: LeaderEpoch) {
     batch[EPOCH_AT..EPOCH_AT + 4].copy_from_slice(&leader_epoch.0.to_be_bytes());
 }
 
+/// Clears what Kafka ignores in a producer's header: unknown attributes, those that only brokers set, and a producer id below -1.
+/// A batch with a wrong CRC stays as it is.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn clear_ignored_fields(batch: &mut [u8]) {
+    let header = batch.first_chunk().expect("the caller has checked its length");
+    let (attributes, producer_id) =
+        (i16::from_be_bytes(chunk(header, ATTRIBUTES_AT)), i64_at(header, PRODUCER_AT));
+    let kept = attributes & (ATTRIBUTE_COMPRESSION | ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL);
+    let is_clear = kept == attributes && producer_id >= -1;
+    if is_clear || crc32c(&batch[ATTRIBUTES_AT..]) != u32::from_be_bytes(chunk(header, CRC_AT)) {
+        return;
+    }
+    batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&kept.to_be_bytes());
+    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&producer_id.max(-1).to_be_bytes());
+    seal(batch);
+}
+
 /// Makes `append_time` the timestamp of every record of the batch (`message.timestamp.type = LogAppendTime`) and
 /// seals it with a new CRC.
 ///
@@ -302,8 +321,8 @@ pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
     seal(batch);
 }
 
-/// What compaction changes of a header.
-pub(super) struct Compacted {
+/// What compaction or a repair changes of a header.
+pub(super) struct Rewritten {
     pub is_compressed: bool,
     pub delete_horizon: Option<Timestamp>,
     pub base_timestamp: Timestamp,
@@ -311,9 +330,9 @@ pub(super) struct Compacted {
     pub record_count: u32,
 }
 
-/// Makes the header of a batch that compaction wrote anew, with the first [`HEADER_LEN`] bytes of the original, fit what
+/// Makes the header of a rewritten batch, with the first [`HEADER_LEN`] bytes of the original, fit what
 /// follows it, and seals it.
-pub(super) fn rewrite(batch: &mut [u8], new: &Compacted) {
+pub(super) fn rewrite(batch: &mut [u8], new: &Rewritten) {
     let length = (batch.len() - LENGTH_EXCLUDES) as i32;
     batch[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
     let attributes = &mut batch[ATTRIBUTES_AT + 1];

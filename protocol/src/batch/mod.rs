@@ -10,14 +10,21 @@
 mod builder;
 mod compaction;
 mod compression;
+mod decoder;
 mod header;
 mod numbering;
+mod raw;
 mod records;
+mod validation;
 mod varint;
 
 pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey};
 pub use compression::{Compression, CompressionError};
-pub use header::{BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, seal, set_append_time, stamp};
+pub use header::{
+    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, seal, set_append_time,
+    stamp,
+};
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use records::{Header, Record, RecordView, Records, RecordsError};
+pub use validation::{RecordRules, ValidationError, validate};

@@ -5,13 +5,18 @@ use bytes::{Buf, Bytes};
 use crate::ids::{Offset, Timestamp};
 use crate::limits;
 
+use super::CompressionError;
+use super::decoder::Decoder;
 use super::header::{BatchHeader, HEADER_LEN, TimestampType};
-use super::{Compression, CompressionError, varint};
+use super::raw::{self, RawRecord};
+
+/// Bytes that are decompressed at once. Most batches fit, and then no decoder is kept while their records are read.
+const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// A named value carried beside a record. Names may repeat; their order is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// The name.
+    /// The name. In a record that was read, U+FFFD replaces bytes that are not UTF-8, as in Kafka's Java client.
     pub key: String,
     /// The value, if it has one.
     pub value: Option<Bytes>,
@@ -59,7 +64,7 @@ pub enum RecordsError {
     #[error(transparent)]
     Compression(#[from] CompressionError),
     /// A field runs past its record, or has no meaning.
-    #[error("record {index} of the batch at offset {base_offset} is malformed: {what}")]
+    #[error("record {index} of the batch is malformed: {what}")]
     Malformed {
         /// The batch's base offset.
         base_offset: Offset,
@@ -69,7 +74,7 @@ pub enum RecordsError {
         what: &'static str,
     },
     /// More bytes than the records use.
-    #[error("{0} bytes are left over after the last record")]
+    #[error("{0} or more bytes follow the last record that the batch counts")]
     LeftOver(usize),
 }
 
@@ -77,8 +82,10 @@ pub enum RecordsError {
 #[derive(Debug)]
 pub struct Records {
     header: BatchHeader,
-    /// Everything not yet read; slices of it are handed out.
+    /// What is decompressed and not yet read; slices of it are handed out.
     rest: Bytes,
+    /// What follows `rest`, if anything may.
+    decoder: Option<Decoder<Bytes>>,
     /// Records read.
     next: u32,
     /// The least offset delta that the next one may have.
@@ -87,22 +94,24 @@ pub struct Records {
 }
 
 impl Records {
-    /// Opens a whole batch whose header was parsed from it. Decompresses at once if needed.
+    /// Opens a whole batch whose header was parsed from it. Compressed records are restored a few MiB at a time.
     ///
     /// # Errors
-    /// If compressed records can not be restored within the limit.
+    /// If the first compressed records cannot be restored.
     pub fn open(header: &BatchHeader, batch: &Bytes) -> Result<Records, RecordsError> {
-        let body = batch.slice(HEADER_LEN.min(batch.len())..);
-        let rest = match header.compression {
-            compression if header.record_count > 0 && compression != Compression::None => {
-                Bytes::from(compression.decompress(&body)?)
-            }
-            _ => body,
-        };
-        Ok(Records { header: *header, rest, next: 0, delta_min: 0, failed: false })
+        let rest = batch.slice(HEADER_LEN.min(batch.len())..);
+        let mut records =
+            Records { header: *header, rest, decoder: None, next: 0, delta_min: 0, failed: false };
+        if raw::is_compressed(header) {
+            let body = std::mem::take(&mut records.rest);
+            records.decoder =
+                Some(Decoder::new(header.compression, body, limits::BATCH_DECOMPRESSED_BYTES_MAX)?);
+            records.decompress()?;
+        }
+        Ok(records)
     }
 
-    /// Takes the next record if it is well-formed and `is_wanted` accepts its offset and timestamp. Everything else is left to
+    /// Takes the next record if it is decompressed and well-formed, and `is_wanted` accepts its offset and timestamp. Everything else is left to
     /// [`Iterator::next`].
     ///
     /// Inlined, so that the record is built where the caller needs it. Moving it there costs more than parsing it.
@@ -120,37 +129,40 @@ impl Records {
         &mut self,
         is_wanted: impl FnOnce(Offset, Timestamp) -> bool,
     ) -> Result<Option<RecordView>, &'static str> {
-        let mut rest = self.rest.as_ref();
-        let length = take_length(&mut rest)?.ok_or("length is negative")?;
-        let (record, rest) = rest.split_at_checked(length).ok_or("length runs past the batch")?;
-        let (_attributes, mut cursor) = record.split_first().ok_or("attributes are missing")?;
-        let timestamp_delta = varint::take(&mut cursor).ok_or("timestamp is cut short")?;
-        let offset_delta = varint::take(&mut cursor).ok_or("offset is cut short")?;
-        let offset_delta = check_delta(&self.header, self.delta_min, offset_delta)?;
+        let record = RawRecord::parse::<false>(&self.rest)?;
+        let offset_delta = record.checked_delta(&self.header, self.delta_min)?;
         let offset = Offset(self.header.base_offset.0 + u64::from(offset_delta));
         let timestamp = match self.header.timestamp_type {
             TimestampType::CreateTime => {
-                Timestamp(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
+                Timestamp(self.header.base_timestamp.0.wrapping_add(record.timestamp_delta))
             }
             TimestampType::LogAppendTime => self.header.max_timestamp,
         };
         if !is_wanted(offset, timestamp) {
             return Ok(None);
         }
-        let (key, value) = (take_field(&mut cursor)?, take_field(&mut cursor)?);
-        let headers = match take_length(&mut cursor)?.ok_or("header count is negative")? {
-            0 => Vec::new(),
-            count => take_headers(&self.rest, &mut cursor, count)?,
-        };
-        if !cursor.is_empty() {
-            return Err("it is longer than its fields");
-        }
         let share = |field| self.rest.slice_ref(field);
-        let (key, value) = (key.map(share), value.map(share));
-        self.rest.advance(self.rest.len() - rest.len());
+        let mut headers = Vec::new();
+        record.each_header::<false>(|name, value| {
+            headers.push(Header { key: String::from_utf8_lossy(name).into_owned(), value: value.map(share) });
+        })?;
+        let (key, value, len) = (record.key.map(share), record.value.map(share), record.bytes.len());
+        self.rest.advance(len);
         self.delta_min = offset_delta + 1;
         self.next += 1;
         Ok(Some(RecordView { offset, timestamp, key, value, headers }))
+    }
+
+    /// Decompresses more, unless `rest` holds the next record.
+    fn decompress(&mut self) -> Result<(), CompressionError> {
+        let Some(decoder) = &mut self.decoder else { return Ok(()) };
+        if raw::needed_len(&self.rest) > self.rest.len() {
+            let mut window = std::mem::take(&mut self.rest).to_vec();
+            decoder.fill(&mut window, WINDOW_BYTES)?;
+            self.rest = window.into();
+            self.decoder.take_if(|decoder| decoder.is_at_end());
+        }
+        Ok(())
     }
 }
 
@@ -160,6 +172,10 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {
             return None;
+        }
+        if let Err(error) = self.decompress() {
+            self.failed = true;
+            return Some(Err(error.into()));
         }
         if self.next == self.header.record_count {
             self.failed = true;
@@ -171,46 +187,4 @@ impl Iterator for Records {
         self.failed = record.is_err();
         record.transpose()
     }
-}
-
-/// The offset delta of a record, if it is one of the batch's and none before it has it. In a whole batch that is the
-/// record's number.
-#[inline]
-pub(super) fn check_delta(header: &BatchHeader, delta_min: u32, delta: i64) -> Result<u32, &'static str> {
-    let delta = u32::try_from(delta).map_err(|_| "offset is out of order")?;
-    let is_in_order = match header.is_whole() {
-        true => delta == delta_min,
-        false => (delta_min..=header.last_offset_delta).contains(&delta),
-    };
-    if is_in_order { Ok(delta) } else { Err("offset is out of order") }
-}
-
-/// Reads a length; -1 is `None`.
-#[inline]
-pub(super) fn take_length(cursor: &mut &[u8]) -> Result<Option<usize>, &'static str> {
-    match varint::take(cursor).ok_or("a length is cut short")? {
-        -1 => Ok(None),
-        length => usize::try_from(length).map(Some).map_err(|_| "a length is negative"),
-    }
-}
-
-/// Reads a length and so many bytes.
-#[inline]
-fn take_field<'a>(cursor: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
-    let Some(length) = take_length(cursor)? else { return Ok(None) };
-    cursor.split_off(..length).ok_or("a field runs past its record").map(Some)
-}
-
-/// Reads so many headers from `cursor`, which is a part of `memory`.
-fn take_headers(memory: &Bytes, cursor: &mut &[u8], count: usize) -> Result<Vec<Header>, &'static str> {
-    if count > limits::RECORD_HEADERS_MAX {
-        return Err("it has too many headers");
-    }
-    let mut headers = Vec::new();
-    for _ in 0..count {
-        let key = take_field(cursor)?.ok_or("a header has no name")?;
-        let key = std::str::from_utf8(key).map_err(|_| "a header's name is not UTF-8")?.to_owned();
-        headers.push(Header { key, value: take_field(cursor)?.map(|value| memory.slice_ref(value)) });
-    }
-    Ok(headers)
 }

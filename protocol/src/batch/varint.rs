@@ -1,7 +1,9 @@
 //! Zig-zag variable-length integers, as Kafka's records use them.
 
 /// Longest encoding of a 64-bit value (bytes).
-const LEN_MAX: usize = 10;
+pub(super) const LEN_MAX: usize = 10;
+/// Longest encoding of a 32-bit value (bytes).
+const INT_LEN_MAX: usize = 5;
 
 /// Appends `value`.
 pub(super) fn put(out: &mut Vec<u8>, value: i64) {
@@ -20,17 +22,44 @@ pub(super) fn len(value: i64) -> usize {
 }
 
 /// Takes one integer off the front of `bytes`; `None` if it is cut short or too long.
-#[inline]
+#[inline(always)]
 pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
-    let mut value = 0u64;
-    for (index, byte) in bytes.iter().take(LEN_MAX).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            *bytes = &bytes[index + 1..];
-            return Some((value >> 1) as i64 ^ -((value & 1) as i64));
-        }
+    take_unsigned(bytes).map(signed)
+}
+
+/// As [`take`], of a 32-bit field. Kafka drops the excess bits of a fifth byte and refuses a sixth; so does `IS_STRICT`.
+#[inline(always)]
+pub(super) fn take_int<const IS_STRICT: bool>(bytes: &mut &[u8]) -> Option<i64> {
+    let before = bytes.len();
+    let value = take_unsigned(bytes)?;
+    match before - bytes.len() {
+        ..=INT_LEN_MAX => Some(signed(u64::from(value as u32))),
+        _ if IS_STRICT => None,
+        _ => Some(signed(value)),
     }
-    None
+}
+
+#[inline(always)]
+fn take_unsigned(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, rest) = match *bytes {
+        [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        longer => {
+            let mut value = 0;
+            let last = longer.iter().take(LEN_MAX).enumerate().position(|(index, byte)| {
+                value |= u64::from(byte & 0x7f) << (7 * index);
+                *byte < 0x80
+            })?;
+            (value, &longer[last + 1..])
+        }
+    };
+    *bytes = rest;
+    Some(value)
+}
+
+#[inline(always)]
+fn signed(zigzag: u64) -> i64 {
+    (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
 }
 
 #[cfg(test)]

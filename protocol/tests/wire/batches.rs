@@ -10,9 +10,9 @@ use quire_protocol::batch::{
 };
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, limits};
 
-const COMPRESSIONS: [Compression; 5] =
+pub(crate) const COMPRESSIONS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
-const NOW: Timestamp = Timestamp(1_357_034_400_000);
+pub(crate) const NOW: Timestamp = Timestamp(1_357_034_400_000);
 
 fn any_bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
@@ -22,17 +22,17 @@ fn any_header() -> impl Strategy<Value = Header> {
     ("\\PC{0,12}", of(any_bytes(20))).prop_map(|(key, value)| Header { key, value })
 }
 
-fn any_record() -> impl Strategy<Value = Record> {
+pub(crate) fn any_record() -> impl Strategy<Value = Record> {
     let timestamp = of(any::<i64>().prop_map(Timestamp));
     (of(any_bytes(40)), of(any_bytes(400)), timestamp, vec(any_header(), 0..5))
         .prop_map(|(key, value, timestamp, headers)| Record { key, value, timestamp, headers })
 }
 
-fn any_compression() -> impl Strategy<Value = Compression> {
+pub(crate) fn any_compression() -> impl Strategy<Value = Compression> {
     proptest::sample::select(COMPRESSIONS.to_vec())
 }
 
-fn build(compression: Compression, records: &[Record]) -> Bytes {
+pub(crate) fn build(compression: Compression, records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(compression);
     for record in records {
         let before = builder.encoded_len();
@@ -42,7 +42,7 @@ fn build(compression: Compression, records: &[Record]) -> Bytes {
     builder.finish().expect("memory takes every compression")
 }
 
-fn read(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
+pub(crate) fn read(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
     let header = BatchHeader::check(batch).expect("an intact batch");
     Records::open(&header, batch)?.collect()
 }
@@ -59,7 +59,7 @@ fn expected(records: &[Record], base_offset: u64) -> Vec<RecordView> {
 }
 
 /// A batch whose header was made to fit `body`, as a producer of hostile records would.
-fn forged(body: &[u8], compression: Compression, record_count: u32) -> Bytes {
+pub(crate) fn forged(body: &[u8], compression: Compression, record_count: u32) -> Bytes {
     let mut batch = build(Compression::None, &[Record::default()])[..batch::HEADER_LEN].to_vec();
     batch.extend_from_slice(body);
     let length = batch.len() as u32 - 12;
@@ -203,7 +203,7 @@ fn decompression_stops_at_the_cap() {
     let block = vec![0u8; 1024 * 1024];
     for compression in COMPRESSIONS.into_iter().skip(1) {
         // Repeating a whole stream makes more come out than any builder would have put in.
-        let bomb = bomb(compression, &block, limits::BATCH_DECOMPRESSED_BYTES_MAX + 1);
+        let bomb = bomb(compression, &block, limits::DECOMPRESSION_BUFFER_BYTES_MAX + 1);
         assert!(bomb.len() < 8 * block.len(), "{compression:?}: a bomb is small");
         assert!(
             matches!(compression.decompress(&bomb), Err(CompressionError::TooLarge)),
@@ -214,7 +214,7 @@ fn decompression_stops_at_the_cap() {
 
 #[test]
 fn exactly_the_cap_is_restored() {
-    let most = vec![7u8; limits::BATCH_DECOMPRESSED_BYTES_MAX];
+    let most = vec![7u8; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
     for compression in [Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut compressed = Vec::new();
         compression.compress(&most, &mut compressed).expect("memory takes it");
@@ -252,7 +252,7 @@ fn records_beyond_a_limit_are_not_built() {
     let mut builder = BatchBuilder::new(Compression::None);
     let header = Header { key: String::new(), value: None };
     let decorated = Record { headers: vec![header; limits::RECORD_HEADERS_MAX + 1], ..Record::default() };
-    assert!(matches!(builder.push(&decorated, NOW), Err(EncodeError::TooManyHeaders(1025))));
+    assert!(matches!(builder.push(&decorated, NOW), Err(EncodeError::TooManyHeaders(1_000_001))));
     let huge =
         Record { value: Some(Bytes::from(vec![0; limits::BATCH_BYTES_MAX - 61])), ..Record::default() };
     assert!(matches!(builder.push(&huge, NOW), Err(EncodeError::TooLarge { .. })));

@@ -5,3 +5,4 @@ mod control;
 mod frozen;
 mod replicate;
 mod streams;
+mod validation;

@@ -9,10 +9,10 @@ from harness.quire import Dev
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import groups, records, settings, topics
+from .scripts import batches, groups, records, settings, topics
 from .shapes import UNLISTED
 
-SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS
+SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 
 
 class Difference(NamedTuple):

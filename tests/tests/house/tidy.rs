@@ -241,8 +241,9 @@ fn the_format_states_the_limits_that_hold() {
     let stated = [
         (limits::BATCH_BYTES_MAX, 16 << 20, "at most 16 MiB"),
         (limits::BATCH_RECORDS_MAX, 1_000_000, "1 to 1,000,000"),
-        (limits::BATCH_DECOMPRESSED_BYTES_MAX, 64 << 20, "at most 64 MiB"),
-        (limits::RECORD_HEADERS_MAX, 1024, "at most 1,024"),
+        (limits::BATCH_DECOMPRESSED_BYTES_MAX, 1 << 30, "at most 1 GiB"),
+        (limits::DECOMPRESSION_BUFFER_BYTES_MAX, 64 << 20, "at most 64 MiB"),
+        (limits::RECORD_HEADERS_MAX, 1_000_000, "at most 1,000,000"),
         (limits::RPC_BYTES_MAX, 4 << 20, "at most 4 MiB"),
         (limits::HELLO_BYTES_MAX, 4096, "4,096 bytes"),
         (limits::RPC_REQUEST_ITEMS_MAX, 16_384, "at most 16,384 fields"),

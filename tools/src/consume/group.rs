@@ -101,7 +101,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
-    Ok(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done })
+    Ok(writer.skipped.exit(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done }))
 }
 
 fn is_fencing(code: Option<ErrorCode>) -> bool {
@@ -199,7 +199,11 @@ async fn pump_group(
                 let skipped = skipped(&error).map(|skipped| format!("\n  {skipped}"));
                 output::note(&format!("warning: {error}{}", skipped.unwrap_or_default()));
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => {
+                writer.skipped.note(error)?;
+                // The position behind the batch is committed like that of a record.
+                read += 1;
+            }
         }
         if args.count == Some(writer.records) {
             return Ok(Ending::Count);

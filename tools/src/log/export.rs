@@ -55,7 +55,7 @@ pub struct ExportArgs {
     parse_json: bool,
 }
 
-/// Writes them. Exit code 1 if a wanted log is damaged or missing.
+/// Writes them. Exit code 1 if a wanted log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     refuse_reversed(args.from, Some(args.until))?;
     let _held = directory::hold(disk, &args.dir)?;
@@ -90,7 +90,7 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     }
     writer.out.flush()?;
     output::note(&counted(writer.records, "record"));
-    Ok(exit)
+    Ok(writer.skipped.exit(exit))
 }
 
 /// Whether a log may have this offset. After a crash its end is known only from the size of its last file.

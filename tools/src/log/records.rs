@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quire_broker::catalog;
-use quire_client::Position;
-use quire_protocol::batch::{BatchHeader, Records};
-use quire_protocol::{Offset, PartitionIndex};
+use quire_client::{ConsumeError, Position};
+use quire_protocol::batch::{BatchHeader, Records, RecordsError};
+use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each};
 
@@ -18,7 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, Palette, counted, thousands};
 use crate::record_format::Shown;
 
-/// Writes the records of each log, or those in one segment. Exit code 1 if a log is damaged or missing.
+/// Writes the records of each log, or those in one segment. Exit code 1 if a log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> Result<Exit, Failure> {
     let mut writer = RecordWriter::new(Form::Json { parse: false });
     let mut exit = Exit::Done;
@@ -44,7 +44,7 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> 
     }
     writer.out.flush()?;
     output::note(&counted(writer.records, "record"));
-    Ok(exit)
+    Ok(writer.skipped.exit(exit))
 }
 
 /// The offsets in a segment, by the name of its file.
@@ -76,7 +76,7 @@ impl LogRecords<'_> {
     /// Writes the records from one position up to the other. Returns whether the log is intact.
     ///
     /// # Errors
-    /// If a file or the output fails, or a batch has malformed records.
+    /// If a file or the output fails.
     pub(super) fn write(&self, wanted: Range<Position>, writer: &mut RecordWriter) -> Result<bool, Failure> {
         match self.write_wanted(wanted, writer) {
             Ok(read) => Ok(self.tell(&read)),
@@ -97,9 +97,17 @@ impl LogRecords<'_> {
             if header.base_offset >= range.end || header.last_offset() < range.start {
                 return Ok(());
             }
-            for record in Records::open(header, batch).map_err(|error| self.malformed(&error))? {
-                let record = record.map_err(|error| self.malformed(&error))?;
-                if !range.contains(&record.offset) {
+            let records = match Records::open(header, batch) {
+                Ok(records) => records,
+                Err(error) => return writer.skipped.note(self.unreadable(header, &error)),
+            };
+            for record in records {
+                let record = match record {
+                    Ok(record) if record.offset >= range.end => break,
+                    Ok(record) => record,
+                    Err(error) => return writer.skipped.note(self.unreadable(header, &error)),
+                };
+                if record.offset < range.start {
                     continue;
                 }
                 writer.show(&Shown {
@@ -111,14 +119,24 @@ impl LogRecords<'_> {
                     value: record.value.as_deref(),
                     headers: &record.headers,
                 })?;
+                // The rest of the batch is not wanted, readable or not.
+                if record.offset.0 + 1 == range.end.0 && record.offset < header.last_offset() {
+                    break;
+                }
             }
             Ok(())
         })
     }
 
     /// The error of a batch with a correct checksum and malformed records: its producer wrote it so.
-    fn malformed(&self, error: &dyn std::fmt::Display) -> Failure {
-        Failure::failed(format!("{}: {error}", self.log.title()))
+    fn unreadable(&self, header: &BatchHeader, error: &RecordsError) -> ConsumeError {
+        ConsumeError::UnreadableBatch {
+            topic: self.topic.into(),
+            partition: self.partition,
+            base_offset: header.base_offset,
+            last_offset: header.last_offset(),
+            why: error.to_string(),
+        }
     }
 
     /// The positions as offsets of this log. Times, and positions counted from the end, take a reading of their own.
@@ -132,13 +150,9 @@ impl LogRecords<'_> {
         if !is_known(from) || !(is_known(until) || until == Position::End) {
             read = Some(self.read(&mut |header, batch| {
                 for (time, found) in &mut times {
-                    let Some(time) = time.filter(|time| found.is_none() && header.max_timestamp >= *time)
-                    else {
-                        continue;
-                    };
-                    let records = Records::open(header, batch).map_err(|error| self.malformed(&error))?;
-                    let mut records = records.map_while(Result::ok);
-                    *found = records.find(|record| record.timestamp >= time).map(|record| record.offset);
+                    if let (Some(time), None) = (*time, *found) {
+                        *found = first_at_time(header, batch, time);
+                    }
                 }
                 Ok(())
             })?);
@@ -168,7 +182,8 @@ impl LogRecords<'_> {
         let (mut failed, mut committed) = (None, Offset::ZERO);
         let report = verify_each(self.disk, &self.log.path, self.log.partition, &mut |frame, batch| {
             committed = committed.max(frame.durable_floor);
-            let header = BatchHeader::parse(&batch).map_err(|error| self.malformed(&error));
+            let header = BatchHeader::parse(&batch)
+                .map_err(|error| Failure::failed(format!("{}: {error}", self.log.title())));
             header.and_then(|header| each(&header, &batch)).map_err(|failure| {
                 failed = Some(failure);
                 io::Error::other("not written")
@@ -196,6 +211,25 @@ impl LogRecords<'_> {
         }
         report.is_intact()
     }
+}
+
+/// The offset of the batch's first record with this timestamp or a later one. As in the broker, that is the first unreadable
+/// offset if the max timestamp is late enough.
+fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option<Offset> {
+    let is_late_enough = header.max_timestamp >= time;
+    if !is_late_enough && header.max_timestamp != Timestamp::NONE {
+        return None;
+    }
+    let mut unread = header.base_offset;
+    let Ok(records) = Records::open(header, batch) else { return is_late_enough.then_some(unread) };
+    for record in records {
+        match record {
+            Ok(record) if record.timestamp >= time => return Some(record.offset),
+            Ok(record) => unread = Offset(record.offset.0 + 1),
+            Err(_) => return (is_late_enough && unread <= header.last_offset()).then_some(unread),
+        }
+    }
+    None
 }
 
 /// A log that was read to its end.

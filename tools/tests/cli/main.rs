@@ -27,6 +27,7 @@ mod terminal;
 mod three;
 mod topics;
 mod typed;
+mod unreadable;
 mod users;
 mod waiting;
 mod year;

@@ -1,6 +1,7 @@
 //! Produce: one batch a partition, each handed to its shard before the next request is read.
 
 pub(super) mod first_batches;
+mod refusal;
 pub(super) mod request;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{self, BatchHeader, Compression};
@@ -22,14 +23,16 @@ use tokio::time::{Instant, timeout_at};
 use super::addresses::{Endpoint, NewLeader};
 use super::api::{self, Answer, Head};
 use super::client::Client;
-use super::errors::{self, About};
+use super::errors;
 use super::frames::{Close, Request};
 use super::metadata::text;
 use super::partitions::{self, Named};
 use crate::error::RequestError;
 use crate::handlers::produce::{self, Appender, Batch};
+use crate::handlers::validation::Unvalidated;
 use crate::shard::{Collected, OnceReply, Permit, ProduceReply, Reply};
 use first_batches::FirstBatches;
+use refusal::Refusal;
 use request::Target;
 
 /// From this version on errors name the new leader.
@@ -37,24 +40,6 @@ const HAS_NEW_LEADER: i16 = 10;
 /// From this version on batches may be compressed with zstd.
 const ALLOWS_ZSTD: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
-
-/// What a client is told of one partition.
-struct Refusal {
-    number: i16,
-    message: Option<String>,
-}
-
-impl From<i16> for Refusal {
-    fn from(number: i16) -> Refusal {
-        Refusal { number, message: None }
-    }
-}
-
-impl From<RequestError> for Refusal {
-    fn from(error: RequestError) -> Refusal {
-        Refusal { number: errors::number(error.code, About::Produce), message: Some(error.message) }
-    }
-}
 
 /// A batch on its way: refused before it reached its shard, or with it.
 struct Sent {
@@ -98,10 +83,10 @@ pub(super) async fn start<'a>(
         first_batches: &mut first_batches,
         passed: Vec::new(),
     };
-    let topics: Vec<_> =
+    let mut topics: Vec<_> =
         asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
     // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
-    let passed = checker.passed;
+    let passed = validate(client, checker.passed, &mut topics).await?;
     let (collected, slots) = Collected::new(passed.len());
     let traces =
         passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
@@ -131,6 +116,32 @@ pub(super) async fn start<'a>(
     })
 }
 
+/// Checks the records of the batches that are not refused yet. Returns those that pass.
+async fn validate<'a>(
+    client: &Client,
+    batches: Vec<(Appender<'a>, Unvalidated)>,
+    topics: &mut [(Target, Vec<Sent>)],
+) -> Result<Vec<(Appender<'a>, Batch)>, Close> {
+    let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
+    let results =
+        client.caller.validator.validate(batches).await.map_err(|error| Close::refused(error.message))?;
+    let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.refusal.is_none());
+    let (mut passed, mut record_errors_left) = (Vec::with_capacity(results.len()), limits::RECORD_ERRORS_MAX);
+    for ((sent, appender), result) in sent.zip(appenders).zip(results) {
+        match result {
+            Ok(batch) => passed.push((appender, batch)),
+            Err(error) => {
+                let mut refusal = Refusal::of_records(error, appender.partition.reader().log_start());
+                refusal.records.truncate(record_errors_left);
+                record_errors_left -= refusal.records.len();
+                sent.refusal = Some(refusal);
+                client.caller.context.metrics.produce_refused.increment(1);
+            }
+        }
+    }
+    Ok(passed)
+}
+
 async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
     for ((appender, batch), slot) in batches.into_iter().zip(slots) {
         // A shard that has ended leaves the answer's place empty.
@@ -138,7 +149,7 @@ async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
     }
 }
 
-/// Checks the batches of one request.
+/// Checks the batches of one request, without their records.
 struct Checker<'a, 'b> {
     client: &'a Client,
     version: i16,
@@ -146,7 +157,7 @@ struct Checker<'a, 'b> {
     /// What the request occupies. Its batches share it.
     memory: Permit,
     first_batches: &'b mut FirstBatches,
-    passed: Vec<(Appender<'a>, Batch)>,
+    passed: Vec<(Appender<'a>, Unvalidated)>,
 }
 
 impl Checker<'_, '_> {
@@ -178,9 +189,11 @@ impl Checker<'_, '_> {
     ) -> Result<MessageTimestampType, Refusal> {
         let caller = &self.client.caller;
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
+        drop_partial_batch(&mut bytes);
         produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send anything there.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
+        batch::clear_ignored_fields(&mut bytes);
         let found = id.map_err(Refusal::from).and_then(|id| {
             self.client.check_leader_known(id)?;
             Ok(caller.context.partitions.find(id)?)
@@ -193,7 +206,8 @@ impl Checker<'_, '_> {
         let partition = found?;
         let config = partition.config();
         produce::check_len(bytes.len(), config.message_bytes_max)?;
-        let (header, numbering) = produce::check(&bytes)?;
+        let (header, numbering) = produce::check(&bytes)
+            .map_err(|error| Refusal::of_header(error, partition.reader().log_start()))?;
         if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
@@ -205,8 +219,23 @@ impl Checker<'_, '_> {
             .into());
         }
         let permit = self.memory.clone();
-        self.passed.push((Appender::new(caller, partition, acks), Batch { header, bytes, permit }));
+        let batch =
+            Unvalidated { batch: Batch { header, bytes, permit }, needs_keys: config.cleanup.compacts() };
+        self.passed.push((Appender::new(caller, partition, acks), batch));
         Ok(config.timestamp_type)
+    }
+}
+
+/// Drops the bytes after the first batch unless they hold a whole second one, as Kafka does.
+fn drop_partial_batch(bytes: &mut BytesMut) {
+    let whole_len = |bytes: &[u8]| {
+        let length = u32::from_be_bytes(*bytes.get(8..)?.first_chunk()?) as usize;
+        length.checked_add(12).filter(|len| *len <= bytes.len())
+    };
+    if let Some(len) = whole_len(bytes)
+        && whole_len(&bytes[len..]).is_none()
+    {
+        bytes.truncate(len);
     }
 }
 
@@ -266,10 +295,13 @@ fn answer(sent: Sent, reply: Option<ProduceReply>) -> PartitionProduceResponse {
         // Its time is over, or the shard is gone: what becomes of it is unknown.
         (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
     };
+    let record_error = |index: &u32| BatchIndexAndErrorMessage::default().with_batch_index(*index as i32);
     PartitionProduceResponse::default()
         .with_index(sent.index)
         .with_error_code(refusal.number)
         .with_base_offset(-1)
+        .with_log_start_offset(refusal.log_start.map_or(-1, |offset| offset.0 as i64))
+        .with_record_errors(refusal.records.iter().map(record_error).collect())
         .with_error_message(refusal.message.as_deref().map(text))
 }
 

@@ -26,6 +26,7 @@ use crate::handlers::access::Permission;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::produce::{self, Appender, Batch, check, check_len};
+use crate::handlers::validation::{Unvalidated, Validator};
 use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
 
@@ -77,7 +78,8 @@ async fn exchange(
     let (reply, replies) = mpsc::channel(WINDOW + 1);
     let unanswered = Unanswered::default();
     let context = &*caller.context;
-    let batches = Batches { context, appender, header, unanswered: &unanswered };
+    let batches =
+        Batches { context, validator: &caller.validator, appender, header, unanswered: &unanswered };
     let received = async {
         tokio::select! {
             biased;
@@ -135,6 +137,7 @@ impl Unanswered {
 /// The receiving half.
 struct Batches<'a> {
     context: &'a Context,
+    validator: &'a Validator,
     appender: &'a Appender<'a>,
     header: &'a ProduceHeader,
     unanswered: &'a Unanswered,
@@ -157,15 +160,19 @@ impl Batches<'_> {
             let Some(first) = first else { return Ok(()) };
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::too_slow("a batch"))??;
-            let trace = self.appender.trace(&batch);
-            if self.header.acks != Acks::None {
-                self.unanswered.received(trace);
+            // This protocol may send records without a key to a compacted topic.
+            for batch in self.validator.validate(vec![Unvalidated { batch, needs_keys: false }]).await? {
+                let batch = batch.map_err(RequestError::from)?;
+                let trace = self.appender.trace(&batch);
+                if self.header.acks != Acks::None {
+                    self.unanswered.received(trace);
+                }
+                self.appender.append(batch, reply.clone().into()).await?;
             }
-            self.appender.append(batch, reply.clone().into()).await?;
         }
     }
 
-    /// Receives the rest of a batch and checks it. Its memory is accounted for before it is allocated.
+    /// Receives the rest of a batch and checks its header. Its memory is accounted for before it is allocated.
     async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, End> {
         recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| End::Gone)?;
         let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;

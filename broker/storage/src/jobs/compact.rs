@@ -388,14 +388,14 @@ impl Compaction {
         // Records that are not what their header says are nobody's to judge.
         let Ok(opened) = Compactable::open(header, batch) else { return Fate::Stays };
         let (mut kept, mut tombstones) = (Vec::with_capacity(header.record_count as usize), 0);
-        for record in opened.keys() {
+        opened.each_key(|record| {
             let offset = Offset(header.base_offset.0 + u64::from(record.offset_delta));
             let is_tombstone = record.is_tombstone && record.key.is_some();
             let is_kept = !(is_tombstone && are_tombstones_due)
                 && record.key.is_none_or(|key| !self.keys.has_later(key, offset));
             tombstones += u32::from(is_kept && is_tombstone);
             kept.push(is_kept);
-        }
+        });
         if !kept.contains(&true) {
             return match must_stay {
                 false => Fate::Gone,

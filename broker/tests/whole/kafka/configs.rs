@@ -10,6 +10,7 @@ use kafka_protocol::messages::{
 };
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 
+use super::batches::keyed;
 use super::records::{TOPIC, batch};
 use super::{Client, metadata_of, name, start, text};
 use crate::support::RawClient;
@@ -118,7 +119,7 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     let described = settings.map(|(key, _, value)| format!("{key}={value}"));
     client.create_topic(TOPIC, &settings.map(|(key, value, _)| (key, value))).await?;
     assert_eq!(client.settings(OF_TOPIC, 1).await?, described);
-    assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0, "one replica is enough");
+    assert_eq!(client.produce(keyed()?).await?.error_code, 0, "one replica is enough");
     client.replace(&[]).await?;
     assert_eq!(client.settings(OF_TOPIC, 1).await?, [""; 0]);
     client.replace(&settings.map(|(key, value, _)| format!("{key}={value}"))).await?;

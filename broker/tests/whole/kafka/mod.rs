@@ -1,5 +1,6 @@
 //! Kafka's protocol, spoken by hand: what clients of every age send, and what nobody should.
 
+mod batches;
 mod cluster;
 mod configs;
 mod cut_off;

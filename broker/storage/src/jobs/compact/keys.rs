@@ -62,12 +62,12 @@ impl Keys {
         }
         // What is not what its header says is kept as it is, and replaces nothing.
         let Ok(opened) = Compactable::open(header, batch) else { return };
-        for record in opened.keys() {
+        opened.each_key(|record| {
             let offset = Offset(header.base_offset.0 + u64::from(record.offset_delta));
             if let Some(key) = record.key {
                 self.last.insert(KeyHash(self.hasher.hash(key)), offset);
             }
-        }
+        });
     }
 
     /// Whether a record of this key is known that comes after `offset`.

@@ -1,0 +1,224 @@
+//! Runs the check of produced records ([`batch::validate`]) for both protocols, so that no client keeps others waiting.
+//!
+//! A few uncompressed batches are checked at once, on the network thread. All others take turns on threads that may block: one turn
+//! at a time for each connection, and within its user's share of a [`Budget`].
+//!
+//! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A batch that decompresses to more starts again under a separate
+//! budget, so ordinary batches never wait for it. The caller awaits the result, which keeps its batches in order.
+
+use std::collections::VecDeque;
+use std::num::NonZero;
+use std::sync::Arc;
+
+use quire_protocol::batch::{self, Compression, RecordRules, ValidationError};
+use quire_protocol::{ErrorCode, limits};
+
+use super::produce::Batch;
+use crate::budget::{Account, Budget, Held};
+use crate::error::RequestError;
+
+/// Each batch counts as at least this many bytes of a turn, because a decoder takes time to set up.
+const BATCH_COST_BYTES_MIN: usize = 64 * 1024;
+
+/// The broker's budgets for checking records.
+pub(crate) struct ValidationPool {
+    /// Threads for ordinary turns.
+    threads: Arc<Budget>,
+    /// Memory for large batches (bytes).
+    large: Arc<Budget>,
+}
+
+/// One connection's accounts in the pool.
+pub(crate) struct Validator {
+    threads: Account,
+    large: Account,
+}
+
+/// A batch whose header passed [`super::produce::check`].
+pub(crate) struct Unvalidated {
+    pub(crate) batch: Batch,
+    /// Whether every record must have a key.
+    pub(crate) needs_keys: bool,
+}
+
+/// The batches of one call, in order.
+struct Work {
+    done: Vec<Result<Batch, ValidationError>>,
+    waiting: VecDeque<Unvalidated>,
+    /// Whether the first waiting batch did not fit into an ordinary turn.
+    is_next_large: bool,
+}
+
+impl ValidationPool {
+    pub(crate) fn new() -> ValidationPool {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let threads = cores.clamp(limits::VALIDATION_THREADS_MIN, limits::VALIDATION_THREADS_MAX);
+        let large = Budget::new(limits::LARGE_VALIDATIONS_MEMORY_BYTES, limits::LARGE_VALIDATION_BYTES);
+        ValidationPool { threads: Budget::new(threads, 1), large }
+    }
+
+    /// For a new connection of this user.
+    pub(crate) fn validator(&self, principal: &str) -> Validator {
+        Validator { threads: self.threads.account(principal), large: self.large.account(principal) }
+    }
+}
+
+impl Validator {
+    /// Checks and repairs the records of each batch. The results are in the order of the batches.
+    ///
+    /// # Errors
+    /// If the broker stops meanwhile.
+    pub(crate) async fn validate(
+        &self,
+        batches: Vec<Unvalidated>,
+    ) -> Result<Vec<Result<Batch, ValidationError>>, RequestError> {
+        let is_inline = batches.iter().all(|one| one.batch.header.compression == Compression::None)
+            && batches.iter().map(|one| one.batch.bytes.len()).sum::<usize>()
+                <= limits::VALIDATION_INLINE_BYTES_MAX;
+        if is_inline {
+            return Ok(batches.into_iter().map(|mut one| one.validate(0).map(|_| one.batch)).collect());
+        }
+        let mut work = Work { done: Vec::new(), waiting: batches.into(), is_next_large: false };
+        while !work.waiting.is_empty() {
+            let turn = self.turn(work.is_next_large).await;
+            let worked = tokio::task::spawn_blocking(move || {
+                // The thread holds the turn, because it goes on if the client leaves.
+                let _turn = turn;
+                work.run_turn();
+                work
+            });
+            work = worked
+                .await
+                .map_err(|_| RequestError::new(ErrorCode::Internal, "checking records was interrupted"))?;
+        }
+        Ok(work.done)
+    }
+
+    async fn turn(&self, is_large: bool) -> Held {
+        match is_large {
+            true => self.large.take(limits::LARGE_VALIDATION_BYTES).await,
+            false => self.threads.take(1).await,
+        }
+    }
+}
+
+impl Unvalidated {
+    fn validate(&mut self, decompressed_bytes_max: usize) -> Result<usize, ValidationError> {
+        let rules = RecordRules { needs_keys: self.needs_keys, decompressed_bytes_max };
+        batch::validate(&mut self.batch.header, &mut self.batch.bytes, rules)
+    }
+}
+
+impl Work {
+    /// Checks one large batch, or ordinary ones until the turn is used up.
+    fn run_turn(&mut self) {
+        let is_large = std::mem::take(&mut self.is_next_large);
+        let bytes_max =
+            if is_large { limits::BATCH_DECOMPRESSED_BYTES_MAX } else { limits::VALIDATION_TURN_BYTES };
+        let mut used = 0;
+        while used < limits::VALIDATION_TURN_BYTES
+            && let Some(mut next) = self.waiting.pop_front()
+        {
+            let validated = next.validate(bytes_max);
+            if !is_large && validated.as_ref().is_err_and(ValidationError::is_too_large) {
+                self.waiting.push_front(next);
+                self.is_next_large = true;
+                return;
+            }
+            used += match validated {
+                Ok(len) if !is_large => len.max(next.batch.bytes.len()).max(BATCH_COST_BYTES_MIN),
+                // A refused batch may have taken a whole turn.
+                _ => bytes_max,
+            };
+            self.done.push(validated.map(|_| next.batch));
+        }
+    }
+}
+
+impl From<ValidationError> for RequestError {
+    fn from(error: ValidationError) -> RequestError {
+        let code = if error.is_too_large() { ErrorCode::RecordTooLarge } else { ErrorCode::InvalidBatch };
+        RequestError::new(code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use quire_protocol::Timestamp;
+    use quire_protocol::batch::{BatchBuilder, BatchHeader, Record};
+
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    /// A batch of `count` records without keys, each with a value of `len` bytes.
+    fn batch(compression: Compression, count: usize, len: usize) -> Unvalidated {
+        let mut builder = BatchBuilder::new(compression);
+        let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
+        (0..count).for_each(|_| builder.push(&record, Timestamp(1)).expect("it fits"));
+        let bytes = builder.finish().expect("it compresses");
+        let permit = crate::shard::Permit::default();
+        let header = BatchHeader::check(&bytes).expect("just built");
+        Unvalidated { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
+    }
+
+    fn work(batches: impl IntoIterator<Item = Unvalidated>) -> Work {
+        Work { done: Vec::new(), waiting: batches.into_iter().collect(), is_next_large: false }
+    }
+
+    fn is_ready(future: impl Future) -> bool {
+        future.now_or_never().is_some()
+    }
+
+    #[test]
+    fn a_turn_ends_after_its_bytes_and_before_a_large_batch() {
+        let mut work = work([9, 9, 1, 17, 1].map(|count| batch(Compression::Lz4, count, MIB)));
+        let mut turn = || {
+            work.run_turn();
+            (work.done.len(), work.is_next_large)
+        };
+        assert_eq!([turn(), turn(), turn(), turn()], [(2, false), (3, true), (4, false), (5, false)]);
+        assert!(work.done.iter().all(Result::is_ok));
+    }
+
+    #[tokio::test]
+    async fn results_are_in_the_order_of_the_batches() {
+        let keyless = Unvalidated { needs_keys: true, ..batch(Compression::Gzip, 2, 1) };
+        let batches = vec![batch(Compression::Lz4, 17, MIB), keyless, batch(Compression::None, 3, 1)];
+        let done = ValidationPool::new().validator("a").validate(batches).await.expect("it runs");
+        let counts: Vec<_> =
+            done.into_iter().map(|done| done.ok().map(|batch| batch.header.record_count)).collect();
+        assert_eq!(counts, [Some(17), None, Some(3)]);
+    }
+
+    #[tokio::test]
+    async fn only_a_few_uncompressed_batches_are_checked_without_a_turn() {
+        let validator = ValidationPool::new().validator("a");
+        let _turn = validator.turn(false).await;
+        assert!(is_ready(validator.validate(vec![batch(Compression::None, 1, MIB)])));
+        assert!(!is_ready(validator.validate(vec![batch(Compression::None, 3, MIB)])));
+        assert!(!is_ready(validator.validate(vec![batch(Compression::Snappy, 1, 1)])));
+    }
+
+    #[tokio::test]
+    async fn a_large_batch_delays_only_the_large_batches_of_its_user() {
+        let pool = ValidationPool::new();
+        let [first, second, other, third] = ["a", "a", "b", "c"].map(|user| pool.validator(user));
+        let _turn = first.turn(true).await;
+        assert!(!is_ready(second.turn(true)));
+        assert!(is_ready(first.turn(false)) && is_ready(other.turn(true)));
+        let _turn = other.turn(true).await;
+        assert!(!is_ready(third.turn(true)), "the memory is bounded");
+    }
+
+    #[tokio::test]
+    async fn another_user_finds_a_thread_however_many_connections_wait() {
+        let pool = ValidationPool::new();
+        let many: Vec<_> = (0..2 * limits::VALIDATION_THREADS_MAX).map(|_| pool.validator("a")).collect();
+        let mut turns: Vec<_> = many.iter().map(|one| Box::pin(one.turn(false))).collect();
+        let running: Vec<_> = turns.iter_mut().filter_map(FutureExt::now_or_never).collect();
+        assert!(!running.is_empty() && running.len() < pool.threads.size());
+        assert!(is_ready(pool.validator("b").turn(false)));
+    }
+}

@@ -1,0 +1,275 @@
+//! The check of produced records accepts what Kafka accepts, and every reader reads what it accepts.
+//! `tests/kafka/oracle/scripts/batches.py` asks Apache Kafka about the same kinds of batches.
+
+use std::io::Write;
+
+use bytes::BytesMut;
+use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use quire_protocol::batch::{
+    self, BatchBuilder, BatchHeader, Compactable, Compression, Record, RecordRules, RecordView, Records,
+    RecordsError, ValidationError,
+};
+use quire_protocol::{Timestamp, limits};
+
+use crate::batches::{COMPRESSIONS, NOW, any_compression, any_record, build, forged, read};
+
+const MIB: usize = 1024 * 1024;
+const RULES: RecordRules =
+    RecordRules { needs_keys: false, decompressed_bytes_max: limits::BATCH_DECOMPRESSED_BYTES_MAX };
+/// A record's attributes, timestamp delta and offset delta.
+const HEAD: &[u8] = &[0, 0, 0];
+/// The key `k`, the value `v`.
+const FIELDS: &[u8] = &[2, b'k', 2, b'v'];
+
+fn varint(value: i64) -> Vec<u8> {
+    let mut out = Vec::new();
+    prost::encoding::encode_varint(((value << 1) ^ (value >> 63)) as u64, &mut out);
+    out
+}
+
+fn record(parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    [varint(body.len() as i64), body].concat()
+}
+
+fn plain(offset_delta: i64) -> Vec<u8> {
+    record(&[&[0, 0], &varint(offset_delta), FIELDS, &[0]])
+}
+
+fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    compression.compress(records, &mut out).expect("memory takes it");
+    out
+}
+
+/// What consumers read of a batch after the check. Asserts that compaction reads it too, and that its header is right.
+fn accepted(batch: &[u8], rules: RecordRules) -> Result<Vec<RecordView>, ValidationError> {
+    let (mut header, mut batch) =
+        (BatchHeader::check(batch).expect("its header is right"), BytesMut::from(batch));
+    batch::validate(&mut header, &mut batch, rules)?;
+    assert_eq!(BatchHeader::check(&batch), Ok(header));
+    let mut keys = Vec::new();
+    let opened = Compactable::open(&header, &batch).expect("compaction reads what was accepted");
+    opened.each_key(|record| keys.push(record.key.map(<[u8]>::to_vec)));
+    let records = read(&batch.freeze()).expect("consumers read what was accepted");
+    assert!(records.iter().map(|record| record.key.as_deref()).eq(keys.iter().map(Option::as_deref)));
+    assert!(records.iter().map(|record| record.offset.0).eq(0..header.record_count.into()));
+    assert_eq!(records.iter().map(|record| record.timestamp).max(), Some(header.max_timestamp));
+    Ok(records)
+}
+
+fn of_body(body: &[u8], compression: Compression, count: u32) -> Result<Vec<RecordView>, ValidationError> {
+    accepted(&forged(body, compression, count), RULES)
+}
+
+proptest! {
+    #[test]
+    fn a_well_formed_batch_is_accepted_unchanged(records in vec(any_record(), 1..20), compression in any_compression()) {
+        let built = build(compression, &records);
+        let (mut header, mut batch) = (BatchHeader::check(&built).expect("intact"), BytesMut::from(&built[..]));
+        let len = batch::validate(&mut header, &mut batch, RULES).expect("well formed");
+        prop_assert_eq!(len, build(Compression::None, &records).len() - batch::HEADER_LEN);
+        prop_assert_eq!(batch, built);
+    }
+
+    /// Changes are made before compression or after it. `accepted` holds the assertions.
+    #[test]
+    fn whatever_is_accepted_is_read(
+        records in vec(any_record(), 1..4),
+        compression in any_compression(),
+        changes in vec((any::<proptest::sample::Index>(), any::<u8>(), 0..3u8, any::<bool>()), 1..3),
+    ) {
+        let change = |mut bytes: Vec<u8>, is_compressed| {
+            for (at, byte, kind, _) in changes.iter().filter(|change| change.3 == is_compressed) {
+                let at = at.index(bytes.len());
+                match kind {
+                    0 => bytes[at] = *byte,
+                    // Lengths and deltas are near the front.
+                    1 => bytes[at.min(usize::from(byte % 16))] ^= 1 << (byte % 8),
+                    _ => bytes.insert(at + 1, *byte),
+                }
+            }
+            bytes
+        };
+        let body = change(build(Compression::None, &records)[batch::HEADER_LEN..].to_vec(), false);
+        let _ = of_body(&change(compressed(compression, &body), true), compression, records.len() as u32);
+    }
+}
+
+#[test]
+fn unusual_records_are_read_as_kafka_reads_them() {
+    for compression in COMPRESSIONS {
+        let one = |parts: &[&[u8]]| {
+            of_body(&compressed(compression, &record(parts)), compression, 1)
+                .expect("Kafka accepts it")
+                .remove(0)
+        };
+        assert_eq!(one(&[HEAD, FIELDS, &varint(1025), &[0, 1].repeat(1025)]).headers.len(), 1025);
+        assert_eq!(one(&[HEAD, FIELDS, b"\x02\x06gr\xf6\x01"]).headers[0].key, "gr\u{fffd}");
+        let padded = one(&[&[0xff], &[0x80; 9], &[0], &[0x80; 4], &[0x70], &[0x82, 0x80, 0, b'k', 1, 0]]);
+        assert_eq!((padded.timestamp, padded.key.as_deref()), (NOW, Some(&b"k"[..])));
+        let negative = one(&[HEAD, &varint(-2), &varint(-9), &[0]]);
+        assert_eq!((negative.key, negative.value), (None, None));
+    }
+}
+
+#[test]
+fn malformed_records_are_refused() {
+    let too_many = limits::RECORD_HEADERS_MAX + 1;
+    let cases = [
+        ("no records", vec![0xff; 30], 1),
+        ("fewer than counted", plain(0), 3),
+        ("more than counted", [plain(0), plain(1)].concat(), 1),
+        ("cut short", plain(0)[..6].to_vec(), 1),
+        ("negative length", [&[1], HEAD, FIELDS, &[0]].concat(), 1),
+        ("longer than its fields", record(&[HEAD, FIELDS, &[0, 0]]), 1),
+        ("header without a name", record(&[HEAD, FIELDS, &[2, 1, 1]]), 1),
+        ("negative header count", record(&[HEAD, FIELDS, &[1]]), 1),
+        ("too many headers", record(&[HEAD, FIELDS, &varint(too_many as i64), &[0, 1].repeat(too_many)]), 1),
+        ("varint of six bytes", record(&[HEAD, FIELDS, &[0x80; 5], &[0]]), 1),
+    ];
+    for (name, body, count) in cases {
+        for compression in COMPRESSIONS {
+            let refused = of_body(&compressed(compression, &body), compression, count);
+            assert!(
+                matches!(
+                    refused,
+                    Err(ValidationError::Records(RecordsError::Malformed { .. } | RecordsError::LeftOver(_)))
+                ),
+                "{name}, {compression:?}: {refused:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn unusual_compressed_streams_are_read() {
+    let records = [plain(0), plain(1)].concat();
+    let (front, back) = records.split_at(3);
+    let skippable = b"\x50\x2a\x4d\x18\x01\0\0\0x".as_slice();
+    for (compression, between, behind) in [
+        (Compression::Gzip, &compressed(Compression::Gzip, &[])[..], &b"other bytes"[..]),
+        (Compression::Snappy, &[], b"end"),
+        (Compression::Zstd, skippable, skippable),
+    ] {
+        let body =
+            [&compressed(compression, front), between, &compressed(compression, back), behind].concat();
+        assert_eq!(of_body(&body, compression, 2).expect("Kafka accepts it").len(), 2, "{compression:?}");
+    }
+    let body = [compressed(Compression::Lz4, &records), compressed(Compression::Lz4, &plain(2))].concat();
+    assert!(of_body(&body, Compression::Lz4, 2).is_ok() && of_body(&body, Compression::Lz4, 3).is_err());
+}
+
+#[test]
+fn false_or_incomplete_compression_is_refused() {
+    for compression in COMPRESSIONS.into_iter().skip(1) {
+        let whole = compressed(compression, &plain(0));
+        for body in (0..whole.len()).map(|len| &whole[..len]).chain([&plain(0)[..]]) {
+            assert!(of_body(body, compression, 1).is_err(), "{compression:?}: {body:02x?}");
+        }
+    }
+}
+
+/// Kafka's Java client cannot read these, and earlier releases stored them.
+#[test]
+fn what_only_our_readers_read_is_refused_and_still_read() {
+    let mut linked =
+        FrameEncoder::with_frame_info(FrameInfo::new().block_mode(BlockMode::Linked), Vec::new());
+    linked.write_all(&plain(0)).expect("memory takes it");
+    let linked = forged(&linked.finish().expect("memory takes it"), Compression::Lz4, 1);
+    for batch in [linked, forged(&record(&[HEAD, FIELDS, &[0x80; 5], &[0]]), Compression::None, 1)] {
+        assert!(accepted(&batch, RULES).is_err());
+        assert_eq!(read(&batch).expect("it is in a log already").len(), 1);
+    }
+}
+
+#[test]
+fn offsets_are_renumbered_unless_they_are_compressed() {
+    let body = [plain(0), plain(0), plain(-700)].concat();
+    assert_eq!(of_body(&body, Compression::None, 3).expect("Kafka accepts it").len(), 3);
+    let refused = of_body(&compressed(Compression::Gzip, &body), Compression::Gzip, 3);
+    assert!(matches!(refused, Err(ValidationError::Offsets)), "{refused:?}");
+}
+
+#[test]
+fn a_wrong_max_timestamp_is_replaced() {
+    let records = [5, 9, 7].map(|time| Record { timestamp: Some(Timestamp(time)), ..Record::default() });
+    for (compression, claimed) in COMPRESSIONS.into_iter().zip([-1, -1, 0, 8, i64::MAX]) {
+        let right = build(compression, &records);
+        let mut batch = BytesMut::from(&right[..]);
+        batch[35..43].copy_from_slice(&claimed.to_be_bytes());
+        batch::seal(&mut batch);
+        let mut header = BatchHeader::check(&batch).expect("sealed");
+        batch::validate(&mut header, &mut batch, RULES).expect("Kafka accepts it");
+        assert_eq!((header.max_timestamp, batch.freeze()), (Timestamp(9), right));
+    }
+}
+
+#[test]
+fn records_without_a_key_are_named_where_keys_are_needed() {
+    let (keyed, keyless) = (Record::new("", "v"), Record::default());
+    let batch = build(Compression::Snappy, &[keyed.clone(), keyless.clone(), keyed, keyless]);
+    assert!(accepted(&batch, RULES).is_ok());
+    let refused = accepted(&batch, RecordRules { needs_keys: true, ..RULES });
+    assert!(matches!(&refused, Err(ValidationError::Keyless(records)) if records == &[1, 3]), "{refused:?}");
+}
+
+#[test]
+fn fields_that_kafka_ignores_are_cleared_unless_the_batch_is_damaged() {
+    let right = build(Compression::Gzip, &[Record::default()]);
+    let mut batch = right.to_vec();
+    (batch[21], batch[22], batch[50]) = (0x7f, batch[22] | 0xc8, 0xfe);
+    batch::clear_ignored_fields(&mut batch);
+    assert_eq!(batch[21], 0x7f, "its CRC is wrong");
+    batch::seal(&mut batch);
+    batch::clear_ignored_fields(&mut batch);
+    assert_eq!(batch, right);
+}
+
+/// Records end on both sides of every window of the check and of the reader.
+#[test]
+fn records_are_read_across_windows() {
+    let value = |number: usize| Some(vec![number as u8; [9, 70_001, 300, 1_500_000][number % 4]].into());
+    let records: Vec<_> =
+        (0..24).map(|number| Record { value: value(number), ..Record::default() }).collect();
+    for compression in COMPRESSIONS {
+        let read = accepted(&build(compression, &records), RULES).expect("well formed");
+        assert!(
+            read.iter().map(|record| &record.value).eq(records.iter().map(|record| &record.value)),
+            "{compression:?}"
+        );
+    }
+}
+
+#[test]
+fn a_batch_that_does_not_fit_into_memory_is_checked_read_and_compacted() {
+    let count = limits::DECOMPRESSION_BUFFER_BYTES_MAX / MIB + 6;
+    let mut builder = BatchBuilder::new(Compression::Lz4);
+    (0..count)
+        .for_each(|key| builder.push(&Record::new(vec![key as u8], vec![0; MIB]), NOW).expect("it fits"));
+    let batch = builder.finish().expect("it compresses");
+    assert_eq!(accepted(&batch, RULES).expect("Kafka accepts it").len(), count);
+    let refused = accepted(&batch, RecordRules { decompressed_bytes_max: count * MIB, ..RULES });
+    assert!(refused.is_err_and(|error| error.is_too_large()));
+
+    let opened =
+        Compactable::open(&BatchHeader::check(&batch).expect("intact"), &batch).expect("well formed");
+    let left = opened.retain(Some(Timestamp(7)), |record| record.offset_delta != 1).expect("it compresses");
+    let header = BatchHeader::check_stored(&left).expect("sealed");
+    let left = Records::open(&header, &left.into()).expect("restored").map(|record| {
+        let record = record.expect("well formed");
+        (record.key.expect("it has one")[0], record.timestamp)
+    });
+    assert!(left.eq((0..count as u8).filter(|key| *key != 1).map(|key| (key, NOW))));
+}
+
+#[test]
+fn a_record_that_does_not_fit_into_memory_is_refused() {
+    let value = vec![0; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
+    let body =
+        compressed(Compression::Lz4, &record(&[HEAD, &[1], &varint(value.len() as i64), &value, &[0]]));
+    assert!(of_body(&body, Compression::Lz4, 1).is_err_and(|error| error.is_too_large()));
+    assert!(read(&forged(&body, Compression::Lz4, 1)).is_err());
+}

@@ -1,0 +1,33 @@
+//! Batches that a command could not read. It names each one, goes on behind it, and ends with exit code 1.
+
+use quire_client::ConsumeError;
+
+use crate::failure::{Exit, Failure};
+use crate::output::{self, thousands};
+
+/// Counts them.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Skipped(u64);
+
+impl Skipped {
+    /// Warns of an unreadable batch.
+    ///
+    /// # Errors
+    /// Every other error.
+    pub(crate) fn note(&mut self, error: ConsumeError) -> Result<(), Failure> {
+        let ConsumeError::UnreadableBatch { last_offset, .. } = &error else { return Err(error.into()) };
+        output::note(&format!("warning: {error}\n  going on at offset {}", last_offset.0 + 1));
+        self.0 += 1;
+        Ok(())
+    }
+
+    /// The exit code of a command that would otherwise end with `exit`. Prints the total, if there is one.
+    pub(crate) fn exit(self, exit: Exit) -> Exit {
+        if self.0 == 0 {
+            return exit;
+        }
+        let noun = if self.0 == 1 { "batch" } else { "batches" };
+        output::note(&format!("{} unreadable {noun} skipped", thousands(self.0)));
+        if exit == Exit::Done { Exit::Failed } else { exit }
+    }
+}
