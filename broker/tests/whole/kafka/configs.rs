@@ -132,13 +132,16 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
 async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
-    let settings = [("sync", "interval"), ("segment.bytes", "65536"), ("max.compaction.lag.ms", "-1")];
+    let settings = [
+        ("sync", "interval"),
+        ("segment.bytes", "65536"),
+        ("max.compaction.lag.ms", "-1"),
+        ("message.format.version", "2.8"),
+    ];
     client.create_topic(TOPIC, &settings).await?;
     let configs = client.ask(4, &describe(OF_TOPIC)).await?.results.remove(0).configs;
     let read_only: Vec<_> = configs.iter().filter(|one| one.read_only).map(|one| one.name.as_str()).collect();
-    let expected = "catch.up.bytes.per.second message.downconversion.enable message.format.version \
-                    message.timestamp.difference.max.ms segment.bytes sync sync.interval.ms";
-    assert_eq!(read_only.join(" "), expected);
+    assert_eq!(read_only, ["message.format.version", "segment.bytes", "sync"], "only those that are set");
     assert_eq!(client.settings(OF_TOPIC, 1).await?[0], format!("max.compaction.lag.ms={}", i64::MAX));
     Ok(())
 }

@@ -45,12 +45,13 @@ SPELLINGS = {
     "min.insync.replicas": ["2", " +01"],
     "compression.gzip.level": ["0"],
     "min.cleanable.dirty.ratio": [
-        *["0", "0.0", "-0.0", "1", "1.", ".5", "+.50", " 0.5 ", "5e-1", "5E-1", "0.5d", "0.5F", "0x1p-1", "0x.8P0d", "0.001", "0.0001"],
-        *["0.00012345", "0.123456789012", "1e-400", "1.01", "-0.1", "NaN", "nan", "Infinity", "", "0.5dd", "0x1"],
+        *["0", "0.0", "-0.0", "1", "1.", ".5", "+.50", " 0.5 ", "5e-1", "5E-1", "0.5d", "0.5F", "0x1p-1", "0x.8P0d"],
+        *["0.001", "0.0001", "0.00012345", "0.123456789012", "1e-400", "1.01", "-0.1", "NaN", "nan", "Infinity", ""],
+        *["0.5dd", "0x1"],
     ],
     "cleanup.policy": [
-        *["delete", "compact", "compact,delete", "delete,compact", " delete , compact ", "compact,compact", "delete,compact,delete"],
-        *["", " ", "compact,", ",", "Compact", "none", "[compact]", "compact delete"],
+        *["delete", "compact", "compact,delete", "delete,compact", " delete , compact ", "compact,compact"],
+        *["delete,compact,delete", "", " ", "compact,", ",", "Compact", "none", "[compact]", "compact delete"],
     ],
     "message.timestamp.type": ["LogAppendTime", " CreateTime ", "createtime", ""],
     "compression.type": ["producer", "uncompressed", "gzip", "snappy", "lz4", " zstd ", "GZIP", "none", ""],

@@ -40,10 +40,11 @@ pub(super) enum Kind {
 }
 
 impl Entry {
-    /// A topic's setting that Kafka 4 would refuse is described as read-only, although it can be changed. MirrorMaker 2 copies all
-    /// others, and one that is refused would cost the copy of the topic all its settings.
+    /// A setting that is set and that Kafka 4 would refuse is described as read-only, although it can be changed. MirrorMaker 2
+    /// copies all others that are set, and one refusal would cost the copy of the topic all its settings. Defaults are not
+    /// marked, because kafka-python refuses to send a read-only setting.
     pub(in crate::listeners::kafka) fn is_read_only(&self) -> bool {
-        !kafka::is_portable(self.name, &self.value)
+        self.source != SOURCE_DEFAULT && !kafka::is_portable(self.name, &self.value)
     }
 
     fn set(&mut self, value: String, source: i8) {
