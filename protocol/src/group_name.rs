@@ -24,10 +24,19 @@ pub fn check(name: &str) -> Result<(), GroupNameError> {
     if name.is_empty() {
         return Err(GroupNameError::Empty);
     }
-    if name.len() > limits::GROUP_ID_BYTES_MAX {
-        return Err(GroupNameError::TooLong(name.len()));
-    }
+    check_len(name)?;
     control_character(name).map_or(Ok(()), |control| Err(GroupNameError::ControlCharacter(control)))
+}
+
+/// The only rule for the group ids of Kafka's clients: Kafka accepts an empty one, and any character.
+///
+/// # Errors
+/// If it is longer than [`limits::GROUP_ID_BYTES_MAX`].
+pub fn check_len(name: &str) -> Result<(), GroupNameError> {
+    match name.len() {
+        len if len > limits::GROUP_ID_BYTES_MAX => Err(GroupNameError::TooLong(len)),
+        _ => Ok(()),
+    }
 }
 
 /// The first control character of a text, if it has one: line breaks and whatever else a terminal would obey.

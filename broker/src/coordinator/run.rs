@@ -193,13 +193,13 @@ impl Runner {
     fn note(&self, now: Now, notice: Notice) {
         match notice {
             Notice::Removed { group, member, why } => {
-                tracing::info!(%group, %member, ?why, "a member was removed from its group");
+                tracing::info!(group = %group.escape_debug(), %member, ?why, "a member was removed from its group");
                 let departure = Departure { member, why, at: Instant::now() };
                 self.departures.lock().expect("nobody panics while holding it").add(group, departure);
             }
             Notice::Unassigned { group, partitions } => {
                 tracing::warn!(
-                    %group, partitions,
+                    group = %group.escape_debug(), partitions,
                     "partitions of a group are unassigned: its members can read no more partitions of one broker; start \
                      more members"
                 );
@@ -207,7 +207,7 @@ impl Runner {
             Notice::Forgotten(Forgotten { group, owner, unused_since, offsets }) => {
                 let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
                 tracing::warn!(
-                    %group, %owner, offsets, unused_for_days = days,
+                    group = %group.escape_debug(), %owner, offsets, unused_for_days = days,
                     "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups of \
                      this user, and this one was unused for longest",
                     OFFSETS_TOPIC

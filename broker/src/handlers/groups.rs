@@ -15,7 +15,7 @@ use quire_engine::group::records::Committed;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatAnswer, Request, ResetOffsets, Response,
 };
-use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 use super::access;
 use super::caller::Caller;
@@ -82,7 +82,7 @@ pub(crate) async fn commit(
     for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
         if let CommitOutcome::Rewound { from } = outcome {
             let name = caller.context.metadata.image().partition_name(partition);
-            tracing::info!(%group, partition = name, %from, %to, "a member moved a committed offset back");
+            tracing::info!(group = %group.escape_debug(), partition = name, %from, %to, "a member moved a committed offset back");
             coordinators.add_rewind(Arc::clone(&group), Rewind { partition, from, to, at: Instant::now() });
         }
     }
@@ -189,15 +189,9 @@ async fn described(caller: &Caller, what: &str, group: &str) -> Result<Box<Group
     }
 }
 
+/// The coordinator applies the rules for new names. A Kafka client may have created a group that breaks them.
 fn check_group(group: &str) -> Result<(), RequestError> {
-    let max = limits::GROUP_ID_BYTES_MAX;
-    match group.len() {
-        0 => Err(RequestError::invalid("a group's name is empty")),
-        length if length > max => {
-            Err(RequestError::invalid(format!("a group's name of {length} bytes; at most {max} are allowed")))
-        }
-        _ => Ok(()),
-    }
+    group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
 
 fn check_partitions(

@@ -23,7 +23,7 @@ group.initial.rebalance.delay.ms=0
 def apache_kafka(folder, jvm=LIGHT_JVM, more_properties=""):
     folder.mkdir()
     address, properties = tcp_address(), folder / "server.properties"
-    properties.write_text(PROPERTIES.format(address=address, controller=tcp_address(), data=folder / "data") + more_properties)
+    properties.write_text((PROPERTIES + more_properties).format(address=address, controller=tcp_address(), data=folder / "data"))
     run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", properties)
     process = start([*java("kafka.Kafka", jvm=jvm), properties], folder / "broker.log")
     try:

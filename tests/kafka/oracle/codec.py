@@ -6,7 +6,12 @@ import io
 import struct
 
 FIXED = {"bool": "?", "int8": "b", "int16": ">h", "uint16": ">H", "int32": ">i", "int64": ">q", "float64": ">d", "uuid": "16s"}
+# The value is a list of tags with their bytes. They are sent in that order, behind the known ones.
 UNKNOWN_TAGS = "unknown tags"
+
+
+class Length(int):
+    """Stands for a text or a list of which only this length is sent, whether the field list allows it or not."""
 
 
 def varint(number):
@@ -23,6 +28,8 @@ def encode(field, value, is_element=False):
     def length(number):
         return varint(number + 1) if field.is_flexible else struct.pack(length_format(field, is_array), number)
 
+    if isinstance(value, Length):
+        return length(value)
     if value is None:
         assert field.is_nullable, f"{field.name} cannot be null in this version"
         return length(-1)
@@ -32,7 +39,7 @@ def encode(field, value, is_element=False):
         return encode_struct(field, value)
     if field.type in FIXED:
         return struct.pack(FIXED[field.type], value)
-    data = value.encode() if field.type == "string" else value
+    data = value.encode() if isinstance(value, str) else value
     return length(len(data)) + data
 
 
@@ -42,8 +49,8 @@ def encode_struct(of, values):
     if not of.is_flexible:
         return data
     tagged = {one.tag: encode(one, values[one.name]) for one in of.fields if one.tag is not None and one.name in values}
-    tagged |= values.get(UNKNOWN_TAGS, {})
-    return data + varint(len(tagged)) + b"".join(varint(tag) + varint(len(tagged[tag])) + tagged[tag] for tag in sorted(tagged))
+    tags = sorted(tagged.items()) + values.get(UNKNOWN_TAGS, [])
+    return data + varint(len(tags)) + b"".join(varint(tag) + varint(len(value)) + value for tag, value in tags)
 
 
 class Reader(io.BytesIO):

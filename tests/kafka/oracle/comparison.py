@@ -5,14 +5,29 @@ from typing import NamedTuple
 
 from harness.apache import apache_kafka
 from harness.installs import HERE
-from harness.quire import Dev
+from harness.processes import tcp_address
+from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import batches, groups, records, settings, topics
+from .scripts import batches, groups, logins, odd, records, settings, topics
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
+SCRIPTS += odd.SCRIPTS + logins.SCRIPTS
+# Gives Kafka a second listener, with SASL.
+WITH_LOGINS = """
+listeners=PLAINTEXT://{{address}},CONTROLLER://{{controller}},SASL_PLAINTEXT://{sasl}
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
+sasl.enabled.mechanisms=SCRAM-SHA-256
+listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+"""
+
+
+class QuireWithLogins(Standalone):
+    def start(self) -> None:
+        self.env["QUIRE_KAFKA_SECURITY"] = "sasl_plaintext"
+        super().start()
 
 
 class Difference(NamedTuple):
@@ -38,7 +53,7 @@ def unequal(kafka, quire, path=""):
                 inner = f"{path}.{key}".lstrip(".")
             yield from unequal(kafka.get(key, "absent"), quire.get(key, "absent"), inner)
     elif kafka != quire:
-        yield path, shown(kafka), shown(quire)
+        yield path or "answer", shown(kafka), shown(quire)
 
 
 def answers(address, script, versions, name):
@@ -47,12 +62,12 @@ def answers(address, script, versions, name):
     return talk.answers
 
 
-def compare(addresses, served, report):
+def compare(plain, with_logins, served, report):
     """Returns each difference with the versions that show it. Round n uses the version of each API that is nearest to n."""
     found, compared = collections.defaultdict(set), collections.Counter()
     for script in SCRIPTS:
         with report.catching(f"oracle: {script.__name__}"):
-            level, last = 0, 0
+            addresses, level, last = with_logins if script in logins.SCRIPTS else plain, 0, 0
             while level <= last:
                 versions = {api: min(max(level, min(all)), max(all)) for api, all in served.items()}
                 kafka, quire = (answers(address, script, versions, f"{script.__name__}-{level}") for address in addresses)
@@ -82,9 +97,14 @@ def explains(row, difference):
 
 
 def run(_, folder, report):
-    with apache_kafka(folder / "apache") as kafka, Dev(folder / "oracle") as quire:
+    sasl = tcp_address()
+    with (
+        apache_kafka(folder / "apache", more_properties=WITH_LOGINS.format(sasl=sasl)) as kafka,
+        Dev(folder / "oracle") as quire,
+        QuireWithLogins(folder / "oracle-logins") as second,
+    ):
         served = {api: all - UNLISTED.get(api, set()) for api, all in offered(quire.address).items()}
-        found = compare([kafka.address, quire.address], served, report)
+        found = compare([kafka.address, quire.address], [sasl, second.address], served, report)
     known = known_differences()
     for one, versions in found.items():
         if not any(explains(row, one) for row in known):

@@ -17,11 +17,12 @@ class Connection(contextlib.AbstractContextManager):
         with contextlib.suppress(OSError):
             self.stream.close()
 
-    def send(self, api, version, body, drop_last_byte=False):
+    def send(self, api, version, body, drop_last_byte=False, client=b"oracle", suffix=b""):
         request = layout(f"{api}Request", version)
         self.correlation += 1
-        header = struct.pack(">hhih6s", messages()[request.name]["apiKey"], version, self.correlation, 6, b"oracle")
-        frame = header + b"\0" * request.is_flexible + encode(request, body)
+        header = struct.pack(">hhi", messages()[request.name]["apiKey"], version, self.correlation)
+        header += struct.pack(">h", -1) if client is None else struct.pack(">h", len(client)) + client
+        frame = header + b"\0" * request.is_flexible + encode(request, body) + suffix
         frame = frame[:-1] if drop_last_byte else frame
         self.stream.write(struct.pack(">i", len(frame)) + frame)
         self.stream.flush()

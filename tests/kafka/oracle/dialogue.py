@@ -1,6 +1,7 @@
 """One script's conversation with one broker. It records the answers in a form that can be compared."""
 import contextlib
 import itertools
+from typing import Any
 
 from harness.processes import wait_for
 
@@ -34,6 +35,19 @@ class Dialogue(contextlib.ExitStack):
         connection = self.enter_context(Connection(self.address))
         connection.send(api, self.versions[api], body)
         return lambda: self.record(api, step, connection.receive(api, self.versions[api]))
+
+    def probe(
+        self, api: str, step: str | None, /, version: int | None = None, client: bytes | None = b"oracle", suffix: bytes = b"",
+        **body: Any,
+    ) -> Any:
+        """Asks on a new connection. The answer is "closed" if the broker closes it. `suffix` is sent behind the last field."""
+        version = self.versions[api] if version is None else version
+        with Connection(self.address) as connection:
+            try:
+                connection.send(api, version, body, client=client, suffix=suffix)
+                return self.record(api, step, connection.receive(api, version))
+            except ConnectionError:
+                return self.record(api, step, "closed")
 
     def create(self, name, partitions=1, settings={}):
         """Returns the topic's id once the topic can be used."""

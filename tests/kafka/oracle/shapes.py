@@ -27,7 +27,7 @@ def generate(field, dice, nulls, is_element=False):
         return [generate(field, dice, nulls, True) for _ in range(dice.randrange(3) if 0 < nulls < 1 else 2)]
     if field.is_struct:
         present = [one for one in field.fields if one.tag is None or dice.random() >= nulls]
-        unknown = {UNKNOWN_TAGS: {200: b"of a later version"}} if dice.random() < 0.2 else {}
+        unknown = {UNKNOWN_TAGS: [(200, b"of a later version")]} if dice.random() < 0.2 else {}
         return {one.name: generate(one, dice, nulls) for one in present} | unknown
     choices = {
         "bool": [False, True],

@@ -55,6 +55,7 @@ pub use records::Record;
 pub use refusal::Refusal;
 pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroker, Request, Response};
 pub use settings::{ConfigNotes, TopicDefaults};
+pub use topics::check_name as check_topic_name;
 
 /// The machine: the applied image, and what it will be once everything decided is committed.
 #[derive(Debug, Clone, Default)]

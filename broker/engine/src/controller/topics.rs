@@ -132,7 +132,10 @@ fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusal> {
 }
 
 /// Kafka's rules, so that every topic can be reached by Kafka's clients too.
-fn check_name(name: &str) -> Result<(), Refusal> {
+///
+/// # Errors
+/// If no topic can have this name.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
     let refuse = |why| {
         let name = name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect();
         Err(Refusal::InvalidTopicName { name, why })

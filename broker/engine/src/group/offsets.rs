@@ -23,7 +23,10 @@ impl Groups {
         now: Timestamp,
         request: Commit,
     ) -> Result<(Vec<Record>, Response), GroupRefusal> {
-        group_name::check(&request.group)?;
+        match request.may_go_back {
+            true => group_name::check_len(&request.group)?,
+            false => group_name::check(&request.group)?,
+        }
         check_count(request.offsets.len())?;
         let is_classic = self.groups.get(&request.group).is_some_and(|state| !state.classic.is_empty());
         match &request.asker {

@@ -66,7 +66,16 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
         may_go_back: true,
         principal: client.caller.principal.as_str().into(),
     };
-    let outcomes = match ask_group(client, &asked.group_id, Request::Commit(commit)).await {
+    // Kafka ignores the member id of a commit without a generation while the group has no members.
+    let without_member = (generation < 0 && !is_nobody).then(|| Commit { asker: None, ..commit.clone() });
+    let mut answer = ask_group(client, &asked.group_id, Request::Commit(commit)).await;
+    if let Some(commit) = without_member
+        && let Err(Refused::Refusal(GroupRefusal::UnknownMember { .. } | GroupRefusal::UnknownGroup { .. })) =
+            answer
+    {
+        answer = ask_group(client, &asked.group_id, Request::Commit(commit)).await;
+    }
+    let outcomes = match answer {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
         Ok(_) => Err(errors::UNKNOWN_SERVER_ERROR),
         Err(Refused::Refusal(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
@@ -114,7 +123,7 @@ fn number(outcome: CommitOutcome) -> i16 {
         CommitOutcome::MetadataTooLong => errors::OFFSET_METADATA_TOO_LARGE,
         CommitOutcome::BeyondAll | CommitOutcome::Behind { .. } => errors::INVALID_REQUEST,
         CommitOutcome::NotOwned => errors::ILLEGAL_GENERATION,
-        CommitOutcome::TooMany => errors::COORDINATOR_NOT_AVAILABLE,
+        CommitOutcome::TooMany => errors::INVALID_COMMIT_OFFSET_SIZE,
     }
 }
 

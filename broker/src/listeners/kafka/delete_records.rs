@@ -7,7 +7,7 @@ use kafka_protocol::messages::delete_records_response::{
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 use quire_engine::controller::image::Operation;
-use quire_protocol::{ErrorCode, Offset, is_internal_topic};
+use quire_protocol::{Offset, is_internal_topic};
 
 use super::client::Client;
 use super::concurrently::concurrently;
@@ -18,7 +18,6 @@ use crate::handlers::trim::{self, Before, Trim};
 
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-const POLICY_VIOLATION: i16 = 44;
 
 /// Answers each partition once. If the request names a partition twice, the last offset counts, as in Kafka.
 pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> DeleteRecordsResponse {
@@ -65,10 +64,5 @@ async fn delete_in(
 }
 
 fn number(error: RequestError) -> i16 {
-    match error.code {
-        // The topic is compacted.
-        ErrorCode::NotPossible => POLICY_VIOLATION,
-        ErrorCode::TimedOut => errors::REQUEST_TIMED_OUT,
-        code => errors::number(code, About::Fetch),
-    }
+    errors::number(error.code, About::DeleteRecords)
 }

@@ -1,4 +1,7 @@
-//! Kafka's numbers for what can go wrong.
+//! Kafka's error codes for ours.
+//!
+//! Clients decide by the code whether they retry, and each kind of response has its own short list of codes that they expect.
+//! `errors/tests.rs` has these lists.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +14,7 @@ use crate::error::RequestError;
 pub(super) const NONE: i16 = 0;
 pub(super) const UNKNOWN_SERVER_ERROR: i16 = -1;
 pub(super) const OFFSET_OUT_OF_RANGE: i16 = 1;
+const CORRUPT_MESSAGE: i16 = 2;
 pub(super) const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub(super) const LEADER_NOT_AVAILABLE: i16 = 5;
 pub(super) const NOT_LEADER_OR_FOLLOWER: i16 = 6;
@@ -20,8 +24,11 @@ pub(super) const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 pub(super) const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 pub(super) const NOT_COORDINATOR: i16 = 16;
 pub(super) const INVALID_TOPIC: i16 = 17;
+const NOT_ENOUGH_REPLICAS: i16 = 19;
 pub(super) const ILLEGAL_GENERATION: i16 = 22;
+const INVALID_GROUP_ID: i16 = 24;
 pub(super) const UNKNOWN_MEMBER_ID: i16 = 25;
+pub(super) const INVALID_COMMIT_OFFSET_SIZE: i16 = 28;
 pub(super) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 pub(super) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
 pub(super) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
@@ -32,7 +39,10 @@ pub(super) const INVALID_PARTITIONS: i16 = 37;
 pub(super) const INVALID_REPLICATION_FACTOR: i16 = 38;
 pub(super) const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 pub(super) const INVALID_CONFIG: i16 = 40;
+const NOT_CONTROLLER: i16 = 41;
 pub(super) const INVALID_REQUEST: i16 = 42;
+const POLICY_VIOLATION: i16 = 44;
+pub(super) const KAFKA_STORAGE_ERROR: i16 = 56;
 pub(super) const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(super) const NON_EMPTY_GROUP: i16 = 68;
 pub(super) const GROUP_ID_NOT_FOUND: i16 = 69;
@@ -53,10 +63,18 @@ pub(super) enum About {
     Fetch,
     /// A position in a partition.
     Offsets,
-    /// A topic as a whole.
+    /// Records to delete.
+    DeleteRecords,
+    /// A topic to create, alter or delete.
     Topic,
-    /// A group.
+    /// A topic that a Metadata request creates.
+    Metadata,
+    /// The search for a group's coordinator.
+    Coordinator,
+    /// A group, at its coordinator.
     Group,
+    /// An id for an idempotent producer.
+    ProducerId,
 }
 
 /// Why one topic or resource of a request is refused.
@@ -100,53 +118,56 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::OffsetOutOfRange => OFFSET_OUT_OF_RANGE,
         ErrorCode::RecordTooLarge => 10,
-        ErrorCode::CorruptBatch => 2,
+        ErrorCode::CorruptBatch => CORRUPT_MESSAGE,
         ErrorCode::InvalidBatch => 87,
-        // A client that is refused for want of memory asks again.
-        ErrorCode::MemoryFull => REQUEST_TIMED_OUT,
-        ErrorCode::DiskFull => 56,
-        // A producer must not take these for "not written": the outcome is unknown.
-        ErrorCode::StorageFailed | ErrorCode::TimedOut | ErrorCode::LeadershipLost => match about {
-            About::Produce | About::Topic => REQUEST_TIMED_OUT,
-            About::Fetch | About::Offsets => 56,
-            About::Group => COORDINATOR_NOT_AVAILABLE,
-        },
-        // Consumers show this to people; they would ask for ever after any that can be retried.
-        ErrorCode::CorruptLog if about == About::Fetch => 2,
-        ErrorCode::CorruptLog => 56,
-        ErrorCode::NotLeader | ErrorCode::ShuttingDown | ErrorCode::Unavailable => match about {
-            About::Offsets if code == ErrorCode::Unavailable => OFFSET_NOT_AVAILABLE,
-            About::Topic => LEADER_NOT_AVAILABLE,
-            About::Group => COORDINATOR_NOT_AVAILABLE,
-            _ => NOT_LEADER_OR_FOLLOWER,
-        },
-        ErrorCode::FencedLeaderEpoch if about == About::Produce => NOT_LEADER_OR_FOLLOWER,
-        ErrorCode::FencedLeaderEpoch => FENCED_LEADER_EPOCH,
+        // Consumers report this code to the application. They would retry any other in silence.
+        ErrorCode::CorruptLog if about == About::Fetch => CORRUPT_MESSAGE,
+        ErrorCode::CorruptLog
+        | ErrorCode::MemoryFull
+        | ErrorCode::DiskFull
+        | ErrorCode::StorageFailed
+        | ErrorCode::TimedOut
+        | ErrorCode::LeadershipLost
+        | ErrorCode::NotLeader
+        | ErrorCode::FencedLeaderEpoch
+        | ErrorCode::ShuttingDown
+        | ErrorCode::Unavailable
+        | ErrorCode::NotEnoughReplicas
+        | ErrorCode::FencedBrokerEpoch
+        | ErrorCode::PartitionChanged
+        | ErrorCode::IneligibleReplica
+        | ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorLoading => temporary(code, about),
+        // The internal topic cannot be created until brokers are back or have room.
+        ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded if about == About::Coordinator => {
+            temporary(code, about)
+        }
+        // This broker's registration has not reached the controller. Other brokers have ids too.
+        ErrorCode::UnknownBroker if about == About::ProducerId => temporary(code, about),
+        // The topic is compacted.
+        ErrorCode::NotPossible if about == About::DeleteRecords => POLICY_VIOLATION,
+        // The group id is all that the handlers check.
+        ErrorCode::InvalidRequest if matches!(about, About::Coordinator | About::Group) => INVALID_GROUP_ID,
         ErrorCode::TopicAlreadyExists => 36,
         ErrorCode::InvalidTopicName => INVALID_TOPIC,
         ErrorCode::InvalidConfig => INVALID_CONFIG,
         ErrorCode::InvalidRequest | ErrorCode::NotPossible | ErrorCode::UnknownBroker => INVALID_REQUEST,
         ErrorCode::UnsupportedVersion => UNSUPPORTED_VERSION,
         ErrorCode::NotAuthorized => match about {
-            About::Group => GROUP_AUTHORIZATION_FAILED,
+            About::Coordinator | About::Group => GROUP_AUTHORIZATION_FAILED,
+            About::ProducerId => CLUSTER_AUTHORIZATION_FAILED,
             _ => TOPIC_AUTHORIZATION_FAILED,
         },
         ErrorCode::LimitExceeded if about == About::Group => 81,
-        ErrorCode::LimitExceeded => 44,
+        ErrorCode::LimitExceeded => POLICY_VIOLATION,
         ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
         ErrorCode::InvalidPartitionCount => INVALID_PARTITIONS,
         ErrorCode::InvalidReplicaCount => INVALID_REPLICATION_FACTOR,
-        ErrorCode::NotEnoughReplicas => 19,
-        ErrorCode::FencedBrokerEpoch => 77,
-        ErrorCode::PartitionChanged => 60,
-        ErrorCode::IneligibleReplica => 83,
         // Clients treat 46, a duplicate, as success. But a producer that was unknown can have begun in the middle: its earlier batches are
         // not remembered, and may be in no log.
         ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence => 45,
         ErrorCode::UnknownProducerId => 59,
         ErrorCode::FencedProducerEpoch => 47,
-        ErrorCode::NotCoordinator => NOT_COORDINATOR,
-        ErrorCode::CoordinatorLoading => COORDINATOR_LOAD_IN_PROGRESS,
         ErrorCode::UnknownGroup => GROUP_ID_NOT_FOUND,
         ErrorCode::UnknownMember => UNKNOWN_MEMBER_ID,
         ErrorCode::FencedMemberEpoch | ErrorCode::StaleMemberEpoch => ILLEGAL_GENERATION,
@@ -156,15 +177,49 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
     }
 }
 
+/// A code after which clients send the request again.
+fn temporary(code: ErrorCode, about: About) -> i16 {
+    let is_storage = matches!(code, ErrorCode::DiskFull | ErrorCode::StorageFailed | ErrorCode::CorruptLog);
+    match (about, code) {
+        // The request may have taken effect. Clients treat every other code as "not done".
+        (About::Produce | About::Topic, _) if code.is_outcome_unknown() => REQUEST_TIMED_OUT,
+        (About::Produce, ErrorCode::MemoryFull) | (About::DeleteRecords, ErrorCode::TimedOut) => {
+            REQUEST_TIMED_OUT
+        }
+        (About::Produce, ErrorCode::NotEnoughReplicas) => NOT_ENOUGH_REPLICAS,
+        (About::Fetch | About::Offsets, ErrorCode::FencedLeaderEpoch) => FENCED_LEADER_EPOCH,
+        (About::Offsets, ErrorCode::Unavailable) => OFFSET_NOT_AVAILABLE,
+        (About::Produce | About::Fetch | About::Offsets | About::DeleteRecords, _) => match is_storage {
+            true => KAFKA_STORAGE_ERROR,
+            false => NOT_LEADER_OR_FOLLOWER,
+        },
+        (About::Topic, _) => NOT_CONTROLLER,
+        (About::Metadata, _) => LEADER_NOT_AVAILABLE,
+        (About::Group, ErrorCode::CoordinatorLoading) | (About::ProducerId, _) => {
+            COORDINATOR_LOAD_IN_PROGRESS
+        }
+        (About::Group, ErrorCode::NotCoordinator | ErrorCode::NotLeader | ErrorCode::ShuttingDown) => {
+            NOT_COORDINATOR
+        }
+        // Another replica of the group's log takes over.
+        (About::Group, _) if is_storage => NOT_COORDINATOR,
+        (About::Group | About::Coordinator, _) => COORDINATOR_NOT_AVAILABLE,
+    }
+}
+
 /// Kafka's number for the refusal of a group's coordinator.
 pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
     match refusal {
         GroupRefusal::NotCoordinator => NOT_COORDINATOR,
         GroupRefusal::Loading | GroupRefusal::Busy => COORDINATOR_LOAD_IN_PROGRESS,
-        GroupRefusal::NotAppended { .. }
-        | GroupRefusal::Unknown
-        | GroupRefusal::Unreadable(_)
-        | GroupRefusal::OlderBrokers => COORDINATOR_NOT_AVAILABLE,
+        // The change does not fit into a batch, and will not the next time.
+        GroupRefusal::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
+            UNKNOWN_SERVER_ERROR
+        }
+        GroupRefusal::NotAppended { code } => temporary(*code, About::Group),
+        GroupRefusal::Unknown | GroupRefusal::Unreadable(_) | GroupRefusal::OlderBrokers => {
+            COORDINATOR_NOT_AVAILABLE
+        }
         GroupRefusal::UnknownGroup { .. } => GROUP_ID_NOT_FOUND,
         GroupRefusal::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
         // Listeners of two brokers can give one client two principals. It joins again as a new member.
@@ -176,7 +231,7 @@ pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
         // Only commits of consumers that are no members are answered so.
         GroupRefusal::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
         GroupRefusal::InstanceInUse { .. } => 82,
-        GroupRefusal::InvalidName(_) => 24,
+        GroupRefusal::InvalidName(_) => INVALID_GROUP_ID,
         GroupRefusal::Invalid(_) | GroupRefusal::ControlCharacter { .. } | GroupRefusal::TooLong { .. } => {
             INVALID_REQUEST
         }
@@ -185,28 +240,4 @@ pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ABOUT: [About; 5] = [About::Produce, About::Fetch, About::Offsets, About::Topic, About::Group];
-
-    #[test]
-    fn no_error_passes_for_success() {
-        for code in ErrorCode::ALL {
-            assert!(ABOUT.iter().all(|about| number(*code, *about) != NONE), "{code}");
-        }
-    }
-
-    #[test]
-    fn a_leader_that_does_not_know_its_end_yet_is_asked_again() {
-        assert_eq!(number(ErrorCode::Unavailable, About::Offsets), 78);
-    }
-
-    /// librdkafka resends a batch under a new number when it is told that it was not written.
-    #[test]
-    fn a_producer_is_told_when_the_outcome_is_unknown() {
-        for code in ErrorCode::ALL.iter().filter(|code| code.is_outcome_unknown()) {
-            assert_eq!(number(*code, About::Produce), REQUEST_TIMED_OUT, "{code}");
-        }
-    }
-}
+mod tests;

@@ -262,5 +262,6 @@ pub(super) fn parse(
 /// For people: cut where it is long, and without control characters.
 fn client_id(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
-    text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
+    // Replacement characters are longer than the bytes that they replace.
+    text[..text.floor_char_boundary(limits::CLIENT_ID_BYTES_MAX)].replace(char::is_control, "?")
 }

@@ -139,9 +139,10 @@ fn protocol_type(group: &GroupSummary) -> &str {
     }
 }
 
-/// Each group is answered by itself.
+/// Each group is answered by itself, and once.
 pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let results = concurrently(asked.groups_names, |group| async move {
+    let groups = Vec::from_iter(BTreeSet::from_iter(asked.groups_names));
+    let results = concurrently(groups, |group| async move {
         let refused = groups::delete(&client.caller, &group).await.err();
         let number = refused.map_or(errors::NONE, |error| errors::number(error.code, About::Group));
         DeletableGroupResult::default().with_group_id(group).with_error_code(number)

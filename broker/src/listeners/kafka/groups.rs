@@ -3,18 +3,17 @@
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
-use quire_protocol::ErrorCode;
 
 use super::client::Client;
-use super::errors::{self, About};
+use super::errors::{self, About, Failure};
 use super::metadata::text;
-use crate::error::RequestError;
 use crate::handlers::groups;
 
 /// From this version on several coordinators are looked for at once.
 const FINDS_MANY: i16 = 4;
-/// What a coordinator is looked for: groups, not transactions.
+/// The types of keys.
 const OF_GROUP: i8 = 0;
+const OF_TRANSACTION: i8 = 1;
 
 /// Where groups are coordinated.
 pub(super) async fn find(
@@ -44,22 +43,22 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
         OF_GROUP => match client.check_coordinator_known(&key) {
             Ok(()) => groups::coordinator_of(&client.caller, &key).await,
             Err(error) => Err(error),
-        },
-        // At once and for good: a producer that is told "later" waits for ever.
-        _ => Err(RequestError::new(ErrorCode::InvalidRequest, "transactions are not supported")),
+        }
+        .map_err(|error| Failure::new(errors::number(error.code, About::Coordinator), error.message)),
+        // librdkafka retries forever unless the code is 31 or 53. Java's client drops the message of 53.
+        OF_TRANSACTION => {
+            Err(Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, "transactions are not supported"))
+        }
+        _ => Err(Failure::new(errors::INVALID_REQUEST, "only consumer groups have coordinators")),
     };
     match found {
         Ok(place) => match client.endpoint(&client.caller.context.metadata.image(), place.leader) {
             Some(at) => coordinator.with_key(key).with_node_id(at.id).with_host(at.host).with_port(at.port),
             None => coordinator.with_key(key).with_error_code(errors::COORDINATOR_NOT_AVAILABLE),
         },
-        Err(error) => coordinator
+        Err(failure) => coordinator
             .with_key(key)
-            .with_error_code(match error.code {
-                // Its partition has no leader yet.
-                ErrorCode::NotCoordinator => errors::COORDINATOR_NOT_AVAILABLE,
-                code => errors::number(code, About::Group),
-            })
-            .with_error_message(Some(text(&error.message))),
+            .with_error_code(failure.number)
+            .with_error_message(Some(text(&failure.message))),
     }
 }

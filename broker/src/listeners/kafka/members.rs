@@ -187,10 +187,11 @@ pub(super) enum Refused {
 }
 
 impl Refused {
-    /// Clients do not expect a loading coordinator in answers to Heartbeat and SyncGroup: aiokafka ends with an exception.
+    /// Clients do not expect a loading coordinator in answers to Heartbeat and SyncGroup: Java's and aiokafka throw an exception.
+    /// sarama 1.43 does not expect an unavailable one either.
     fn number_for_member(self) -> i16 {
         match self.number() {
-            errors::COORDINATOR_LOAD_IN_PROGRESS => errors::COORDINATOR_NOT_AVAILABLE,
+            errors::COORDINATOR_LOAD_IN_PROGRESS => errors::NOT_COORDINATOR,
             number => number,
         }
     }
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn members_look_for_a_loading_coordinator_again() {
         for refusal in [GroupRefusal::Loading, GroupRefusal::Busy] {
-            assert_eq!(Refused::Refusal(refusal).number_for_member(), errors::COORDINATOR_NOT_AVAILABLE);
+            assert_eq!(Refused::Refusal(refusal).number_for_member(), errors::NOT_COORDINATOR);
         }
     }
 }

@@ -15,8 +15,8 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::{self, Image, Operation, Topic};
+use quire_engine::controller::{CreateTopic, check_topic_name};
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -33,7 +33,9 @@ const ASKS_FOR_CREATION: i16 = 4;
 const OMITS_NAMES: i16 = 12;
 /// The kind of endpoint that clients use; controllers have none of their own.
 const OF_BROKERS: i8 = 1;
+const OF_CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
 /// Answers each topic by itself.
 pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
@@ -78,7 +80,10 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
 pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
     if asked.endpoint_type != OF_BROKERS {
         return DescribeClusterResponse::default()
-            .with_error_code(MISMATCHED_ENDPOINT_TYPE)
+            .with_error_code(match asked.endpoint_type {
+                OF_CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
+                _ => UNSUPPORTED_ENDPOINT_TYPE,
+            })
             .with_error_message(Some(text("this is a broker: use --bootstrap-server")));
     }
     let image = client.caller.context.metadata.image();
@@ -149,6 +154,9 @@ async fn describe_one(
     if let Some(topic) = image.topic_named(&name) {
         return describe_known(client, &image, topic);
     }
+    if check_topic_name(&name).is_err() {
+        return failed(errors::INVALID_TOPIC);
+    }
     let is_wanted = may_create && client.caller.context.config.additions().kafka.auto_create_topics;
     let may_manage = || access::is_allowed(&image, &client.caller.principal, Operation::Manage, &name);
     if !is_wanted || !may_manage() {
@@ -166,7 +174,7 @@ async fn describe_one(
             ErrorCode::TopicAlreadyExists => errors::LEADER_NOT_AVAILABLE,
             // The internal topic, which comes with the first group.
             ErrorCode::NotPossible => errors::UNKNOWN_TOPIC_OR_PARTITION,
-            code => errors::number(code, About::Topic),
+            code => errors::number(code, About::Metadata),
         }),
     }
 }

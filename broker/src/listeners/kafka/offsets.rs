@@ -7,7 +7,6 @@ use kafka_protocol::messages::list_offsets_response::{
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use quire_engine::controller::image::Operation;
 use quire_protocol::{Offset, Timestamp, TopicId};
-use uuid::Uuid;
 
 use super::client::Client;
 use super::errors::{self, About};
@@ -28,15 +27,11 @@ const OF_MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// Each partition is answered by itself.
+/// Each partition is answered by itself. The replica id is ignored: replicas use another protocol, and Kafka accepts any.
 pub(super) async fn list(client: &Client, asked: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
-    let is_replica = asked.replica_id.0 >= 0;
     let mut topics = Vec::with_capacity(asked.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in asked.topics {
-        let found = match is_replica {
-            true => Err(errors::INVALID_REQUEST),
-            false => partitions::resolve(client, Named::of(&name, Uuid::nil()), Operation::Consume),
-        };
+        let found = partitions::resolve(client, Named::Name(&name), Operation::Consume);
         let mut answers = Vec::with_capacity(partitions.len());
         for partition in partitions {
             answers.push(match found {
@@ -101,7 +96,7 @@ async fn find(client: &Client, partition: &PartitionHandle, time: i64) -> Result
         // Nothing is kept elsewhere.
         LATEST_TIERED => Ok(None),
         OF_MAX_TIMESTAMP => with_max_timestamp(caller, partition).await.map_err(number),
-        ..0 => Err(errors::INVALID_REQUEST),
+        ..0 => Err(errors::UNSUPPORTED_VERSION),
         time => first_at(caller, partition, time).await.map_err(number),
     }
 }

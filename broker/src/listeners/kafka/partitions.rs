@@ -83,13 +83,15 @@ pub(super) fn led(client: &Client, id: TopicPartition, known_epoch: i32) -> Resu
     check_epoch(&partition, known_epoch).map(|()| partition)
 }
 
-/// Whether the client knows the current leadership; −1 is no matter.
+/// Checks that the client knows the current leader epoch. A negative one is not checked.
+///
+/// Neither is 0, which no leadership has here. A client that leaves the field unset sends it, and Kafka accepts that for a new partition.
 ///
 /// # Errors
 /// If it knows an older one, or a later one than this broker does.
 pub(super) fn check_epoch(partition: &PartitionHandle, known: i32) -> Result<(), i16> {
-    let Ok(known) = u32::try_from(known).map(LeaderEpoch) else { return Ok(()) };
-    match known.cmp(&partition.leader_epoch()) {
+    let Ok(known @ 1..) = u32::try_from(known) else { return Ok(()) };
+    match LeaderEpoch(known).cmp(&partition.leader_epoch()) {
         std::cmp::Ordering::Less => Err(errors::FENCED_LEADER_EPOCH),
         std::cmp::Ordering::Equal => Ok(()),
         std::cmp::Ordering::Greater => Err(errors::UNKNOWN_LEADER_EPOCH),

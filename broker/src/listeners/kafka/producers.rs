@@ -24,7 +24,7 @@ pub(super) async fn init(client: &Client, asked: &InitProducerIdRequest) -> Init
     }
     match producers::next_id(&client.caller.context).await {
         Ok(id) => InitProducerIdResponse::default().with_producer_id(ProducerId(id.0 as i64)),
-        Err(error) => failed(errors::number(error.code, About::Group)),
+        Err(error) => failed(errors::number(error.code, About::ProducerId)),
     }
 }
 

@@ -7,6 +7,7 @@ mod cut_off;
 mod delete_records;
 mod group_admin;
 mod groups;
+mod leniency;
 mod logins;
 mod permissions;
 mod records;

@@ -159,7 +159,7 @@ async fn transactions_are_refused_at_once_and_for_good() -> Result<()> {
     let mut client = Client::connect(&broker).await?;
     let asked = FindCoordinatorRequest::default().with_key(text("billing")).with_key_type(1);
     let answer = client.ask(3, &asked).await?;
-    assert_eq!(answer.error_code, 42);
+    assert_eq!(answer.error_code, 31, "librdkafka retries after 42");
     assert_eq!(answer.error_message.as_deref(), Some("transactions are not supported"));
     let asked =
         InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text("billing"))));

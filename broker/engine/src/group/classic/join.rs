@@ -285,7 +285,10 @@ fn described(request: &JoinGroup) -> ClassicMember {
 }
 
 fn check(request: &JoinGroup) -> Result<(), GroupRefusal> {
-    group_name::check(&request.group)?;
+    if request.group.is_empty() {
+        return Err(group_name::GroupNameError::Empty.into());
+    }
+    group_name::check_len(&request.group)?;
     check_text("instance id", request.instance.as_deref().unwrap_or_default(), limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("client name", &request.client, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("host", &request.host, limits::GROUP_TEXT_BYTES_MAX)?;

@@ -11,6 +11,7 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
+use quire_engine::controller::check_topic_name;
 
 use super::client::Client;
 use super::errors::{self, Failure};
@@ -50,6 +51,9 @@ fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<En
     match resource.resource_type {
         TOPIC if !access::may_look(&image, &client.caller.principal, name) => {
             Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic"))
+        }
+        TOPIC if check_topic_name(name).is_err() => {
+            Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
         }
         TOPIC => image.topic_named(name).map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
         BROKER => brokers::entries(client, &image, name),

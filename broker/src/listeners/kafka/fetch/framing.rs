@@ -9,6 +9,7 @@ use super::part::Part;
 use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{Answer, Head};
+use crate::listeners::kafka::errors;
 use crate::listeners::kafka::outcomes::Errors;
 use crate::listeners::kafka::shape::put_varint;
 
@@ -16,6 +17,8 @@ use crate::listeners::kafka::shape::put_varint;
 const SLICE_BYTES_MIN: usize = 2048;
 /// Most that is copied so for one answer (bytes).
 const COPIED_BYTES_MAX: usize = 256 * 1024;
+/// Clients of earlier versions treat that code as fatal.
+const KNOWS_STORAGE_ERROR: i16 = 6;
 /// The first versions whose answers have these fields.
 const HAS_ERROR: i16 = 7;
 const HAS_PREFERRED_REPLICA: i16 = 11;
@@ -95,8 +98,14 @@ impl Framing {
 
     fn part(&mut self, part: Part) {
         self.bytes.put_i32(part.index);
-        self.bytes.put_i16(part.error);
-        self.errors.add(part.error);
+        let error = match part.error {
+            errors::KAFKA_STORAGE_ERROR if self.version < KNOWS_STORAGE_ERROR => {
+                errors::NOT_LEADER_OR_FOLLOWER
+            }
+            error => error,
+        };
+        self.bytes.put_i16(error);
+        self.errors.add(error);
         self.bytes.put_i64(part.high_watermark);
         // The last stable offset.
         self.bytes.put_i64(part.high_watermark);

@@ -1,0 +1,121 @@
+//! Odd requests that Apache Kafka accepts. The oracle's `odd.py` compares these and many more with Kafka itself.
+
+use anyhow::Result;
+use bytes::{BufMut, BytesMut};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, FindCoordinatorRequest, GroupId, JoinGroupRequest, ListOffsetsRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
+};
+use kafka_protocol::protocol::{Encodable, Request};
+use tokio::io::AsyncWriteExt;
+use uuid::Uuid;
+
+use super::groups::{coordinator, group, join};
+use super::records::{TOPIC, batch, fetch, one, values};
+use super::{Client, metadata_of, name, start, text, until};
+
+impl Client {
+    /// Commits offset 5 without a generation, and returns the error code.
+    async fn commit_as(&mut self, group: &GroupId, member: &str) -> Result<i16> {
+        let partition = OffsetCommitRequestPartition::default().with_committed_offset(5);
+        let topic =
+            OffsetCommitRequestTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
+        let asked = OffsetCommitRequest::default().with_group_id(group.clone()).with_member_id(text(member));
+        Ok(self.ask(7, &asked.with_topics(vec![topic])).await?.topics[0].partitions[0].error_code)
+    }
+}
+
+/// librdkafka writes the null list of topics as four bytes, where the version has one.
+#[tokio::test]
+async fn librdkafka_lists_all_topics() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    client.send_bytes(MetadataRequest::KEY, 12, true, &[0, 0, 0, 0, 1, 0, 0]).await?;
+    assert_eq!(client.read::<MetadataRequest>(12).await?.topics[0].name, Some(name(TOPIC)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replica_id_and_a_leader_epoch_may_be_left_at_zero() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    client.produce(batch(1, &["a"])).await?;
+    let latest = ListOffsetsPartition::default().with_timestamp(-1).with_current_leader_epoch(0);
+    let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![latest]);
+    let asked = ListOffsetsRequest::default().with_replica_id(0.into()).with_topics(vec![topic]);
+    assert_eq!(client.ask(5, &asked).await?.topics[0].partitions[0].offset, 1);
+    let mut asked = fetch(11, Uuid::nil(), 0);
+    asked.topics[0].partitions[0].current_leader_epoch = 0;
+    assert_eq!(values(&one(client.ask(11, &asked).await?)?)?, ["a"]);
+    Ok(())
+}
+
+/// Clients wait for an unknown topic to appear.
+#[tokio::test]
+async fn a_name_that_no_topic_can_have_is_invalid_and_not_unknown() -> Result<()> {
+    let broker = start().await?;
+    let mut client = Client::connect(&broker).await?;
+    for (topic, error) in [("no spaces", 17), ("unknown", 3)] {
+        assert_eq!(client.ask(12, &metadata_of(topic, false)).await?.topics[0].error_code, error);
+    }
+    Ok(())
+}
+
+/// Java's consumer had the empty id by default, and an id that was read from a file may end with a line break.
+#[tokio::test]
+async fn a_group_id_may_be_empty_or_have_control_characters() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    for (id, join_error) in [("", 24), ("billing\n", 79)] {
+        let group = GroupId(text(id));
+        assert_eq!(client.ask(3, &FindCoordinatorRequest::default().with_key(text(id))).await?.error_code, 0);
+        until("it is committed", async || Ok(client.commit_as(&group, "").await? == 0)).await?;
+        let all = OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(None);
+        assert_eq!(client.ask(5, &all).await?.topics[0].partitions[0].committed_offset, 5);
+        let delete = DeleteGroupsRequest::default().with_groups_names(vec![group.clone(); 2]);
+        assert!(client.ask(2, &delete).await?.results.iter().map(|it| it.error_code).eq([0]));
+        assert_eq!(client.ask(5, &join("").with_group_id(group)).await?.error_code, join_error);
+    }
+    let long = FindCoordinatorRequest::default().with_key(text(&"g".repeat(256)));
+    assert_eq!(client.ask(3, &long).await?.error_code, 24);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_commit_without_a_generation_may_name_any_member_while_the_group_has_none() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    for _ in ["unknown group", "empty group"] {
+        assert_eq!(client.commit_as(&group(), "former").await?, 0);
+    }
+    client.ask(0, &join("")).await?;
+    assert_eq!(client.commit_as(&group(), "former").await?, 25);
+    Ok(())
+}
+
+#[tokio::test]
+async fn long_client_ids_and_member_ids_do_not_stop_a_consumer() -> Result<()> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    assert_eq!(client.ask(0, &join(&"m".repeat(200))).await?.error_code, 25);
+    // The limit of 255 bytes cuts a character in two.
+    let (client_id, mut request) = ("é".repeat(200), BytesMut::new());
+    client.correlation += 1;
+    request.put_i16(JoinGroupRequest::KEY);
+    request.put_i16(0);
+    request.put_i32(client.correlation);
+    request.put_i16(client_id.len() as i16);
+    request.put_slice(client_id.as_bytes());
+    join("").encode(&mut request, 0)?;
+    client.stream.write_all(&[&(request.len() as u32).to_be_bytes(), &request[..]].concat()).await?;
+    assert_eq!(client.read::<JoinGroupRequest>(0).await?.error_code, 0);
+    Ok(())
+}
