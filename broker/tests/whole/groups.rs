@@ -117,7 +117,7 @@ async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     let reassigned = three.clients[0].rpc(request::Body::Reassign(reassign)).await?;
     ensure!(matches!(reassigned, response::Body::Reassign(_)), "answered {reassigned:?}");
     until("another leads", async || {
-        let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), unclean_partition: None };
+        let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), ..ElectLeadersRequest::default() };
         three.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
         Ok((three.coordinator(0).await? == Some((preferred, partition))).then_some(()))
     })
