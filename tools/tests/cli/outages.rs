@@ -101,18 +101,23 @@ fn no_command_waits_for_a_fenced_broker() {
     }
 }
 
-/// A producer waited for its handshake with the leader to time out, seconds after another broker had taken over.
+/// A command waited for its handshake with a coordinator to time out, seconds after another broker had taken over.
 #[test]
-fn a_producer_stops_connecting_to_a_leader_that_is_fenced_meanwhile() {
+fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
     let mut three = Three::start();
-    three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
+    three.home.stdout(&["topic", "create", "t", "--replicas", "3"]);
+    three.home.stdout(&["produce", "t", "one"]);
+    // Enough for each broker to coordinate one.
+    let groups = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for group in groups {
+        three.home.stdout(&["consume", "t", "--group", group, "-n", "1"]);
+    }
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;
     three.pause(controller % 3 + 1);
     let (profile, began) = (format!("broker-{controller}"), Instant::now());
-    let produce =
-        |partition| three.home.spawn(&["--profile", &profile, "produce", "t", "-p", partition, "one"]);
-    assert!(["0", "1", "2"].map(produce).into_iter().all(|running| running.end().status.success()));
+    let running = groups.map(|group| three.home.spawn(&["--profile", &profile, "group", "describe", group]));
+    assert!(running.into_iter().all(|running| running.end().status.success()));
     assert!(began.elapsed() < Duration::from_secs(5), "the connect timeout");
 }
 
