@@ -149,3 +149,19 @@ async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
     assert_eq!(upload_at(10, false).await, (Err(UploadError::TooSlow), 30));
     assert_eq!(upload_at(8 * KIB, true).await, (Ok(()), 15));
 }
+
+/// As the budgets of lookups by time, by connection, and of password checks, by address.
+#[test]
+fn a_backlog_for_a_few_turns_does_not_delay_another_client_by_its_length() {
+    let lookups = Budget::new(limits::TIME_LOOKUPS_MAX, 1);
+    let (busy, other) = (lookups.account("a"), lookups.account("a"));
+    let _running = busy.try_take(1).expect("it is free");
+    let _backlog: Vec<_> = (0..100).map(|_| waiting(&busy, 1)).collect();
+    assert!(other.try_take(1).is_some());
+
+    let checks = Budget::new(4, 1);
+    let _running = fill(&checks, "127.0.0.2", 1);
+    let connections: Vec<_> = (0..100).map(|_| checks.account("127.0.0.2")).collect();
+    let _backlog: Vec<_> = connections.iter().map(|account| waiting(account, 1)).collect();
+    assert!(checks.account("127.0.0.1").try_take(1).is_some());
+}
