@@ -304,6 +304,9 @@ fn total_lag(look: &Look, compacted: &BTreeSet<String>) -> String {
     if look.progress.is_empty() {
         return "lag unknown: it has committed nothing".to_owned();
     }
+    if look.progress.iter().any(explain::is_beyond_end) {
+        return "lag unknown: it has committed beyond the end".to_owned();
+    }
     let logs = || look.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
     let lag: u64 = logs().map(|log| log.lag).sum();
     let is_exact = look.progress.iter().all(|progress| !compacted.contains(&progress.topic));

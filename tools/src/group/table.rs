@@ -331,6 +331,13 @@ mod tests {
     }
 
     #[test]
+    fn an_offset_beyond_the_end_is_marked_and_has_no_known_lag() {
+        let beyond = look(Vec::new(), vec![GroupProgress { committed: Some(Offset(1000)), ..progress() }]);
+        let page = page(&beyond, &BTreeSet::new(), Palette::PLAIN);
+        assert!(page.contains("! committed beyond the end") && page.contains("   lag unknown: "), "{page}");
+    }
+
+    #[test]
     fn the_lag_in_a_compacted_topic_is_a_bound() {
         let behind = look(Vec::new(), vec![progress()]);
         let plain = page(&behind, &BTreeSet::new(), Palette::PLAIN);

@@ -75,10 +75,10 @@ fn groups_of_older_releases_are_evicted_by_no_user_and_get_an_owner_when_they_ar
 #[test]
 fn a_user_that_fills_a_group_of_another_user_evicts_nothing() {
     let mut desk = desk();
-    commit(&mut desk, "billing", "invoices", 0, 0);
+    (0..10).for_each(|index| _ = commit(&mut desk, "billing", "invoices", index, 2000));
     commit(&mut desk, "billing", "shared", 0, 0);
     let outcomes: Vec<_> = (0..64).map(|index| commit(&mut desk, "tmp", "shared", index, 2000)).collect();
-    assert_eq!((outcomes[0], outcomes[63]), (CommitOutcome::Taken, CommitOutcome::TooMany));
+    assert_eq!((outcomes[20], outcomes[21]), (CommitOutcome::Taken, CommitOutcome::TooMany));
     assert!(desk.forgotten.is_empty());
 }
 
