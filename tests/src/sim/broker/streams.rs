@@ -219,7 +219,7 @@ impl Running {
             batch,
             leader_epoch: handle.leader_epoch(),
             acks: Acks::None,
-            permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room"),
+            permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into(),
             reply: mpsc::channel(1).0.into(),
         };
         self.events.push(Event::Produce(handle.id(), request));
