@@ -90,10 +90,12 @@ impl<'a> Compactable<'a> {
             latest = latest.max(Some(timestamp));
             record_count += 1;
             let start = kept.len();
-            record.timestamp_delta = timestamp.wrapping_sub(base_timestamp.0);
-            match delete_horizon {
-                Some(_) => record.put(&mut kept),
-                None => kept.extend_from_slice(record.bytes),
+            if delete_horizon.is_none() && record.offset_delta == i64::from(key.offset_delta) {
+                kept.extend_from_slice(record.bytes);
+            } else {
+                record.timestamp_delta = timestamp.wrapping_sub(base_timestamp.0);
+                record.offset_delta = key.offset_delta.into();
+                record.put(&mut kept);
             }
             kept_len += kept.len() - start;
             let mut fits = kept.len() - start <= limits::DECOMPRESSION_BUFFER_BYTES_MAX

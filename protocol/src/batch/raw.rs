@@ -73,12 +73,17 @@ impl<'a> RawRecord<'a> {
         if cursor.is_empty() { Ok(()) } else { Err("it is longer than its fields") }
     }
 
-    /// The offset delta, if it is one of the batch's and at least `delta_min`. In a whole batch it must be the record's number.
+    /// The offset delta, if it is one of the batch's and at least `delta_min`. In a whole batch it is the record's number, whatever
+    /// the record says: Kafka and earlier releases store any.
     #[inline(always)]
     pub(super) fn checked_delta(&self, header: &BatchHeader, delta_min: u32) -> Result<u32, &'static str> {
-        let delta_max = if header.is_whole() { delta_min } else { header.last_offset_delta };
+        if header.is_whole() {
+            return Ok(delta_min);
+        }
         let delta = u32::try_from(self.offset_delta).ok();
-        delta.filter(|delta| (delta_min..=delta_max).contains(delta)).ok_or("offset is out of order")
+        delta
+            .filter(|delta| (delta_min..=header.last_offset_delta).contains(delta))
+            .ok_or("offset is out of order")
     }
 
     /// Encodes the record with its current deltas.

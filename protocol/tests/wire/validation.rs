@@ -188,9 +188,26 @@ fn what_only_our_readers_read_is_refused_and_still_read() {
 #[test]
 fn offsets_are_renumbered_unless_they_are_compressed() {
     let body = [plain(0), plain(0), plain(-700)].concat();
-    assert_eq!(of_body(&body, Compression::None, 3).expect("Kafka accepts it").len(), 3);
+    let mut batch = BytesMut::from(forged(&body, Compression::None, 3));
+    let mut header = BatchHeader::check(&batch).expect("sealed");
+    batch::validate(&mut header, &mut batch, RULES).expect("Kafka accepts it");
+    assert_eq!(batch, forged(&[plain(0), plain(1), plain(2)].concat(), Compression::None, 3));
+    assert_eq!(header.len, batch.len());
     let refused = of_body(&compressed(Compression::Gzip, &body), Compression::Gzip, 3);
     assert!(matches!(refused, Err(ValidationError::Offsets)), "{refused:?}");
+}
+
+#[test]
+fn a_stored_batch_with_wrong_offsets_is_read_and_compacted_by_the_order_of_its_records() {
+    let stored = forged(&[plain(0), plain(0), plain(9)].concat(), Compression::None, 3);
+    let offsets = |batch: &[u8]| -> Vec<u64> {
+        let header = BatchHeader::check_stored(batch).expect("sealed");
+        let records = Records::open(&header, &batch.to_vec().into()).expect("not compressed");
+        records.map(|record| record.expect("readable").offset.0).collect()
+    };
+    assert_eq!(offsets(&stored), [0, 1, 2]);
+    let opened = Compactable::open(&BatchHeader::check(&stored).expect("sealed"), &stored).expect("readable");
+    assert_eq!(offsets(&opened.retain(None, |record| record.offset_delta > 0).expect("small")), [1, 2]);
 }
 
 #[test]

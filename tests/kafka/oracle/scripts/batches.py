@@ -26,7 +26,7 @@ MIB = 1 << 20
 
 
 def field(data: bytes | None) -> bytes:
-    return signed(-1) if data is None else signed(len(data)) + data
+    return bytes(signed(-1) if data is None else signed(len(data)) + data)
 
 
 def record(
