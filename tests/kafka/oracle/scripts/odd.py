@@ -37,7 +37,7 @@ def odd_bytes(talk: Dialogue) -> None:
     talk.probe("Metadata", "more elements than bytes", Topics=Length(1000))
     talk.probe("ListOffsets", "null list", ReplicaId=-1, Topics=Length(-1))
     if is_flexible(talk, "Metadata"):
-        tags = {UNKNOWN_TAGS: [(tag, b"?") for tag in [*range(200, 100, -1), 200]]}
+        tags: Fields = {UNKNOWN_TAGS: [(tag, b"?") for tag in [*range(200, 100, -1), 200]]}
         talk.probe("Metadata", "tags out of order", Topics=topics, **tags)
     if not is_flexible(talk, "Produce"):
         talk.probe("Produce", "length below -1", TransactionalId=Length(-7), **log.request(batch()))
@@ -94,11 +94,12 @@ def odd_produce(talk: Dialogue) -> None:
     }.items():
         talk.probe("Produce", step, **usual | fields)
     wait_for("producer ids", lambda: not talk.ask("InitProducerId", None, TransactionalId=None)["ErrorCode"])
-    for step, fields in {
+    producers: dict[str, Fields] = {
         "empty transactional id": dict(TransactionalId=""),
         "negative timeout": dict(TransactionalId=None, TransactionTimeoutMs=-1),
         "id without epoch": dict(TransactionalId=None, ProducerId=5),
-    }.items():
+    }
+    for step, fields in producers.items():
         answer = talk.probe("InitProducerId", None, **fields)
         talk.record("InitProducerId", step, {"ErrorCode": answer["ErrorCode"]})
 
@@ -109,7 +110,7 @@ def odd_fetch(talk: Dialogue) -> None:
     def fetch(step: str, whole: Fields = {}, times: int = 1, **fields: Any) -> None:
         partitions = [dict(PartitionMaxBytes=1 << 20) | fields] * times
         topics = [dict(Topic=log.name, TopicId=log.id, Partitions=partitions)]
-        talk.probe("Fetch", step, **dict(Topics=topics) | whole)
+        talk.probe("Fetch", step, **{"Topics": topics, **whole})
 
     for replica in (-3, -2, 0, 1):
         fetch(f"replica {replica}", dict(ReplicaId=replica, ReplicaState=dict(ReplicaId=replica)))
@@ -141,7 +142,7 @@ def odd_fetch(talk: Dialogue) -> None:
 def odd_offsets(talk: Dialogue) -> None:
     def offset(step: str, whole: Fields = {}, times: int = 1, **fields: Any) -> None:
         topics = [dict(Name=talk.name, Partitions=[dict(Timestamp=-1) | fields] * times)]
-        talk.probe("ListOffsets", step, **dict(ReplicaId=-1, Topics=topics, TimeoutMs=30_000) | whole)
+        talk.probe("ListOffsets", step, **{"ReplicaId": -1, "Topics": topics, "TimeoutMs": 30_000, **whole})
 
     filled_log(talk)
     for replica in (-2, 0, 1):
@@ -223,7 +224,8 @@ def odd_clients(talk: Dialogue) -> None:
     """Each joins a group of its own. Only the error code is compared."""
     Group(talk)
     subscription = struct.pack(">hii", 0, 0, -1)
-    usual = dict(SessionTimeoutMs=60_000, RebalanceTimeoutMs=60_000, ProtocolType="consumer")
+    usual: Fields = dict(SessionTimeoutMs=60_000, RebalanceTimeoutMs=60_000, ProtocolType="consumer")
+    usual["Protocols"] = [dict(Name="range", Metadata=subscription)]
     cases: dict[str, Fields] = {
         "long client id": dict(client=b"c" * 1000),
         "binary client id": dict(client=b"\xff" * 200 + b"\n"),
@@ -233,7 +235,7 @@ def odd_clients(talk: Dialogue) -> None:
         "large subscription": dict(Protocols=[dict(Name="range", Metadata=subscription + bytes(1 << 20))]),
     }
     for number, (step, fields) in enumerate(cases.items()):
-        body = dict(GroupId=f"{talk.name}-{number}", Protocols=[dict(Name="range", Metadata=subscription)]) | usual | fields
+        body = usual | dict(GroupId=f"{talk.name}-{number}") | fields
         answer = talk.probe("JoinGroup", None, **body)
         if answer["ErrorCode"] == MEMBER_ID_REQUIRED:
             answer = talk.probe("JoinGroup", None, **body | dict(MemberId=answer["MemberId"]))
@@ -245,11 +247,12 @@ def odd_tools(talk: Dialogue) -> None:
     talk.probe("CreateTopics", "no topics")
     talk.probe("ListPartitionReassignments", "unknown topic", Topics=[dict(Name="unknown", PartitionIndexes=[0])])
     talk.probe("DescribeLogDirs", "no topics", Topics=[])
-    for api, step, fields in [
+    changes: list[tuple[str, str, Fields]] = [
         ("AlterConfigs", "null value", dict(Value=None)),
         ("IncrementalAlterConfigs", "null value", dict(Value=None)),
         ("IncrementalAlterConfigs", "operation 9", dict(Value="1", ConfigOperation=9)),
-    ]:
+    ]
+    for api, step, fields in changes:
         resource = dict(ResourceType=TOPIC, ResourceName=talk.name, Configs=[dict(Name="retention.ms", **fields)])
         talk.probe(api, step, Resources=[resource])
 
