@@ -76,8 +76,11 @@ impl Election {
                 listed(&plan.lost)
             ),
         };
-        let unread = match plan.replicas.iter().any(|replica| replica.error.is_some()) {
-            true => "; the replicas that were not read may hold more",
+        let is_unknown = |replica: &ElectionCandidate| {
+            replica.error.is_some() || replica.is_damaged && replica.intact.is_empty()
+        };
+        let unread = match plan.replicas.iter().any(is_unknown) {
+            true => "; replicas that are lost or were not read may have had more",
             false => "",
         };
         format!("{name}: broker {} would lead, and {loss}{unread}\n{}", plan.leader, table.render(palette))
@@ -109,7 +112,7 @@ fn row(replica: &ElectionCandidate) -> Vec<String> {
     let (intact, state) = match &replica.error {
         Some(error) => ("-".to_owned(), format!("not read: {}", output::one_line(error))),
         None => {
-            let state = match (replica.is_damaged, replica.intact.is_empty()) {
+            let state = match (replica.is_damaged || replica.intact.len() > 1, replica.intact.is_empty()) {
                 (true, true) => "lost",
                 (true, false) => "damaged",
                 (false, true) => "empty",

@@ -12,7 +12,7 @@ use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{Failure, SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ClusterView;
 use crate::error::RequestError;
@@ -22,9 +22,11 @@ use crate::shard::Partitions;
 /// A broker that has not read its log by then answers that it must be asked again.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+/// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
+const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
 const AUTOMATIC_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is known about one replica.
+/// The result of asking one replica's broker.
 #[derive(Debug, Clone)]
 pub(crate) enum ReplicaSurvey {
     Read(LogContents),
@@ -34,7 +36,7 @@ pub(crate) enum ReplicaSurvey {
     Unknown(String),
 }
 
-/// What is known about all replicas of a partition.
+/// The results for all replicas of a partition.
 #[derive(Debug)]
 pub(crate) struct Survey {
     partition: TopicPartition,
@@ -46,9 +48,9 @@ pub(crate) struct Survey {
 
 type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
 
-/// This broker's surveys of its own logs. Each is kept for its leader epoch, because reading a log outlasts a request.
+/// This broker's surveys of its own logs. Each is kept while it is asked for, because reading a log outlasts a request.
 pub(super) struct LocalSurveys {
-    surveys: Mutex<HashMap<(TopicPartition, LeaderEpoch), LocalSurvey>>,
+    surveys: Mutex<HashMap<(TopicPartition, LeaderEpoch), (LocalSurvey, Instant)>>,
     readers: Arc<Semaphore>,
 }
 
@@ -98,7 +100,7 @@ impl ClusterView {
                 (None, error) if error.is_empty() => ReplicaSurvey::Pending,
                 (None, error) => ReplicaSurvey::Unknown(error),
             },
-            // A broker that keeps silent is fenced after a session, and counts as down from then on.
+            // A broker that does not answer is fenced after a session, and counts as down from then on.
             Ok(_) | Err(_) => ReplicaSurvey::Pending,
         }
     }
@@ -137,7 +139,7 @@ impl LocalSurveys {
         response::Body::Survey(answer)
     }
 
-    /// `None` while this broker's metadata has another leader epoch than the asker's.
+    /// `None` while this broker's metadata has another leader epoch than the request.
     fn find_or_start(
         &self,
         image: &Image,
@@ -148,7 +150,9 @@ impl LocalSurveys {
             image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
         };
         let mut surveys = self.surveys.lock().unwrap_or_else(PoisonError::into_inner);
-        surveys.retain(|key, survey| is_current(key) && !matches!(survey.peek(), Some(Err(_))));
+        let now = Instant::now();
+        surveys
+            .retain(|key, (survey, asked_at)| is_current(key) && is_usable(survey.peek(), now - *asked_at));
         let start = || {
             let readers = Arc::clone(&self.readers);
             let read = async move {
@@ -157,10 +161,17 @@ impl LocalSurveys {
             };
             let survey = read.boxed().shared();
             tokio::spawn(survey.clone());
-            survey
+            (survey, now)
         };
-        is_current(&key).then(|| surveys.entry(key).or_insert_with(start).clone())
+        let (survey, asked_at) = is_current(&key).then(|| surveys.entry(key).or_insert_with(start))?;
+        *asked_at = now;
+        Some(survey.clone())
     }
+}
+
+/// Whether a survey with this result, which was last asked for so long ago, may answer a request.
+fn is_usable(result: Option<&Result<LogContents, RequestError>>, idle: Duration) -> bool {
+    result.is_none_or(|result| result.is_ok() && idle < SURVEY_IDLE_MAX)
 }
 
 /// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
@@ -181,12 +192,33 @@ pub(super) async fn run(cluster: ClusterView) {
 
 async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition) {
     let Some(survey) = cluster.survey(image, id).await else { return };
+    // Only a person may decide that a partition whose logs are all lost continues empty.
+    let is_lost = |(_, replica): &(BrokerId, ReplicaSurvey)| match replica {
+        ReplicaSurvey::Read(log) => log.is_damaged && log.runs.is_empty(),
+        ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => true,
+    };
+    if survey.replicas.iter().all(is_lost) {
+        return;
+    }
     let Some((request, plan)) = survey.request().zip(survey.plan) else { return };
     let partition = image.partition_name(id);
     match cluster.metadata.propose(request).await {
         Ok(_) => {
-            tracing::warn!(partition, leader = %plan.leader, lost = ?plan.lost, "elected a suspect replica, as the topic allows")
+            tracing::warn!(partition, leader = %plan.leader, lost_offsets = plan.lost_offsets(), "elected a suspect replica, as the topic allows")
         }
         Err(error) => tracing::debug!(partition, %error, "the unclean election is repeated"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A dry run's survey decided an election days later, when the chosen replica had lost more records.
+    #[test]
+    fn a_finished_survey_expires_and_a_running_one_does_not() {
+        let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));
+        assert!(is_usable(Some(&read), ANSWER_TIME_MAX) && !is_usable(Some(&read), SURVEY_IDLE_MAX));
+        assert!(is_usable(None, SURVEY_IDLE_MAX) && !is_usable(Some(&failed), Duration::ZERO));
     }
 }

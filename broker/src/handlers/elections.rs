@@ -13,7 +13,7 @@ use super::cluster::find;
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected};
 
-/// An election waits so long for the logs to be read, because older clients do not plan it first.
+/// An election waits this long for the logs to be read, because older clients do not plan it first.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -67,16 +67,16 @@ pub(crate) async fn plan_unclean(
     let Some(failed) = survey.as_ref().filter(|survey| survey.plan.is_none() && !survey.is_pending()) else {
         return Ok(survey);
     };
-    let reason = |(broker, replica): &(BrokerId, ReplicaSurvey)| match replica {
-        ReplicaSurvey::Unknown(why) => format!("broker {broker}: {why}"),
-        _ => format!("broker {broker}: the log is missing or holds no intact record"),
-    };
-    let reasons = Vec::from_iter(failed.replicas.iter().map(reason)).join("; ");
+    let reasons = failed.replicas.iter().filter_map(|(broker, replica)| match replica {
+        ReplicaSurvey::Unknown(why) => Some(format!("broker {broker}: {why}")),
+        ReplicaSurvey::Read(_) | ReplicaSurvey::Pending => None,
+    });
+    let reasons = Vec::from_iter(reasons).join("; ");
     let name = image.partition_name(id);
     Err(match known.leader {
         Some(_) => RequestError::new(
             ErrorCode::NotPossible,
-            format!("no election can repair partition {name} ({reasons})"),
+            format!("partition {name} keeps its leader ({reasons})"),
         ),
         None => RequestError::new(
             ErrorCode::NotEnoughReplicas,
@@ -123,7 +123,10 @@ pub(crate) async fn elect_unclean(
     match caller.context.metadata.propose(request).await? {
         Response::Partition { state, .. } => {
             tracing::warn!(
-                partition = name, leader = ?state.leader, lost = ?plan.map(|plan| plan.lost), by = caller.principal,
+                partition = name,
+                leader = state.leader.map(|id| id.0),
+                lost_offsets = plan.map(|plan| plan.lost_offsets()),
+                by = caller.principal,
                 "a leader was elected that may lack acknowledged records"
             );
             Ok(())

@@ -24,10 +24,34 @@ pub struct Assignment {
     pub is_counted: bool,
     /// The last leadership that began without a replica that held everything committed.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// Whether this leader epoch began with an unclean election of the broker's replica.
-    pub is_elected_uncleanly: bool,
+    /// How the leader was elected.
+    pub election: Election,
     /// The witnesses that the broker's replica waits for, if all of them are down.
     pub absent_witnesses: Vec<BrokerId>,
+}
+
+/// How a partition's leader was elected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Election {
+    /// It had every committed record.
+    Clean,
+    /// An earlier leader epoch began with an unclean election, and no replica has followed since.
+    Recovering,
+    /// Uncleanly, in this leader epoch, without a look at the logs: some broker is older.
+    Blind,
+    /// Uncleanly, in this leader epoch.
+    Unclean,
+}
+
+impl Election {
+    fn of(image: &Image, partition: &Partition) -> Election {
+        match partition.unclean_epoch == Some(partition.leader_epoch) {
+            true if image.supports(Feature::ElectionByContents) => Election::Unclean,
+            true => Election::Blind,
+            false if partition.is_recovering => Election::Recovering,
+            false => Election::Clean,
+        }
+    }
 }
 
 impl Assignment {
@@ -41,7 +65,7 @@ impl Assignment {
             membership: Membership::alone(broker, 1),
             is_counted: true,
             unclean_epoch: None,
-            is_elected_uncleanly: false,
+            election: Election::Clean,
             absent_witnesses: Vec::new(),
         }
     }
@@ -75,10 +99,7 @@ impl Assignment {
             },
             is_counted: partition.counts_on(broker),
             unclean_epoch: partition.unclean_epoch,
-            is_elected_uncleanly: is_current
-                && partition.leader == Some(broker)
-                && partition.unclean_epoch == Some(partition.leader_epoch)
-                && image.supports(Feature::ElectionByContents),
+            election: Election::of(image, partition),
             absent_witnesses: partition.awaited().filter(|_| is_stuck).collect(),
         }
     }

@@ -14,7 +14,7 @@ use quire_storage::{
     Retained, RetentionClocks, Want,
 };
 
-use super::assignment::Assignment;
+use super::assignment::{Assignment, Election};
 use super::handle::{PartitionState, Shared, damaged_here};
 use super::health::Trouble;
 use super::producers;
@@ -202,7 +202,9 @@ impl Core {
         }
         if !self.shared.accept_election(assignment) {
             // A salvage was interrupted, or the other replicas were given up while this one was fetched again.
-            return assignment.membership.replicas.len() == 1 && self.log.has_records_aside();
+            let is_only_copy =
+                assignment.membership.replicas.len() == 1 || assignment.election != Election::Clean;
+            return is_only_copy && self.log.has_records_aside();
         }
         (self.lack, self.is_untold) = (None, false);
         self.log.is_corrupt() || self.log.is_poisoned() || self.log.has_records_aside()
@@ -321,7 +323,8 @@ impl Core {
             false => tracing::error!(
                 partition = %self.shared, what,
                 "the log is damaged: intact records can be read, and nothing is appended. Restore it from a backup, or \
-                 give up the damaged records: quire topic elect TOPIC --unclean PARTITION"
+                 give up the damaged records: quire topic elect {} --unclean {}",
+                self.shared.topic_name(), self.shared.id.partition
             ),
         }
         self.log.mark_corrupt();

@@ -14,7 +14,7 @@ use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::assignment::Assignment;
+use super::assignment::{Assignment, Election};
 use super::request::{ProduceRequest, Request};
 use crate::error::RequestError;
 
@@ -323,7 +323,8 @@ impl Shared {
     /// election: damage that is found later needs a decision of its own.
     pub(super) fn accept_election(&self, assignment: &Assignment) -> bool {
         let before = self.elected_in.fetch_max(assignment.leader_epoch.0, Ordering::AcqRel);
-        assignment.is_elected_uncleanly && before < assignment.leader_epoch.0
+        matches!(assignment.election, Election::Blind | Election::Unclean)
+            && before < assignment.leader_epoch.0
     }
 
     /// The topic's name, as far as it was told.

@@ -147,7 +147,7 @@ enum Slot {
 enum Mend {
     /// Time: the operating system refused, for a full disk or a lack of descriptors.
     Retry,
-    /// Another replica, once nobody counts on this one: what is there is of no use to anyone.
+    /// A new log, which is fetched from the leader or salvaged after an unclean election.
     Replace,
     /// The operator: the files of another log are there.
     Nothing,
@@ -455,15 +455,16 @@ impl Shard {
         self.relink(now, id);
     }
 
-    /// Does what can be done about a log that could not be opened. While the controller counts on it, it is told not to;
-    /// what is of no use to anyone is begun anew after that, from a leader that has its records.
+    /// Handles a log that could not be opened. The replica is reported as suspect while the controller counts on it. After that, or once
+    /// it is elected uncleanly, a new log replaces it.
     fn mend(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Failed { shared, mend }) = self.slots.get(&id) else { return };
         let (shared, mend) = (shared.clone(), *mend);
         let assignment = shared.assignment();
         let salvages = mend == Mend::Replace
             && assignment.leader == Some(self.broker)
-            && shared.accept_election(&assignment);
+            && shared.accept_election(&assignment)
+            && assignment.election == assignment::Election::Unclean;
         // There is a leader only as far as the metadata knows of this registration.
         if !salvages && (assignment.leader.is_none() || assignment.membership.replicas.len() < 2) {
             return;

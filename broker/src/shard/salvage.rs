@@ -3,10 +3,10 @@
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
 
-use super::handle::PartitionState;
+use super::handle::{PartitionState, Shared};
 use super::partitions::Partitions;
 use super::task::Task;
-use super::{Shard, Slot};
+use super::{Shard, Slot, Store};
 use crate::error::RequestError;
 use crate::threads::blocking;
 
@@ -26,31 +26,39 @@ impl Shard {
 }
 
 impl Partitions {
-    /// Reads all files of a replica that takes no records, and reports what they hold intact. Damage that this finds is marked.
+    /// See [`Shared::survey`]. Damage that this finds is reported to the shard.
+    pub(crate) async fn survey(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
+        let shared = self.held().get(&id).cloned().ok_or_else(|| self.why_not_held(id))?;
+        let (read, store) = (shared.clone(), self.store().clone());
+        let contents = blocking(move || read.survey(&store)).await?;
+        if contents.is_damaged {
+            shared.report_damage("found by reading it for an election".to_owned()).await;
+        }
+        Ok(contents)
+    }
+}
+
+impl Shared {
+    /// Reads all files of a replica that takes no records, and reports what they hold intact. Blocks on the disk.
     ///
     /// # Errors
     /// `Unavailable` while the log is being opened, `NotPossible` if it takes records, and otherwise if it cannot be read.
-    pub(crate) async fn survey(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
-        let shared = self.held().get(&id).cloned().ok_or_else(|| self.why_not_held(id))?;
-        let (state, reader) = (shared.state(), shared.reader());
+    pub fn survey(&self, store: &Store) -> Result<LogContents, RequestError> {
+        let (state, reader) = (self.state(), self.reader());
         let is_marked = matches!(*state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. });
         let is_readable = is_marked || (reader.is_some() && *state != PartitionState::Opening);
         if let Some(error) = state.error().filter(|_| !is_readable) {
             return Err(error);
         }
-        if !is_marked && !shared.is_replicated() && shared.assignment().leader.is_some() {
+        if !is_marked && !self.is_replicated() && self.assignment().leader.is_some() {
             return Err(RequestError::new(
                 ErrorCode::NotPossible,
-                format!("the log of {shared} is not damaged"),
+                format!("the log of {self} is not damaged"),
             ));
         }
-        let (disk, dir) = (self.store().disk.clone(), self.store().partition_dir(id));
         let end = reader.as_ref().map(|reader| reader.end_offset());
-        let surveyed = blocking(move || quire_storage::survey(&*disk, &dir, id, end)).await;
+        let surveyed = quire_storage::survey(&*store.disk, &store.partition_dir(self.id), self.id, end);
         let mut contents = surveyed.map_err(|error| RequestError::storage_failed(&error.to_string()))?;
-        if contents.is_damaged {
-            shared.report_damage("found by reading it for an election".to_owned()).await;
-        }
         contents.is_damaged |= is_marked;
         let known = reader.map(|reader| reader.high_watermark());
         contents.high_watermark = contents.high_watermark.max(known.unwrap_or_default());

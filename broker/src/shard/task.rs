@@ -73,7 +73,7 @@ pub struct OpenedLog {
     pub report: RecoveryReport,
     /// What it tells of its producers.
     pub producers: ProducerStates,
-    /// Whether it was salvaged: what it holds is the partition now.
+    /// Whether it was salvaged. Its records are the partition from now on.
     pub is_salvaged: bool,
 }
 
@@ -137,7 +137,7 @@ impl Task {
 
 fn salvage(mut log: Log, dir: PathBuf) -> Result<(Log, RecoveryReport), OpenError> {
     let gaps = log.salvage().map_err(|source| OpenError::Io { operation: "salvaging", path: dir, source })?;
-    tracing::warn!(start = %log.start_offset(), end = %log.end_offset(), ?gaps, "the log was rebuilt from its intact records");
+    tracing::warn!(start = %log.start_offset(), end = %log.end_offset(), gaps = gaps.len(), "the log was rebuilt from its intact records");
     Ok((log, RecoveryReport { was_clean: true, ..RecoveryReport::default() }))
 }
 

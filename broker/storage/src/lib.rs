@@ -58,5 +58,5 @@ pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice
 pub use recovery::{Corruption, RecoveryReport, TornTail};
 pub use retention::{Retained, RetentionClocks, RetentionReason, remove_log};
 pub use room::prove_room;
-pub use salvage::survey;
+pub use salvage::{each_frame_with_aside, survey};
 pub use suspicion::Suspicion;

@@ -85,10 +85,7 @@ pub fn survey(
     loop {
         let manifest = load_manifest(disk, dir, partition)?;
         let names = or_gone(disk.list(dir))?;
-        let (start, live) = match &manifest {
-            Some(it) => (it.log_start, aside::listed_segments(it, Offset::ZERO..end.unwrap_or(OPEN_END))),
-            None => (Offset::ZERO, aside::unlisted_segments(&names)),
-        };
+        let (start, live) = live_segments(manifest.as_ref(), &names, end);
         let read = |aside| {
             IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside).contents()
         };
@@ -107,6 +104,44 @@ pub fn survey(
         if load_manifest(disk, dir, partition)? == manifest {
             return Ok(contents);
         }
+    }
+}
+
+/// If a log that no broker has open was being fetched again, passes the header and the batch of every intact frame to `each`, from the
+/// log and from the segments that were set aside. Returns the end of the last frame; `None` if no segment is set aside.
+///
+/// # Errors
+/// As [`survey`], and those of `each`.
+pub fn each_frame_with_aside(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
+) -> io::Result<Option<Offset>> {
+    let names = or_gone(disk.list(dir))?;
+    let aside = Aside::among(&names);
+    if aside.files().is_empty() {
+        return Ok(None);
+    }
+    let (start, live) = live_segments(load_manifest(disk, dir, partition)?.as_ref(), &names, None);
+    let mut frames = IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live, &aside);
+    let mut end = frames.start();
+    while let Some(IntactFrame { header, bytes, .. }) = frames.next_frame()? {
+        each(&header, bytes.slice(frame::HEADER_LEN..))?;
+        end = header.next_offset();
+    }
+    Ok(Some(end))
+}
+
+/// The log start offset and the log's own segments.
+fn live_segments(
+    manifest: Option<&Manifest>,
+    names: &[String],
+    end: Option<Offset>,
+) -> (Offset, Vec<FrameFile>) {
+    match manifest {
+        Some(it) => (it.log_start, aside::listed_segments(it, Offset::ZERO..end.unwrap_or(OPEN_END))),
+        None => (Offset::ZERO, aside::unlisted_segments(names)),
     }
 }
 

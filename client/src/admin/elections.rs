@@ -55,7 +55,7 @@ impl Admin {
         Ok(answer.elected)
     }
 
-    /// Has the brokers read the logs of a partition that has no leader, or whose only replica is damaged. Changes nothing, and takes as
+    /// Asks the brokers to read the logs of a partition that has no leader, or whose only replica is damaged. Changes nothing, and takes as
     /// long as reading those logs does.
     ///
     /// Returns `None` if the logs do not decide the election: some broker runs an older version, or the partition has a leader that
@@ -90,11 +90,19 @@ impl Admin {
         }
     }
 
-    /// Carries out a plan. **The records that it names as lost are lost.**
+    /// Carries out a plan, after the logs were read again. **The records that it names as lost are lost.**
     ///
     /// # Errors
-    /// If another replica would be chosen by now, or as [`Admin::plan_unclean_election`].
+    /// If another replica would be chosen by now or other records would be lost, or as [`Admin::plan_unclean_election`].
     pub async fn elect_as_planned(&self, plan: &ElectionPlan) -> Result<(), Error> {
+        let current = self.plan_unclean_election(&plan.topic, plan.partition).await?;
+        if current.is_none_or(|current| (current.leader, &current.lost) != (plan.leader, &plan.lost)) {
+            let message = format!(
+                "the logs of {}-{} have changed since the election was planned: plan it again",
+                plan.topic, plan.partition
+            );
+            return Err(Error::Broker { code: ErrorCode::PartitionChanged, message, suggestion: None });
+        }
         self.elect_unclean(&plan.topic, plan.partition, Some(plan.leader)).await
     }
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use quire_broker::catalog;
 use quire_client::{ConsumeError, Position};
 use quire_protocol::batch::{BatchHeader, Records, RecordsError};
+use quire_protocol::frame::FrameHeader;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use quire_storage::disk::Disk;
+use quire_storage::each_frame_with_aside;
 use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each};
 
 use super::directory::FoundLog;
@@ -180,7 +182,7 @@ impl LogRecords<'_> {
         each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), Failure>,
     ) -> Result<Read, Stopped> {
         let (mut failed, mut committed) = (None, Offset::ZERO);
-        let report = verify_each(self.disk, &self.log.path, self.log.partition, &mut |frame, batch| {
+        let mut take = |frame: &FrameHeader, batch: Bytes| {
             committed = committed.max(frame.durable_floor);
             let header = BatchHeader::parse(&batch)
                 .map_err(|error| Failure::failed(format!("{}: {error}", self.log.title())));
@@ -188,10 +190,27 @@ impl LogRecords<'_> {
                 failed = Some(failure);
                 io::Error::other("not written")
             })
-        });
+        };
+        let report = self.each_frame(&mut take);
         match failed {
             Some(failure) => Err(Stopped::Output(failure)),
             None => Ok(Read { report: report?, committed }),
+        }
+    }
+
+    /// Includes the segments that a replica has set aside while it is fetched again: they may hold the only copy of some records.
+    fn each_frame(
+        &self,
+        each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
+    ) -> Result<VerifyReport, InspectError> {
+        let (path, partition) = (&self.log.path, self.log.partition);
+        let with_aside =
+            partition.map_or(Ok(None), |partition| each_frame_with_aside(self.disk, path, partition, each));
+        match with_aside.map_err(|source| InspectError::Io { path: path.clone(), source })? {
+            Some(end_offset) => {
+                Ok(VerifyReport { end_offset, ..quire_storage::inspect::verify(self.disk, path, partition)? })
+            }
+            None => verify_each(self.disk, path, partition, each),
         }
     }
 

@@ -2,7 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use quire_client::Offset;
+use quire_storage::disk::OsDisk;
+use quire_storage::inspect::inspect;
+use quire_storage::{Log, LogOptions, Want};
 use serde_json::json;
 
 use crate::support::{Dev, Home, is_left_out, path, text};
@@ -55,6 +60,7 @@ fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
     }
     damage(&three.data(leader));
     (1..=3).for_each(|broker| three.restart(broker));
+    (1..=3).for_each(|broker| three.wait_for_answer(broker));
     leader
 }
 
@@ -80,7 +86,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
     let home = &three.home;
     let shown = home.answer(&["cluster", "elect", "--dry-run"]);
     let headline =
-        format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)\n");
+        format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)");
     assert!(shown.starts_with(&headline) && shown.contains("4  0 to 1, 3 to 4  damaged"), "{shown}");
     assert!(home.failure(&["cluster", "elect"], 1).contains("--yes"));
 
@@ -129,4 +135,22 @@ fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
     assert_eq!(consumed(home, "5"), format!("{INTACT}5 sixth\n"));
     let (home, _) = dev.stop();
     home.answer(&["log", "verify", path(&data)]);
+}
+
+/// A replica that was being fetched again exported nothing, although the plan of an election counted its records.
+#[test]
+fn export_reads_the_segments_that_a_reset_has_set_aside() {
+    let home = Home::new();
+    let data = home.path().join("data");
+    let dev = Dev::start_in(home, &["--data", path(&data)]);
+    fill(&dev.home, &[]);
+    let (home, _) = dev.stop();
+    let dir = third_value(&data).0.parent().expect("the log").to_owned();
+    let partition = inspect(&OsDisk, &dir).expect("a log").partition.expect("a manifest");
+    damage(&data);
+    let (mut log, _) = Log::open(Arc::new(OsDisk), &dir, partition, LogOptions::default()).expect("a log");
+    log.restart_at(Offset::ZERO);
+    log.run_jobs(Want { sync: true });
+    log.close().expect("room");
+    assert_eq!(home.answer(&["log", "export", path(&data), "orders", "--format", "%o %s\\n"]), INTACT);
 }

@@ -106,6 +106,15 @@ impl Three {
         self.node(broker).start().expect("it starts");
     }
 
+    /// Waits until a broker that was started again answers clients.
+    pub fn wait_for_answer(&self, broker: u32) {
+        let (began, profile) = (Instant::now(), format!("broker-{broker}"));
+        while self.home.answer(&["--profile", &profile, "cluster", "status", "--json"]).is_empty() {
+            assert!(began.elapsed() < PATIENCE, "broker {broker} does not answer");
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
     /// Starts these brokers again, together. Each must fail; returns the end of what each wrote.
     pub fn restart_in_vain<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
         for broker in brokers {

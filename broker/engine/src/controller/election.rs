@@ -22,8 +22,14 @@ pub struct Plan {
     pub lost: Vec<Range<Offset>>,
 }
 
-/// Plans the election among the replicas whose logs were read. `None` if none of them can lead: a log that is damaged and holds no record
-/// cannot, because its files may only be out of place.
+impl Plan {
+    /// How many offsets are lost.
+    pub fn lost_offsets(&self) -> u64 {
+        self.lost.iter().map(|lost| lost.end.since(lost.start)).sum()
+    }
+}
+
+/// Plans the election among the replicas whose logs were read; `None` if there is none.
 pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Option<Plan> {
     let start = logs.values().map(|log| log.start).max()?;
     let epoch_starts = epoch_starts(logs.values());
@@ -42,12 +48,11 @@ pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Op
         log.runs.iter().map(count).filter(|run| !run.offsets.is_empty()).collect()
     };
     let candidates = partition.replicas.iter().filter_map(|id| Some((*id, logs.get(id)?)));
-    let (leader, log) =
-        candidates.filter(|(_, log)| !log.is_damaged || !log.runs.is_empty()).min_by_key(|(id, log)| {
-            let records: u64 = counted(log).iter().map(|run| run.offsets.end.since(run.offsets.start)).sum();
-            let records = if mutant::is_on(Mutant::ElectByContents) { 0 } else { records };
-            (Reverse(records), log.is_damaged, partition.suspects.contains(id))
-        })?;
+    let (leader, log) = candidates.min_by_key(|(id, log)| {
+        let records: u64 = counted(log).iter().map(|run| run.offsets.end.since(run.offsets.start)).sum();
+        let records = if mutant::is_on(Mutant::ElectByContents) { 0 } else { records };
+        (Reverse(records), log.is_damaged, partition.suspects.contains(id))
+    })?;
 
     let mut lost = difference(start..logs.values().map(committed).max()?, &log.ranges());
     for run in logs.values().flat_map(counted) {

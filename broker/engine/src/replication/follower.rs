@@ -180,7 +180,7 @@ impl Follower {
         actions.push(FollowerAction::Follow { leader_epoch: self.leader_epoch, last_epoch, end });
     }
 
-    /// Has a damaged log compared before it is reset, unless this leader has accepted it already or nothing in it is committed.
+    /// Requires a comparison with the leader before a damaged log is reset, unless this leader has accepted it already or nothing in it is committed.
     fn require_comparison(&mut self) {
         if self.leader_start.is_none() && self.is_to_keep(self.log_start) {
             self.uncompared = Some((self.last_epoch, self.ends.log_end));

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_broker::simulation::{PartitionHandle, PartitionState, Standing};
+use quire_broker::simulation::{PartitionHandle, Standing, Store};
 use quire_engine::replication::Progress;
+use quire_protocol::contents::LogContents;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_storage::disk::Operation;
 
-use super::{Broker, Held, Running};
+use super::{Broker, Held, Running, TOPICS};
 
 /// Everything about a replica that the checks after a round depend on.
 #[derive(Debug, PartialEq)]
@@ -60,9 +61,10 @@ impl Running {
         changed
     }
 
-    /// What a partition that it replicates can do.
-    pub fn state(&self, id: TopicPartition) -> Option<Arc<PartitionState>> {
-        self.held.get(&id).map(|held| held.shared.state())
+    /// The intact records of its replica, if the log can be read.
+    pub fn survey(&self, id: TopicPartition) -> Option<LogContents> {
+        let store = Store { disk: Arc::new(self.disk.clone()), dir: TOPICS.into() };
+        self.held.get(&id)?.shared.survey(&store).ok()
     }
 
     /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quire_broker::simulation::{Event, PartitionState};
+use quire_broker::simulation::Event;
 use quire_engine::controller::{Request, election};
 use quire_protocol::contents::LogContents;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
@@ -46,7 +46,8 @@ impl World {
         self.wait("the elected replica leads", |world| {
             world.handle(leader, partition).is_some_and(|handle| handle.standing().is_leading)
         })?;
-        let has = self.survey(leader, partition)?.expect("it leads");
+        let has = quire_storage::survey(&self.brokers[&leader].disk, &log_dir(partition), partition, None)
+            .expect("it leads");
         let wrong = |what: String| Err(Violation::Election { partition, leader, what });
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
         // Retention goes on meanwhile.
@@ -73,24 +74,16 @@ impl World {
         self.wait_for_followers(partition)
     }
 
-    /// What the broker's `Partitions::survey` does.
     fn survey(&mut self, id: BrokerId, partition: TopicPartition) -> Result<Option<LogContents>, Violation> {
-        let Some(state) = self.running(id).and_then(|running| running.state(partition)) else {
+        let Some(log) = self.running(id).and_then(|running| running.survey(partition)) else {
             return Ok(None);
         };
-        let is_marked = matches!(*state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. });
-        let reader = self.handle(id, partition).map(|handle| handle.reader().clone());
-        let end = reader.as_ref().map(|reader| reader.end_offset());
-        let surveyed = quire_storage::survey(&self.brokers[&id].disk, &log_dir(partition), partition, end);
-        let Some(mut log) = surveyed.ok().filter(|_| is_marked || reader.is_some()) else { return Ok(None) };
         if log.is_damaged {
             self.tell(id, |running, effects| {
                 running.events.push(Event::Damaged { partition, what: "found by a survey".to_owned() });
                 effects.push(Effect::Round);
             })?;
         }
-        log.is_damaged |= is_marked;
-        log.high_watermark = log.high_watermark.max(reader.map(|it| it.high_watermark()).unwrap_or_default());
         Ok(Some(log))
     }
 

@@ -66,8 +66,9 @@ fn records_that_retention_deleted_elsewhere_do_not_count() {
 }
 
 #[test]
-fn a_log_whose_files_are_missing_does_not_lead() {
-    assert_eq!(plan(None, [damaged(log(0, &[])), damaged(log(0, &[]))]), None);
+fn a_partition_without_an_intact_record_can_continue_empty() {
+    assert_eq!(plan(None, [damaged(log(3, &[])), damaged(log(0, &[]))]), Some((0, vec![(0, 3)])));
+    assert_eq!(plan(None, []), None);
 }
 
 /// Three upgraded brokers that are alive, with suspect replicas.
