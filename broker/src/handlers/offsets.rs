@@ -53,8 +53,9 @@ impl<'a> Finder<'a> {
         match self.caller.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
             Ok(partition) => Listed {
                 log_start: partition.reader().log_start(),
-                high_watermark: partition.reader().high_watermark(),
                 found: find(self.caller, &partition, at).await,
+                // Read last, because `find` checks that it is confirmed.
+                high_watermark: partition.reader().high_watermark(),
             },
             Err(error) => error.into(),
         }
@@ -83,11 +84,11 @@ fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
 }
 
 async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Result<Found, RequestError> {
-    let reader = partition.reader();
-    let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
     if at != Position::Beginning {
         end_is_known(partition)?;
     }
+    let reader = partition.reader();
+    let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
     let offset = match at {
         Position::Beginning => log_start,
         Position::End => high_watermark,

@@ -70,6 +70,14 @@ pub(super) struct Stored {
     pub is_by_kafka_client: bool,
 }
 
+impl Stored {
+    /// The position to ask the partition's leader for. The offset of a Kafka client is compared with the end of the log, and a new
+    /// leader confirms its high watermark only before it answers for the end.
+    fn position_to_list(&self) -> Position {
+        if self.is_by_kafka_client { Position::End } else { Position::Beginning }
+    }
+}
+
 impl Preparation {
     /// Finds out, after this pause. Each topic has a result of its own, so that a topic without leaders delays no other.
     pub(super) fn begin(
@@ -111,7 +119,7 @@ impl Preparation {
     ) -> Result<Vec<Addition>, NotFound> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
         let position = |id: &TopicPartition| {
-            (id.partition, if committed.contains_key(id) { Position::Beginning } else { self.from })
+            (id.partition, committed.get(id).map_or(self.from, Stored::position_to_list))
         };
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
@@ -196,8 +204,8 @@ fn addition(
     answer: Result<PartitionOffset, Refused>,
     committed: &Committed,
 ) -> Option<Addition> {
-    let (partition, offset, high_watermark) = match answer {
-        Ok(answer) => (answer.partition, answer.offset, answer.high_watermark),
+    let (partition, mut offset, log_start, high_watermark) = match answer {
+        Ok(answer) => (answer.partition, answer.offset, answer.log_start, answer.high_watermark),
         Err(Refused::OutOfRange { partition, offset, log_start, high_watermark }) => {
             let nearest = if offset < log_start { log_start } else { high_watermark };
             tracing::warn!(
@@ -205,7 +213,7 @@ fn addition(
                 "the group starts at offset {nearest}, not at {offset}: the log contains {log_start} to {high_watermark}, \
                  exclusive"
             );
-            (partition, nearest, high_watermark)
+            (partition, nearest, log_start, high_watermark)
         }
         Err(refused) => {
             let error = refused.into_error(topic);
@@ -214,10 +222,11 @@ fn addition(
         }
     };
     let mut committed = committed.get(&topic.partition(partition)).copied();
-    // Such an offset does not say which records the group has processed. `offset` is the log start here.
+    // Such an offset does not say which records the group has processed.
     let is_foreign =
         |stored: &mut Stored| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
     if let Some(stored) = committed.take_if(is_foreign) {
+        offset = log_start;
         tracing::warn!(
             group, topic = %topic.name, %partition,
             "a Kafka client committed offset {}, but the log ends at {high_watermark}: the group continues at the log start, \
@@ -287,6 +296,30 @@ mod tests {
         assert!(!may_have(time, &[end(7), end(100)]));
         assert!(may_have(time, &[end(7), end(30_000_000)]));
         assert!(may_have(time, &[end(7), Err(Refused::UnknownPartition(partition))]), "nobody knows");
+    }
+
+    /// A new leader reported a high watermark that was not confirmed yet. The group treated its offset as foreign, and went back to
+    /// the log start.
+    #[test]
+    fn the_offset_of_a_kafka_client_is_compared_with_the_confirmed_end() {
+        let topic = Arc::new(led_by(7, &[None]));
+        let (partition, log_start, end) = (PartitionIndex(0), Offset(10), Offset(20));
+        let start = |offset| {
+            let stored = Stored {
+                reached: Offset(offset).into(),
+                committed_at: Timestamp(0),
+                is_by_kafka_client: true,
+            };
+            // As a new leader answers: at once for the log start, and only after the confirmation for the end.
+            let (offset, high_watermark) = match stored.position_to_list() {
+                Position::Beginning => (log_start, Offset(12)),
+                _ => (end, end),
+            };
+            let answer = PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark };
+            addition("g", &topic, Ok(answer), &[(id(7), stored)].into())
+                .map(|new| (new.reached.offset.0, new.is_new))
+        };
+        assert_eq!([15, 20, 21].map(start), [Some((15, false)), Some((20, false)), Some((10, true))]);
     }
 
     /// The partition was asked for again and again, and never read, without a warning.
