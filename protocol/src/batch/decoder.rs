@@ -92,7 +92,7 @@ impl<B: AsRef<[u8]>> Decoder<B> {
         {
             let (start, allowed) = (out.len(), self.len_max.saturating_sub(self.len));
             // One byte more than is allowed shows that there is too much.
-            let missing = (len - start).min(allowed + 1);
+            let missing = (len - start).min(allowed.saturating_add(1));
             let growth = start.max(READ_BYTES_MIN).min(missing);
             let wanted = if out.capacity() > start { missing.min(out.capacity() - start) } else { growth };
             let failed = |error| damaged(self.compression, error);

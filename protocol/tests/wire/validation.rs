@@ -283,6 +283,12 @@ fn a_batch_that_does_not_fit_into_memory_is_checked_read_and_compacted() {
 }
 
 #[test]
+fn the_limit_on_decompressed_bytes_may_be_the_largest_number() {
+    let rules = RecordRules { decompressed_bytes_max: usize::MAX, ..RULES };
+    assert!(accepted(&build(Compression::Gzip, &[Record::default()]), rules).is_ok());
+}
+
+#[test]
 fn a_record_that_does_not_fit_into_memory_is_refused() {
     let value = vec![0; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
     let body =
