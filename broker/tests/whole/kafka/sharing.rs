@@ -164,7 +164,8 @@ async fn a_request_behind_a_parked_join_takes_no_memory() -> Result<()> {
     second.send(3, &joining).await?;
     second.send(9, &produce(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
     assert_eq!(first.produce(batch(1, &["first"])).await?.base_offset, 0);
-    assert_eq!(used(&broker, "produce").await?, 0);
+    // The short batch may still be counted: the shard answers before it returns the memory.
+    assert!(used(&broker, "produce").await? < 1000);
     first.ask(3, &joining.with_member_id(member)).await?;
     until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
 }
