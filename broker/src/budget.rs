@@ -2,14 +2,15 @@
 //!
 //! - A connection holds at most the budget's limit for one connection.
 //! - A user holds at most three quarters of what other users leave, so another user always finds some.
-//! - Waiters are served in order. A waiter is overtaken only by users that hold less.
+//! - Waiters are served in order. A waiter is overtaken only by users that hold less. One that waits for its own connection's limit
+//!   delays only that connection.
 //! - While others wait, a client that keeps its part without sending or reading loses it ([`Pace`]).
 //! - A message that is still arriving takes memory as its bytes do ([`Upload`]).
 
 mod pace;
 mod upload;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -77,7 +78,7 @@ struct Waiter {
 
 #[derive(Debug, Clone, Copy)]
 struct Want {
-    /// What the holder has already.
+    /// The amount that the holder has already.
     held: usize,
     rest: usize,
     /// The part of `rest` that an upload needs next.
@@ -134,7 +135,7 @@ impl Account {
     }
 
     /// Whether it holds a part of a budget that others wait for.
-    fn is_in_the_way(&self) -> bool {
+    fn blocks_others(&self) -> bool {
         self.held() > 0 && self.0.budget.state().is_contended
     }
 }
@@ -221,14 +222,21 @@ impl State {
         balance.of_connection.fetch_add(amount, Relaxed);
     }
 
-    /// Grants what waiters can have now.
+    /// Grants the amounts that fit now.
     fn serve(&mut self) {
         // The least that a user with a blocked waiter holds.
         let mut blocked_at: Option<usize> = None;
+        // Connections with a waiter that exceeds their limit.
+        let mut full = HashSet::new();
         let mut at = 0;
         while let Some(Waiter { account, want, .. }) = self.queue.get(at) {
             let (amount, of_user) = (self.amount(&account.0, *want), account.0.of_user.load(Relaxed));
-            if blocked_at.is_some_and(|held| held <= of_user) || !fits_connection(&account.0, *want, amount) {
+            // An upload that has started does not wait behind its connection's waiter, which may need its memory.
+            let is_behind = want.held == 0 && full.contains(&Arc::as_ptr(&account.0));
+            if is_behind || blocked_at.is_some_and(|held| held <= of_user) {
+                at += 1;
+            } else if !fits_connection(&account.0, *want, amount) {
+                full.insert(Arc::as_ptr(&account.0));
                 at += 1;
             } else if !self.fits(&account.0, amount) {
                 (blocked_at, at) = (Some(of_user), at + 1);
@@ -242,7 +250,7 @@ impl State {
     }
 }
 
-/// A connection's only part may have any size.
+/// Whether the amount is within the connection's limit. The limit does not apply while the connection has no other holder.
 fn fits_connection(balance: &Balance, want: Want, amount: usize) -> bool {
     let held = balance.of_connection.load(Relaxed);
     held == want.held || held + amount <= balance.budget.connection_max

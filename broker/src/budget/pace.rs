@@ -23,7 +23,7 @@ pub(crate) struct Pace {
 pub(crate) struct Stalled;
 
 impl Pace {
-    /// Of a transfer of so many bytes that starts now.
+    /// Starts to measure a transfer of `len` bytes.
     pub(crate) fn new(len: usize) -> Pace {
         Pace { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
     }
@@ -58,9 +58,9 @@ impl Pace {
         }
         loop {
             // Never at once: the broker may have been busy, and not the client.
-            let next_look = Instant::now() + limits::STALL_CHECK_INTERVAL;
-            sleep_until(next_look.max(self.since + limits::STALL_TIME_MAX)).await;
-            if accounts.iter().any(|account| account.is_in_the_way()) {
+            let next_check = Instant::now() + limits::STALL_CHECK_INTERVAL;
+            sleep_until(next_check.max(self.since + limits::STALL_TIME_MAX)).await;
+            if accounts.iter().any(|account| account.blocks_others()) {
                 return;
             }
         }

@@ -34,7 +34,7 @@ fn a_connection_holds_its_share_and_waits_without_blocking_others() {
     let mut held: Vec<_> = std::iter::from_fn(|| account.try_take(KIB)).collect();
     assert_eq!(budget.used(), SIZE / 4);
     let next = waiting(&account, KIB);
-    assert!(budget.account("a").try_take(KIB).is_some() && !account.is_in_the_way());
+    assert!(budget.account("a").try_take(KIB).is_some() && !account.blocks_others());
     held.pop();
     assert!(next.now_or_never().is_some());
 }
@@ -60,6 +60,29 @@ fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
             held.pop().expect("the large one fits before all are returned");
         }
     }
+}
+
+/// The small reads and batches of a connection's other streams kept a large one waiting forever.
+#[test]
+fn a_large_amount_is_not_starved_by_small_ones_of_its_connection() {
+    let account = budget().account("a");
+    let mut held: Vec<_> = std::iter::from_fn(|| account.try_take(KIB)).collect();
+    let mut large = waiting(&account, SIZE / 8);
+    while (&mut large).now_or_never().is_none() {
+        assert!(account.try_take(KIB).is_none(), "a small one overtakes");
+        held.pop().expect("the large one fits before all are returned");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_has_started_overtakes_the_waiters_of_its_connection() {
+    let account = budget().account("a");
+    let (mut client, mut socket) = duplex(SIZE);
+    let mut upload = Upload::new(&account, SIZE / 4, None);
+    assert!(upload.receive(&mut socket).now_or_never().is_none());
+    let _queued = waiting(&account, SIZE / 4);
+    client.write_all(&vec![7; SIZE / 4]).await.expect("there is room");
+    assert_eq!(upload.receive(&mut socket).now_or_never(), Some(Ok(())));
 }
 
 #[test]

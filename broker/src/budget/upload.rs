@@ -24,7 +24,7 @@ pub(crate) struct Upload {
     bytes: BytesMut,
     memory: Held,
     pace: Pace,
-    /// When it must be complete. Waits for memory move that.
+    /// The deadline. Time spent waiting for memory extends it.
     due: Instant,
     waiting_since: Option<Instant>,
     wait_max: Option<Duration>,

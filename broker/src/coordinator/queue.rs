@@ -1,4 +1,4 @@
-//! The way into one coordinator. Users share the places in it, so that the requests of one do not make it refuse those of others.
+//! The request queue of one coordinator. Users share the places in it, so that the requests of one do not make it refuse those of others.
 
 use std::sync::Arc;
 
@@ -68,12 +68,12 @@ impl Queue {
         let (patience, answer) = (request.patience(), Reply { sender, _places: places });
         self.asks.try_send(Ask::Request { request, answer }).map_err(|refused| match refused {
             TrySendError::Full(_) => GroupRefusal::Busy,
-            // Another is begun in its place.
+            // The coordinator is restarting.
             TrySendError::Closed(_) => GroupRefusal::Loading,
         })?;
         match timeout(patience, answered).await {
             Ok(Ok(answer)) => answer,
-            // It ended without an answer: the partition is not held here any more, or the broker is to stop.
+            // It ended without an answer: the partition is not held here any more, or the broker is stopping.
             Ok(Err(_)) => Err(GroupRefusal::NotCoordinator),
             Err(_) => Err(GroupRefusal::Unknown),
         }

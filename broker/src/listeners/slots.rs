@@ -6,7 +6,7 @@
 //! 2. that of another address of the same user, if the address has more;
 //! 3. a connection that does no work, of a user that has at least as many.
 //!
-//! Otherwise it is refused. Connections without a login compete only with each other, so a stranger never closes a user's connection.
+//! Otherwise it is refused. Connections without a login compete only with each other, so they never evict a user's connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;

@@ -138,7 +138,7 @@ impl ConsumeError {
             ConsumeError::CorruptFrame { .. } => ErrorCode::CorruptLog.advice().into(),
             ConsumeError::UnreadableBatch { last_offset, .. } => {
                 format!(
-                    "Its producer wrote it so. Keep reading: the partition continues at offset {}.",
+                    "Its producer wrote malformed records. Keep reading: the partition continues at offset {}.",
                     last_offset.0 + 1
                 )
             }

@@ -98,7 +98,7 @@ async fn exchange(
         }
         let room = Room::behind(&started);
         let can_start = |api: &Api| {
-            // One that waits for records would keep this one waiting.
+            // A fetch that waits for records would delay this request.
             client.hurry.set(room != Room::Any && api.key != api::FETCH);
             room.fits(api)
         };
