@@ -44,7 +44,7 @@ class Relay:
             spawn(self.serve, listener.accept()[0], broker)
 
     def serve(self, client, address):
-        with client, contextlib.suppress(OSError), connect(address) as broker:
+        with client, contextlib.suppress(OSError), connect_or_reset(address, client) as broker:
             broker.settimeout(None)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             produces = {}
@@ -78,6 +78,15 @@ class Relay:
                 return
             elif not is_silent:
                 client.sendall(frame)
+
+
+def connect_or_reset(broker: str, client: socket.socket) -> socket.socket:
+    """If the broker is down, closing `client` resets it. franz-go treats an orderly close as a wrong TLS setting, and gives up."""
+    try:
+        return connect(broker)
+    except OSError:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        raise
 
 
 def frames(connection):
