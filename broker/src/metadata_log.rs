@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{Image, Refusal, Request, Response};
 use quire_protocol::{BrokerId, limits};
 use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
 /// The cluster's metadata.
 pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
@@ -27,15 +29,18 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 
 /// Bounds the proposals of one kind that are under way, so that thousands of topics leave room for heartbeats and elections.
 #[derive(Debug)]
-pub(crate) struct Throttle(Semaphore);
-
-impl Default for Throttle {
-    fn default() -> Throttle {
-        Throttle(Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE))
-    }
+pub(crate) struct Throttle {
+    turns: Semaphore,
+    wait_max: Duration,
 }
 
 impl Throttle {
+    /// A proposal fails if it has waited `wait_max` for its turn. Without a controller each turn lasts until its proposal times out,
+    /// so a queue without that limit would grow for as long as clients retry.
+    pub(crate) fn new(wait_max: Duration) -> Throttle {
+        Throttle { turns: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE), wait_max }
+    }
+
     /// Waits for its turn, and then calls [`Metadata::propose`].
     pub(crate) async fn propose(
         &self,
@@ -43,7 +48,11 @@ impl Throttle {
         request: Request,
     ) -> Result<Response, ProposeError> {
         let weight = if metadata.quorum().is_leader() { 1 } else { limits::FORWARDED_PROPOSAL_WEIGHT };
-        let _permit = self.0.acquire_many(weight).await;
+        let Ok(_turn) = timeout(self.wait_max, self.turns.acquire_many(weight)).await else {
+            return Err(ProposeError::Unavailable {
+                what: "earlier changes still wait for the controller".to_owned(),
+            });
+        };
         metadata.propose(request).await
     }
 }
@@ -111,6 +120,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::FutureExt;
+    use futures_util::future::select_all;
+    use tokio::task::unconstrained;
 
     use super::*;
 
@@ -137,16 +148,26 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_throttle_forwards_fewer_proposals_than_it_gives_to_its_own_controller() {
+    #[tokio::test]
+    async fn a_throttle_forwards_fewer_proposals_than_it_gives_to_its_own_controller() {
         for (leader, expected) in [(0, 64), (1, 21)] {
             let quorum = Quorum { leader: Some((leader, BrokerId(1))), ..Quorum::default() };
-            let (metadata, throttle) = (Stalled(quorum, AtomicUsize::new(0)), Throttle::default());
+            let (metadata, throttle) = (Stalled(quorum, AtomicUsize::new(0)), Throttle::new(Duration::MAX));
             let propose =
                 |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
             let mut all: Vec<_> = (0..100).map(propose).collect();
-            assert!(all.iter_mut().all(|proposal| proposal.now_or_never().is_none()));
+            assert!(all.iter_mut().all(|proposal| unconstrained(proposal).now_or_never().is_none()));
             assert_eq!(metadata.1.load(Ordering::Relaxed), expected);
         }
+    }
+
+    /// Without a controller, Metadata requests that create topics queued up and blocked their connections without limit.
+    #[tokio::test(start_paused = true)]
+    async fn a_proposal_that_gets_no_turn_fails_as_not_made() {
+        let metadata = Stalled(Quorum::default(), AtomicUsize::new(0));
+        let throttle = Throttle::new(Duration::from_secs(1));
+        let propose = |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
+        let first = timeout(Duration::from_secs(2), select_all((0..22).map(propose))).await;
+        assert!(matches!(first, Ok((Err(ProposeError::Unavailable { .. }), 21, _))));
     }
 }

@@ -131,27 +131,35 @@ pub(crate) fn in_range(reader: &LogReader, offset: Offset) -> Result<Offset, Req
 /// How long ago the record at this offset was appended (milliseconds), if it is there to be consumed and can be read.
 async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
     let partition = caller.context.partitions.find(id).ok()?;
-    let reader = partition.reader().clone();
-    let high_watermark = reader.high_watermark();
-    if offset >= high_watermark {
+    if offset >= partition.reader().high_watermark() {
         return None;
     }
-    let turn = caller.time_lookups.take(1).await;
-    let look = move || {
-        let _turn = turn;
-        reader.read(offset, 1, high_watermark, Residency::Any)
-    };
-    let slice = tokio::task::spawn_blocking(look).await.ok()?;
-    let slice = match slice {
-        Ok(slice) => slice,
-        Err(error) => {
-            partition.read_failed(error).await;
-            return None;
-        }
-    };
-    let frame = FrameHeader::parse(slice.frames.first()?).ok()?;
+    let frame = frame_at(caller, &partition, offset).await.ok()??;
     let now = SystemClock::new().now().timestamp;
     Some(now.0.saturating_sub(frame.append_time.0).max(0) as u64)
+}
+
+/// The header of the committed batch that holds this offset, or of the next one. Takes a turn, because it reads the whole batch.
+///
+/// # Errors
+/// If the log cannot be read.
+pub(super) async fn frame_at(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    offset: Offset,
+) -> Result<Option<FrameHeader>, RequestError> {
+    let turn = caller.time_lookups.take(1).await;
+    let reader = partition.reader().clone();
+    let look = move || {
+        let _turn = turn;
+        let slice = reader.read(offset, 1, reader.high_watermark(), Residency::Any);
+        slice.map(|slice| slice.frames.first().and_then(|frame| FrameHeader::parse(frame).ok()))
+    };
+    match tokio::task::spawn_blocking(look).await {
+        Ok(Ok(frame)) => Ok(frame),
+        Ok(Err(error)) => Err(partition.read_failed(error).await),
+        Err(_) => Err(RequestError::new(ErrorCode::Internal, "looking for a batch was interrupted")),
+    }
 }
 
 /// The first record with this timestamp or a later one, or the end if there is none. May read the disk.

@@ -5,13 +5,10 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quire_engine::controller::image::Operation;
-use quire_protocol::frame::FrameHeader;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
-use quire_storage::Residency;
 use tokio::time::timeout;
 
 use super::caller::Caller;
-use super::context::Context;
 use super::{access, offsets, topics};
 use crate::error::RequestError;
 use crate::shard::PartitionHandle;
@@ -39,9 +36,8 @@ pub(crate) async fn trim(
     caller: &Caller,
     request: Trim,
 ) -> Result<Vec<Result<Offset, RequestError>>, RequestError> {
-    let context = &caller.context;
     let topic = request.topic;
-    let image = context.metadata.image();
+    let image = caller.context.metadata.image();
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
@@ -56,7 +52,7 @@ pub(crate) async fn trim(
     // One after another, because each may read a batch from disk. The logs then delete at the same time.
     for (partition, before) in request.before {
         let id = TopicPartition { topic, partition };
-        found.push(find_start(context, id, before).await);
+        found.push(find_start(caller, id, before).await);
     }
     let trimmed = found.into_iter().map(async |found| match found {
         Ok((_, to)) if request.validate_only => Ok(to),
@@ -79,11 +75,11 @@ fn check_named_once(partitions: &[(PartitionIndex, Before)]) -> Result<(), Reque
 
 /// The partition, and where its log is to start.
 async fn find_start(
-    context: &Context,
+    caller: &Caller,
     id: TopicPartition,
     before: Before,
 ) -> Result<(PartitionHandle, Offset), RequestError> {
-    let partition = context.partitions.find(id)?;
+    let partition = caller.context.partitions.find(id)?;
     offsets::end_is_known(&partition)?;
     if !partition.config().cleanup.deletes() {
         let message = "the topic is compacted: its old records are the last ones of their keys";
@@ -97,7 +93,7 @@ async fn find_start(
     if before > reader.high_watermark() {
         return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
     }
-    let to = batch_start(&partition, before).await?;
+    let to = batch_start(caller, &partition, before).await?;
     Ok((partition, to))
 }
 
@@ -110,21 +106,17 @@ async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset
 }
 
 /// Where the batch begins that holds this offset: a log starts with a whole batch, or it could not be copied to a new replica.
-async fn batch_start(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
-    let reader = partition.reader().clone();
+async fn batch_start(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    offset: Offset,
+) -> Result<Offset, RequestError> {
+    let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
     if offset <= log_start || offset >= high_watermark {
         return Ok(offset.max(log_start).min(high_watermark));
     }
-    let look = move || reader.read(offset, 1, high_watermark, Residency::Any);
-    let looked = tokio::task::spawn_blocking(look).await;
-    let looked =
-        looked.map_err(|_| RequestError::new(ErrorCode::Internal, "looking for a batch was interrupted"))?;
-    let slice = match looked {
-        Ok(slice) => slice,
-        Err(error) => return Err(partition.read_failed(error).await),
-    };
-    let frame = slice.frames.first().and_then(|frame| FrameHeader::parse(frame).ok());
+    let frame = offsets::frame_at(caller, partition, offset).await?;
     // Behind a gap that compaction left, the next batch is beyond the offset.
     Ok(frame.map_or(offset, |frame| frame.base_offset.min(offset)).max(log_start))
 }

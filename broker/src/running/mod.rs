@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use quinn::Endpoint;
 use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
-use quire_protocol::{BrokerId, ErrorCode};
+use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ use crate::handlers::producer_ids::ProducerIds;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::quic::connection;
-use crate::metadata_log::Metadata;
+use crate::metadata_log::{Metadata, Throttle};
 use crate::metrics::Metrics;
 use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::progress::{StartPhase, StartProgress};
@@ -328,7 +328,7 @@ fn context(
     );
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
-        topic_changes: Default::default(),
+        topic_changes: Throttle::new(limits::PROPOSE_TIME_MAX),
         memory: Memory::new(&config),
         config,
         identity: logs.directory.identity.clone(),

@@ -140,12 +140,12 @@ fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<Strin
     let list = list.ok_or_else(|| {
         Failure::new(errors::INVALID_CONFIG, "only lists can be appended to and subtracted from")
     })?;
-    let named: Vec<&str> = items(value).collect();
     let mut all: Vec<&str> = items(&list.value).collect();
     if change.config_operation == APPEND {
         let mut seen: BTreeSet<&str> = all.iter().copied().collect();
-        all.extend(named.into_iter().filter(|item| seen.insert(item)));
+        all.extend(items(value).filter(|item| seen.insert(item)));
     } else {
+        let named: BTreeSet<&str> = items(value).collect();
         all.retain(|item| !named.contains(item));
     }
     Ok(Some(all.join(",")))
