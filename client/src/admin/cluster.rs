@@ -250,7 +250,7 @@ impl Admin {
     /// Whether the next broker of a rolling restart may stop: every replica is in sync, and every voter follows the controller.
     ///
     /// # Errors
-    /// If the principal is no administrator, no broker that answers has this check, or as every request.
+    /// If the principal is not an administrator, no broker that answers has this check, or as every request.
     pub async fn check_in_sync(&self) -> Result<InSyncCheck, Error> {
         let ask = async |connection: Arc<Connection>| {
             let body = request::Body::CheckInSync(control::CheckInSyncRequest {});

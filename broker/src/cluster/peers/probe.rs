@@ -1,4 +1,4 @@
-//! Tells a broker that has stopped from one that cannot be reached. QUIC ignores a host's report that a port is closed.
+//! Distinguishes a broker that has stopped from one that cannot be reached. QUIC ignores a host's report that a port is closed.
 
 use std::io;
 use std::net::SocketAddr;

@@ -58,7 +58,7 @@ impl Client {
         self.check_leader_known(place.inspect_err(|_| self.must_leave.notify_one())?.partition)
     }
 
-    fn is_cut_off(&self) -> bool {
+    pub(super) fn is_cut_off(&self) -> bool {
         self.caller.context.cluster.isolation().is_some()
     }
 }
@@ -71,7 +71,7 @@ pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i
     if asked.topics.as_ref().is_none_or(Vec::is_empty) {
         client.must_leave.notify_one();
     }
-    let mut answer = metadata::describe(client, asked.with_allow_auto_topic_creation(false), version).await;
+    let mut answer = metadata::describe(client, asked, version).await;
     for topic in &mut answer.topics {
         // The topic, or the permission, may be newer than this broker's metadata.
         if topic.error_code != errors::NONE {

@@ -50,6 +50,9 @@ async fn delete_in(
     if is_internal_topic(name) {
         return Err(errors::INVALID_TOPIC);
     }
+    for index in offsets.keys() {
+        client.check_leader_known(partitions::partition(topic, *index)).map_err(number)?;
+    }
     let before = offsets.iter().map(|(index, offset)| {
         let before = match *offset {
             HIGH_WATERMARK => Before::HighWatermark,

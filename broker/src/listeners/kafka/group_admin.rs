@@ -69,7 +69,11 @@ pub(super) async fn describe(
     let with_operations = asked.include_authorized_operations;
     let answers = concurrently(asked.groups, |group| async move {
         let mut answer = DescribedGroup::default();
-        match groups::describe(&client.caller, &group).await {
+        let describing = async {
+            client.check_coordinator_known(&group)?;
+            groups::describe(&client.caller, &group).await
+        };
+        match describing.await {
             Ok(description) => answer = write(&client.caller.context.metadata.image(), &description),
             Err(error) => {
                 let is_unknown = error.code == ErrorCode::UnknownGroup;
@@ -143,7 +147,11 @@ fn protocol_type(group: &GroupSummary) -> &str {
 pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let groups = Vec::from_iter(BTreeSet::from_iter(asked.groups_names));
     let results = concurrently(groups, |group| async move {
-        let refused = groups::delete(&client.caller, &group).await.err();
+        let deleting = async {
+            client.check_coordinator_known(&group)?;
+            groups::delete(&client.caller, &group).await
+        };
+        let refused = deleting.await.err();
         let number = refused.map_or(errors::NONE, |error| errors::number(error.code, About::Group));
         DeletableGroupResult::default().with_group_id(group).with_error_code(number)
     });

@@ -39,7 +39,7 @@ const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
 /// Answers each topic by itself.
 pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
-    let may_create = asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION;
+    let may_create = (asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION) && !client.is_cut_off();
     let mut topics = match asked.topics {
         Some(mut topics) if version > 0 || !topics.is_empty() => {
             // A name repeated thousands of times is answered once, or the answer would be far longer than the request.

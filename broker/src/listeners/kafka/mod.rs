@@ -12,6 +12,7 @@
 //! | `errors.rs` | Kafka's numbers for our errors |
 //! | `addresses.rs` | where clients find each broker |
 //! | `cut_off.rs` | sends clients away from a broker that is cut off |
+//! | `concurrently.rs` | works on several topics or groups of one request at once |
 //! | all others | one kind of request each |
 
 mod addresses;

@@ -67,7 +67,7 @@ async fn create_one(
     let partitions = match (&chosen, asked.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
         (None, -1) => default_partitions(client),
-        // The controller refuses 0, after it has looked whether the topic exists.
+        // The controller refuses 0, after it has checked whether the topic exists.
         (None, count) => count.max(0) as u32,
     };
     let replicas = match asked.replication_factor {

@@ -10,12 +10,15 @@ use std::task::{Context, Poll, ready};
 use anyhow::Result;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest,
+    BrokerId, CreateTopicsRequest, DeleteGroupsRequest, DescribeClusterRequest, DescribeGroupsRequest,
+    FindCoordinatorRequest, GroupId, MetadataRequest,
 };
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Builder, Sockets};
+use quire_protocol::limits;
 use quire_protocol::rpc::control::{HelloRequest, request, response};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::groups::{GROUP, committed};
@@ -164,7 +167,10 @@ async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back()
     let mut client = connect().await?;
     client.ask(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
     assert!(client.is_closed().await, "an administrator's client asks for no topics");
-    assert_eq!(connect().await?.topic("newer").await?.error_code, LEADER_NOT_AVAILABLE);
+    // Before version 4 a client cannot decline the creation of a topic, which would wait for the controller.
+    let newer =
+        timeout(limits::PROPOSE_TIME_MAX / 2, connect().await?.ask(1, &metadata_of("newer", true))).await;
+    assert_eq!(newer??.topics[0].error_code, LEADER_NOT_AVAILABLE);
 
     // With acks=1 the record would be acknowledged, and truncated when the broker returns.
     let answer = connect().await?.ask(13, &produce(13, shared, 1, batch(1, &["lost"]))).await?;
@@ -172,7 +178,16 @@ async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back()
     assert_eq!((refused.error_code, refused.current_leader.leader_id.0), (NOT_LEADER, -1));
     assert_eq!(one(connect().await?.ask(16, &fetch(16, shared, 1)).await?)?.error_code, NOT_LEADER);
     assert_eq!(connect().await?.offset_of(7, -1).await?.0, NOT_LEADER);
+    assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
     assert_eq!(committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
+
+    // Enough groups for this broker to have coordinated one of them.
+    let groups: Vec<_> = (0..32).map(|number| GroupId(text(&format!("group-{number}")))).collect();
+    let described =
+        connect().await?.ask(5, &DescribeGroupsRequest::default().with_groups(groups.clone())).await?;
+    assert!(described.groups.iter().all(|group| group.error_code == NOT_COORDINATOR), "{described:?}");
+    let deleted = connect().await?.ask(2, &DeleteGroupsRequest::default().with_groups_names(groups)).await?;
+    assert!(deleted.results.iter().all(|group| group.error_code == NOT_COORDINATOR), "{deleted:?}");
 
     let mut client = connect().await?;
     assert_eq!(
@@ -183,8 +198,8 @@ async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back()
 
     is_cut.store(false, Ordering::Relaxed);
     until("it knows the leader again", async || Ok(connect().await?.leader_of(TOPIC).await?.0 == 0)).await?;
-    assert_eq!(client.write_to(own).await?, 0, "this connection was never closed");
-    Ok(())
+    // The controller had fenced the broker, so its partition has no leader until the broker is unfenced.
+    until("the connection that was never closed writes", async || Ok(client.write_to(own).await? == 0)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

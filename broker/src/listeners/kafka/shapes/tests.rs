@@ -236,7 +236,7 @@ fn requests_with_records_are_read_as_the_decoder_reads_them() {
 }
 
 #[test]
-fn what_only_kafkas_parser_reads_is_rewritten() {
+fn fields_that_only_kafkas_parser_reads_are_rewritten() {
     let cases: &[(&str, i16, &[u8], &[u8])] = &[
         ("Metadata", 1, b"\xff\xff\xff\xf0", b"\xff\xff\xff\xff"),
         ("InitProducerId", 0, b"\x80\0wait", b"\xff\xffwait"),
