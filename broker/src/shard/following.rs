@@ -506,10 +506,14 @@ impl Following {
     fn restart(&mut self, core: &mut Core, at: Offset, is_committed: bool) {
         let end = core.log.end_offset();
         self.queued.clear();
-        tracing::warn!(
-            partition = %core.shared, %at, %end, is_committed, leader = %self.leader,
-            "resetting the log: it is fetched again from the leader, and its segments are kept until the copy has passed them"
-        );
+        if core.log.start_offset() == end {
+            tracing::info!(partition = %core.shared, %at, leader = %self.leader, "the empty log continues at the leader's log start offset");
+        } else {
+            tracing::warn!(
+                partition = %core.shared, %at, %end, is_committed, leader = %self.leader,
+                "resetting the log: it is fetched again from the leader, and its segments are kept until the copy has passed them"
+            );
+        }
         self.restarts_at = Some(at);
         core.begins_anew();
         core.log.restart_at(at);
