@@ -16,7 +16,7 @@ tests:
           - exp_labels: {job: quire, severity: critical}
             exp_annotations:
               summary: The cluster has no active controller.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirenocontroller
+              runbook: docs/monitoring.md#quirenocontroller
 
   - interval: 1m
     input_series:
@@ -30,7 +30,7 @@ tests:
           - exp_labels: {job: quire, severity: critical, topic: "orders"}
             exp_annotations:
               summary: Partitions of orders have no leader.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsoffline
+              runbook: docs/monitoring.md#quirepartitionsoffline
 
   - interval: 1m
     input_series:
@@ -44,7 +44,7 @@ tests:
           - exp_labels: {job: quire, severity: critical, topic: "orders"}
             exp_annotations:
               summary: Partitions of orders have too few in-sync replicas to accept records.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsbelowminimum
+              runbook: docs/monitoring.md#quirepartitionsbelowminimum
 
   - interval: 1m
     input_series:
@@ -58,7 +58,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, topic: "orders"}
             exp_annotations:
               summary: Partitions of orders lack in-sync replicas.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsunderreplicated
+              runbook: docs/monitoring.md#quirepartitionsunderreplicated
 
   - interval: 1m
     input_series:
@@ -72,7 +72,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, broker: "3"}
             exp_annotations:
               summary: Broker 3 is fenced.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokerdown
+              runbook: docs/monitoring.md#quirebrokerdown
 
   - interval: 1m
     input_series:
@@ -86,7 +86,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: one runs but is not ready.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokernotready
+              runbook: docs/monitoring.md#quirebrokernotready
 
   - interval: 1m
     input_series:
@@ -100,7 +100,7 @@ tests:
           - exp_labels: {job: quire, severity: critical, instance: "one"}
             exp_annotations:
               summary: one cannot write records.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokercannotwrite
+              runbook: docs/monitoring.md#quirebrokercannotwrite
 
   - interval: 1m
     input_series:
@@ -114,7 +114,7 @@ tests:
           - exp_labels: {job: quire, severity: critical, instance: "one"}
             exp_annotations:
               summary: one has damaged or missing logs.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirereplicasdamaged
+              runbook: docs/monitoring.md#quirereplicasdamaged
 
   - interval: 1m
     input_series:
@@ -130,7 +130,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: The disk of one is 90% full, or will be full within a day.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirediskfilling
+              runbook: docs/monitoring.md#quirediskfilling
 
   - interval: 1m
     input_series:
@@ -146,7 +146,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: A partition on one has used three quarters of its segments.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiresegmentsrunningout
+              runbook: docs/monitoring.md#quiresegmentsrunningout
 
   - interval: 1m
     input_series:
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: one uses 80% of its file descriptors.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireopenfilesrunningout
+              runbook: docs/monitoring.md#quireopenfilesrunningout
 
   - interval: 1m
     input_series:
@@ -176,7 +176,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: The clock of one differs from the other brokers.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireclockwrong
+              runbook: docs/monitoring.md#quireclockwrong
 
   - interval: 1m
     input_series:
@@ -192,7 +192,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: Round trips from one to other brokers exceed the limit.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireroundtripstooslow
+              runbook: docs/monitoring.md#quireroundtripstooslow
 
   - interval: 1m
     input_series:
@@ -206,7 +206,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, certificate: "broker"}
             exp_annotations:
               summary: The broker certificate expires within 30 days.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirecertificateexpiring
+              runbook: docs/monitoring.md#quirecertificateexpiring
 
   - interval: 1m
     input_series:
@@ -220,7 +220,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, principal: "billing"}
             exp_annotations:
               summary: The certificate of user billing expires within 30 days.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireuserexpiring
+              runbook: docs/monitoring.md#quireuserexpiring
 
   - interval: 1m
     input_series:
@@ -238,7 +238,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, group: "billing", topic: "orders"}
             exp_annotations:
               summary: Group billing has members but makes no progress in orders.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiregroupstalled
+              runbook: docs/monitoring.md#quiregroupstalled
 
   - interval: 1m
     input_series:
@@ -256,7 +256,7 @@ tests:
           - exp_labels: {job: quire, severity: warning, group: "billing", topic: "orders"}
             exp_annotations:
               summary: Retention deletes records of orders within four hours that group billing has not processed.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireretentionovertakinggroup
+              runbook: docs/monitoring.md#quireretentionovertakinggroup
 
   - interval: 1m
     input_series:
@@ -270,4 +270,4 @@ tests:
           - exp_labels: {job: quire, severity: warning, instance: "one"}
             exp_annotations:
               summary: one leaves series out of its metrics.
-              runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireseriesdropped
+              runbook: docs/monitoring.md#quireseriesdropped

@@ -1,4 +1,4 @@
-# Prometheus rules for Quire. Each cluster is one scrape job. README.md says what to do about each alert.
+# Prometheus rules for Quire. Each cluster is one scrape job. docs/monitoring.md says what to do about each alert.
 groups:
   - name: quire
     rules:
@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster has no active controller."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirenocontroller
+          runbook: docs/monitoring.md#quirenocontroller
 
       - alert: QuirePartitionsOffline
         expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="offline"}))
@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partitions of {{ $labels.topic }} have no leader."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsoffline
+          runbook: docs/monitoring.md#quirepartitionsoffline
 
       - alert: QuirePartitionsBelowMinimum
         expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="below_min_in_sync"}))
@@ -52,7 +52,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partitions of {{ $labels.topic }} have too few in-sync replicas to accept records."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsbelowminimum
+          runbook: docs/monitoring.md#quirepartitionsbelowminimum
 
       - alert: QuirePartitionsUnderReplicated
         expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="under_replicated"}))
@@ -60,7 +60,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Partitions of {{ $labels.topic }} lack in-sync replicas."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirepartitionsunderreplicated
+          runbook: docs/monitoring.md#quirepartitionsunderreplicated
 
       - alert: QuireBrokerDown
         expr: max by (job, broker) (quire_broker_fenced) == 1
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Broker {{ $labels.broker }} is fenced."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokerdown
+          runbook: docs/monitoring.md#quirebrokerdown
 
       - alert: QuireBrokerNotReady
         expr: quire_ready == 0
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs but is not ready."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokernotready
+          runbook: docs/monitoring.md#quirebrokernotready
 
       - alert: QuireBrokerCannotWrite
         expr: quire_cannot_write == 1
@@ -84,7 +84,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write records."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirebrokercannotwrite
+          runbook: docs/monitoring.md#quirebrokercannotwrite
 
       - alert: QuireReplicasDamaged
         expr: quire_partitions_corrupt > 0
@@ -92,7 +92,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has damaged or missing logs."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirereplicasdamaged
+          runbook: docs/monitoring.md#quirereplicasdamaged
 
       - alert: QuireDiskFilling
         expr: >-
@@ -102,7 +102,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is 90% full, or will be full within a day."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirediskfilling
+          runbook: docs/monitoring.md#quirediskfilling
 
       - alert: QuireSegmentsRunningOut
         expr: quire_log_segments_max / quire_log_segments_limit >= 0.75
@@ -110,7 +110,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A partition on {{ $labels.instance }} has used three quarters of its segments."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiresegmentsrunningout
+          runbook: docs/monitoring.md#quiresegmentsrunningout
 
       - alert: QuireOpenFilesRunningOut
         expr: quire_process_open_files / quire_process_open_files_limit > 0.8
@@ -118,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses 80% of its file descriptors."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireopenfilesrunningout
+          runbook: docs/monitoring.md#quireopenfilesrunningout
 
       - alert: QuireClockWrong
         expr: quire_clock_wrong_by_seconds != 0
@@ -126,7 +126,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the other brokers."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireclockwrong
+          runbook: docs/monitoring.md#quireclockwrong
 
       - alert: QuireRoundTripsTooSlow
         expr: max without (peer) (quire_peer_round_trip_seconds) > quire_peer_round_trip_limit_seconds
@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Round trips from {{ $labels.instance }} to other brokers exceed the limit."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireroundtripstooslow
+          runbook: docs/monitoring.md#quireroundtripstooslow
 
       - alert: QuireCertificateExpiring
         expr: min by (job, certificate) (quire_certificate_expiry_seconds) - time() < 30 * 86400
@@ -142,7 +142,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.certificate }} certificate expires within 30 days."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quirecertificateexpiring
+          runbook: docs/monitoring.md#quirecertificateexpiring
 
       - alert: QuireUserExpiring
         expr: min by (job, principal) (quire_user_expiry_seconds) - time() < 30 * 86400
@@ -150,7 +150,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of user {{ $labels.principal }} expires within 30 days."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireuserexpiring
+          runbook: docs/monitoring.md#quireuserexpiring
 
       - alert: QuireGroupStalled
         expr: >-
@@ -162,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} has members but makes no progress in {{ $labels.topic }}."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quiregroupstalled
+          runbook: docs/monitoring.md#quiregroupstalled
 
       - alert: QuireRetentionOvertakingGroup
         expr: >-
@@ -173,7 +173,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Retention deletes records of {{ $labels.topic }} within four hours that group {{ $labels.group }} has not processed."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireretentionovertakinggroup
+          runbook: docs/monitoring.md#quireretentionovertakinggroup
 
       - alert: QuireSeriesDropped
         expr: quire_series_dropped > 0
@@ -181,4 +181,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} leaves series out of its metrics."
-          runbook_url: https://github.com/quire-log/quire/blob/main/config/monitoring/README.md#quireseriesdropped
+          runbook: docs/monitoring.md#quireseriesdropped

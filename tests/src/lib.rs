@@ -17,5 +17,5 @@ pub struct Readme;
 
 /// Those of the client's page.
 #[cfg(doctest)]
-#[doc = include_str!("../../client/README.md")]
+#[doc = include_str!("../../docs/rust.md")]
 pub struct ClientPage;

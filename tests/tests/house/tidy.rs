@@ -28,6 +28,7 @@ const TOP: &[&str] = &[
     "clippy.toml",
     "config",
     "deny.toml",
+    "docs",
     "protocol",
     "rustfmt.toml",
     "tests",

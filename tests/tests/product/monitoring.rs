@@ -37,8 +37,8 @@ fn every_alert_has_instructions_and_fires_only_in_trouble() -> Result<()> {
     let read = |name| fs::read_to_string(shipped(name));
     let rules = read("rules.yml")?;
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        containing(rules.clone(), &format!("README.md#{}\n", alert.to_lowercase()))?;
-        containing(read("README.md")?, &format!("\n### {alert}\n"))?;
+        containing(rules.clone(), &format!("docs/monitoring.md#{}\n", alert.to_lowercase()))?;
+        containing(fs::read_to_string(root().join("docs/monitoring.md"))?, &format!("\n### {alert}\n"))?;
         containing(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
     }
     if has_prometheus("every_alert_has_instructions_and_fires_only_in_trouble") {

@@ -257,22 +257,22 @@ fn every_command_of_the_tour_works() -> Result<()> {
     if quire_tests::chaos::is_left_out("every_command_of_the_tour_works") {
         return Ok(());
     }
-    every_command_works("tools/README.md")
+    every_command_works("docs/command-line.md")
 }
 
 #[test]
 fn every_command_for_operators_works() -> Result<()> {
-    every_command_works("config/README.md")
+    every_command_works("docs/deploying.md")
 }
 
 #[test]
 fn every_command_on_the_page_of_users_works() -> Result<()> {
-    every_command_works("config/USERS.md")
+    every_command_works("docs/security.md")
 }
 
 #[test]
 fn the_commands_for_kafkas_clients_work() -> Result<()> {
-    every_command_works("config/KAFKA.md")
+    every_command_works("docs/kafka-clients.md")
 }
 
 #[test]

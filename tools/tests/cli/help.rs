@@ -114,8 +114,8 @@ fn fields(answer: &serde_json::Value, known: &mut Vec<String>) {
 
 #[test]
 fn every_field_of_every_answer_is_documented() {
-    let readme =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/JSON.md")).expect("it is there");
+    let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md"))
+        .expect("it is there");
     let data = Home::new();
     let dev = crate::support::Dev::start_in(Home::new(), &["--data", crate::support::path(data.path())]);
     let mut known = Vec::new();
@@ -162,5 +162,5 @@ fn every_field_of_every_answer_is_documented() {
     known.sort_unstable();
     known.dedup();
     let missing: Vec<_> = known.iter().filter(|name| !readme.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "tools/JSON.md does not say what these are: {missing:?}");
+    assert!(missing.is_empty(), "docs/json.md does not say what these are: {missing:?}");
 }

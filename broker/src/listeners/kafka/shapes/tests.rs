@@ -268,7 +268,7 @@ fn unknown_tagged_fields_count_as_memory() {
 
 #[test]
 fn the_manual_lists_what_is_served() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../config/KAFKA.md"))
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-clients.md"))
         .expect("it is there");
     for Api { name, since, until, .. } in APIS {
         let entry =
