@@ -157,6 +157,7 @@ impl ClientAddresses {
 #[derive(Debug, Clone, Default)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
+    config: Option<Config>,
     data_dir: Option<PathBuf>,
     listen: Option<SocketAddr>,
     admin: Option<SocketAddr>,
@@ -274,6 +275,16 @@ impl Broker {
 }
 
 impl Builder {
+    /// Starts from these settings instead of the defaults; later calls override them. The data directory, the addresses to listen
+    /// on and the first start are not taken from `config`.
+    pub fn config(mut self, config: Config) -> Builder {
+        self.names.clone_from(&config.tls.names);
+        self.anonymous = config.tls.anonymous;
+        self.rack.clone_from(&config.rack);
+        self.config = Some(config);
+        self
+    }
+
     /// Where everything is kept; made if it does not exist. Must be given.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Builder {
         self.data_dir = Some(dir.into());
@@ -370,7 +381,14 @@ impl Builder {
     /// # Errors
     /// If no data directory was given, or it, the certificates or an address cannot be used.
     pub async fn start(self) -> Result<Broker, StartError> {
-        let mut config = Config::new(self.data_dir.ok_or(StartError::NoDataDirectory)?);
+        let data_dir = self.data_dir.ok_or(StartError::NoDataDirectory)?;
+        let mut config = self.config.unwrap_or_else(|| {
+            let mut config = Config::new(&data_dir);
+            // Nobody waits for a second consumer on a developer's machine.
+            config.additions_mut().kafka.group_delay = Duration::ZERO;
+            config
+        });
+        config.data_dir = data_dir;
         config.network.listen = self.listen.unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
         config.additions_mut().sockets = self.sockets;
         config.admin_listen = self.admin;
@@ -379,8 +397,6 @@ impl Builder {
             ..KafkaListen::new("kafka", address, Acl::ADMINISTRATOR)
         });
         config.additions_mut().kafka.listen = kafka.into_iter().collect();
-        // Nobody waits for a second consumer on a developer's machine.
-        config.additions_mut().kafka.group_delay = Duration::ZERO;
         config.shards = self.shards.unwrap_or(config.shards).max(1);
         config.tls.names = self.names;
         config.tls.anonymous = self.anonymous;

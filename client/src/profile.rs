@@ -189,6 +189,9 @@ impl Profile {
 
     fn parse(text: &str, path: &Path) -> Result<Profile, ProfileError> {
         let invalid = |why: String| ProfileError::Invalid { path: Some(path.into()), why };
+        if text.trim_start_matches('\u{feff}').trim().is_empty() {
+            return Err(invalid(ProfileError::EMPTY.into()));
+        }
         let mut fields = fields::read(text).map_err(invalid)?;
         let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect();
         let mut take = |name| fields.remove(name).map(|field| field.value);

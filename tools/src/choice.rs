@@ -17,6 +17,7 @@ pub struct Choice {
     pub profile: Option<String>,
     /// Connect here instead of to the profile's addresses, with the profile's certificates
     #[arg(long = "broker", global = true, value_name = "HOST:PORT", value_parser = addresses, help_heading = GLOBAL)]
+    #[arg(aliases = ["bootstrap-server", "bootstrap-servers", "broker-list"])]
     pub broker_address: Option<String>,
 }
 

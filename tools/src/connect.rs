@@ -1,10 +1,16 @@
 //! The way to a broker, and what its refusals mean for the user and the exit code: the one place that decides.
 
-use quire_client::{Client, ConsumeError, Error, Profile, ProfileError, SendError};
+use std::collections::BTreeSet;
+
+use quire_client::{Address, Client, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError};
 use quire_protocol::ErrorCode;
 
 use crate::choice::{Choice, IN_USE};
+use crate::embedded::ADMIN_PORT;
 use crate::failure::{Exit, Failure};
+
+/// The usual TCP ports of Kafka's listeners.
+const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
 /// Connects with the profile named, or the default one, does the work, and takes leave of the broker however the work
 /// went: a broker that was not told waits for the client when it stops.
@@ -52,14 +58,33 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
         return error.into();
     }
     let address = profile.address();
-    if address.contains(',') {
-        let hints = vec![format!("the profile names {address}: check that one of them runs")];
-        return Failure::Told { exit: exit(&error), what: error.to_string(), hints };
+    let addresses = Address::parse_list(address).unwrap_or_default();
+    let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect();
+    let failure = Failure::from(error);
+    if let Some(wrong) = ports.iter().find_map(|port| other_service(*port)) {
+        return failure.instead(format!(
+            "{wrong}; this command needs the broker's UDP port, by default {DEFAULT_PORT}"
+        ));
     }
-    Failure::from(error).hint(
+    let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    let firewall = format!("firewalls must allow UDP to port {ports}; TCP is not enough");
+    if addresses.len() > 1 {
+        return failure
+            .instead(format!("the profile names {address}: check that one of them runs"))
+            .hint(firewall);
+    }
+    failure.instead("check that the broker runs and that the address is right").hint(firewall).hint(
         "'quire dev' starts one on this machine; if it is one of a cluster, 'quire cluster profile --data DIR' names the \
          others too",
     )
+}
+
+/// Names the service that usually has this port, if it is not Quire's protocol.
+fn other_service(port: u16) -> Option<String> {
+    match port {
+        ADMIN_PORT => Some(format!("{port} is the port of metrics and health")),
+        _ => KAFKA_PORTS.contains(&port).then(|| format!("{port} is Kafka's port")),
+    }
 }
 
 impl From<ProfileError> for Failure {
@@ -239,5 +264,20 @@ mod tests {
         assert_eq!(hint(""), "");
         let refused = Failure::from(refused(ErrorCode::NotPossible, None)).to_string();
         assert_eq!(refused.lines().count(), 1, "the message says it: {refused}");
+    }
+
+    #[test]
+    fn an_unreachable_broker_is_explained_by_its_port() {
+        let said = |address: &str| {
+            let error = Error::Unreachable { address: address.into(), why: "no answer".into() };
+            let failure = about_profile(&Profile::new(address), error);
+            assert_eq!(failure.exit(), Exit::Unreachable);
+            failure.to_string()
+        };
+        let kafka = "9092 is Kafka's port; this command needs the broker's UDP port, by default 9440";
+        assert!(said("localhost:9092").ends_with(kafka) && said("a:9092,b:9092").ends_with(kafka));
+        assert!(said("a:9644").contains("9644 is the port of metrics"));
+        assert!(said("a:9440").contains("allow UDP to port 9440;"));
+        assert!(said("a:9440,b:9440,[::1]:9450").contains("allow UDP to port 9440, 9450;"));
     }
 }

@@ -59,6 +59,9 @@ pub struct ConsumeArgs {
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     pub(crate) from: PositionArg,
+    /// Kafka's spelling of the default, --from beginning
+    #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
+    _from_beginning: bool,
     /// Where to stop in each partition, before the record there
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     until: Option<PositionArg>,
@@ -82,7 +85,7 @@ pub struct ConsumeArgs {
     #[command(flatten)]
     filter: FilterArgs,
     /// Stop after this many records
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(short = 'n', long, alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Wait for records to come, for partitions that are added, and for brokers that are gone [default: on a terminal without
     /// --until and -n; with --group always]
@@ -97,7 +100,7 @@ pub struct ConsumeArgs {
     /// Read from in-sync replicas in this rack where there are any, otherwise from the leaders
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
-    /// How a record is written
+    /// How a record is written (in 'quire produce', -f is --file)
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
     format: Option<Template>,
     /// Write one JSON object a line

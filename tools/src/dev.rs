@@ -1,7 +1,9 @@
 //! `quire dev`: a broker on this machine with everything made for it, so that the next command needs no flags.
 
+mod environment;
 mod occupied;
 mod profile;
+mod written;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -10,18 +12,18 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quire_broker::config::listen_address;
 use quire_broker::{Broker, Builder};
-use quire_client::{DEFAULT_PORT, Profile};
+use quire_client::DEFAULT_PORT;
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
-use crate::embedded::{self, CLIENT_PROFILE};
+use crate::embedded::{self, ADMIN_PORT, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
 use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette};
 use crate::signals::{self, StopSignals};
 use crate::time;
+use written::WrittenProfile;
 
-const ADMIN_PORT: u16 = 9644;
 /// Where Kafka's clients look by default.
 const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 /// Ports that others of ours have by default: peers, and Kafka's clients.
@@ -38,7 +40,12 @@ It listens on 127.0.0.1:9440/udp and serves metrics on 127.0.0.1:9644, or on the
 127.0.0.1:9092, without encryption: everybody on this machine is an administrator there. It makes a certificate
 authority and certificates in its data folder; and writes the profile \"dev\", or the one named, which is then used by
 default. The profile of another running broker is kept and stays the default; the new profile is then named
-\"dev-2\".
+\"dev-2\". --profile ./FILE.toml writes that file and does not change the default. After --ephemeral, profiles and the
+default are as they were before.
+
+Environment variables QUIRE_<SECTION>_<KEY> apply as for 'quire broker', except those for addresses, certificates and the data
+folder, which cause a warning.
+
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
     /// Keep data here [default: quire/dev in your data folder]
@@ -70,9 +77,10 @@ pub struct DevArgs {
 pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
+    let builder = environment::builder(args)?;
     let data = DataFolder::of(args)?;
     occupied::check(data.path()).await?;
-    let builder = Broker::builder()
+    let builder = builder
         .data_dir(data.path())
         .listen(args.listen.map_or_else(|| next_free(DEFAULT_PORT, is_free_udp), Ok)?)
         .admin(Some(args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?));
@@ -84,15 +92,21 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     };
     let Some(broker) = started else { return Ok(Exit::Done) };
     embedded::keep_profile(&embedded::profile(&broker), &data.path().join(CLIENT_PROFILE));
-    let profile = WrittenProfile::of(name, &broker)?;
-    let (written, address) = (profile.path.clone(), embedded::profile(&broker).address().to_owned());
-    announce(args, &broker, data.path(), is_new, profile)?;
+    let announced = WrittenProfile::of(name, &broker, args.ephemeral)
+        .and_then(|profile| announce(args, &broker, data.path(), is_new, &profile).map(|()| profile));
+    let profile = match announced {
+        Ok(profile) => profile,
+        Err(failure) => {
+            // The broker must stop writing before a temporary folder is removed.
+            broker.shutdown().await;
+            return Err(failure);
+        }
+    };
     stop.stop().await;
+    // Before the shutdown, which a second Ctrl-C can cut short.
+    drop(profile);
     stop.force_and_remove(args.ephemeral.then(|| data.path().to_owned()));
     let report = broker.shutdown().await;
-    if args.ephemeral {
-        remove_profile(&written, &address);
-    }
     output::note(&embedded::stopping(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
@@ -107,41 +121,6 @@ fn with_kafka(args: &DevArgs, builder: Builder) -> Result<Builder, Failure> {
         Some(address) => Ok(builder.kafka(Some(address))),
         None if args.no_kafka => Ok(builder),
         None => Ok(builder.kafka_if_free(KAFKA)),
-    }
-}
-
-/// Takes away the profile of a broker whose data is gone, unless it leads to another one by now.
-fn remove_profile(path: &Path, address: &str) {
-    if Profile::load_file(path).is_ok_and(|profile| profile.address() == address) {
-        // One that stays does no harm: connecting says that nobody answers.
-        let _ = std::fs::remove_file(path);
-    }
-}
-
-/// How clients reach the broker.
-struct WrittenProfile {
-    name: String,
-    path: PathBuf,
-    is_default: bool,
-}
-
-impl WrittenProfile {
-    fn of(name: Option<&str>, broker: &Broker) -> Result<WrittenProfile, Failure> {
-        let ours = embedded::from_here(broker.address());
-        let name = profile::name(name, ours)?;
-        let is_default = profile::becomes_default(&name, ours)?;
-        let path = embedded::profile(broker).save_as(&name)?;
-        if is_default {
-            Profile::make_default(&name)?;
-        }
-        Ok(WrittenProfile { name, path, is_default })
-    }
-
-    fn how_to_use(&self) -> String {
-        match self.is_default {
-            true => "used by default".to_owned(),
-            false => format!("use it with --profile {}; the default stays what it is", self.name),
-        }
     }
 }
 
@@ -212,7 +191,7 @@ fn announce(
     broker: &Broker,
     data: &Path,
     is_new: bool,
-    profile: WrittenProfile,
+    profile: &WrittenProfile,
 ) -> Result<(), Failure> {
     let address = format!("quire://{}", embedded::from_here(broker.address()));
     let admin = broker.admin_address().map(|address| format!("http://{address}"));
@@ -226,7 +205,7 @@ fn announce(
             kafka,
             data,
             ephemeral: args.ephemeral,
-            profile: profile.path,
+            profile: profile.path.clone(),
             is_default: profile.is_default,
             ready_ms,
         });

@@ -12,6 +12,8 @@ use crate::output::{self, counted};
 use crate::signals::StopSignals;
 use crate::time;
 
+/// The default port of metrics and health.
+pub const ADMIN_PORT: u16 = 9644;
 /// The file in a data directory with what clients need.
 pub const CLIENT_PROFILE: &str = "client-profile.toml";
 /// The part of a data directory that every broker has.

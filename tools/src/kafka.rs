@@ -3,12 +3,15 @@
 mod snippets;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
+use quire_client::DEFAULT_PORT;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::choice::Choice;
 use crate::failure::{Exit, Failure};
@@ -19,6 +22,9 @@ use snippets::Library;
 
 /// Stands in settings where the password belongs.
 const PLACEHOLDER: &str = "PASSWORD";
+
+/// How long `client-config` waits for the list of brokers, which the settings also work without.
+const BROKERS_WAIT: Duration = Duration::from_secs(3);
 
 const ADD_ROOT: &str = "give the root with --ca-file ROOT.pem, or append it to tls.certificate and to 'authority' in the profile";
 
@@ -51,6 +57,9 @@ struct Target {
 /// Whose settings to print.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+The bootstrap servers are HOST:PORT and the other brokers that this listener names. With --user the listener names them only after a
+login, so give --password-file; the password is not printed.
+
 Examples:
   quire kafka client-config log-1:9092 --for java --user billing
   quire kafka client-config --for python --security mtls --profile ./app.toml")]
@@ -60,6 +69,8 @@ pub struct ConfigArgs {
     /// The client library
     #[arg(long = "for", value_name = "LIBRARY")]
     library: Library,
+    #[command(flatten)]
+    password: password::Source,
 }
 
 /// What to check.
@@ -79,12 +90,12 @@ pub struct CheckArgs {
 /// If the flags contradict each other, the profile cannot be read, or the listener does not serve the client.
 pub async fn run(choice: &Choice, command: &KafkaCommand) -> Result<Exit, Failure> {
     match command {
-        KafkaCommand::ClientConfig(args) => client_config(choice, args).map(|()| Exit::Done),
+        KafkaCommand::ClientConfig(args) => client_config(choice, args).await.map(|()| Exit::Done),
         KafkaCommand::Check(args) => check(choice, args).await,
     }
 }
 
-fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
+async fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
     // The default profile is most often the administrator's.
     if args.target.security == Some(KafkaSecurity::Mtls) && choice.named().is_none() {
         return Err(Failure::usage("these settings contain a profile's key")
@@ -100,7 +111,29 @@ fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
     if access.login.is_some() {
         output::note(&format!("replace {PLACEHOLDER} with the user's password"));
     }
-    output::print(&args.library.settings(&args.target.listener.to_string(), &access))
+    let servers = bootstrap_servers(choice, args).await?;
+    output::print(&args.library.settings(&servers, &access))
+}
+
+/// The listener that was given, then those of the other brokers, so that a client can start while one broker is down.
+async fn bootstrap_servers(choice: &Choice, args: &ConfigArgs) -> Result<Vec<String>, Failure> {
+    let first = &args.target.listener;
+    let view = if args.target.user.is_some() && !args.password.is_given() {
+        Err("the listener names the others after a login: add --password-file FILE".to_owned())
+    } else {
+        let mut probe = args.target.access(choice, || args.password.read_known())?;
+        probe.add_system_roots();
+        timeout(BROKERS_WAIT, probe.look(first)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+    };
+    let mut servers = vec![first.to_string()];
+    match view {
+        Ok(view) => {
+            let others = view.brokers.iter().filter(|(id, at)| *id != view.broker && at != first);
+            servers.extend(others.map(|(_, at)| at.to_string()));
+        }
+        Err(why) => output::note(&format!("{first} is the only bootstrap server in these settings: {why}")),
+    }
+    Ok(servers)
 }
 
 async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
@@ -109,7 +142,10 @@ async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
     // The chains that the brokers show decide whether a root is missing.
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
-        Failure::failed(format!("{first}: {why}")).hint("--security and --user choose how to connect")
+        Failure::failed(format!("{first}: {why}")).hint(match first.port {
+            DEFAULT_PORT => "that is the UDP port of Quire's own clients; Kafka's clients need a TCP listener, usually 9092",
+            _ => "--security and --user choose how to connect",
+        })
     })?;
     let looks = join_all(view.brokers.iter().map(|(_, at)| probe.look(at))).await;
     let (mut exit, mut lacks_root) = (Exit::Done, false);

@@ -63,7 +63,7 @@ async fn ping(profile: &Profile, broker: &Broker) -> Result<Times, String> {
     let asked = timeout(ANSWER_TIME_MAX, ask(profile.clone().at(format!("quire://{}", address(broker)))));
     match asked.await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer in {ANSWER_TIME_MAX:?}")),
+        Err(_) => Err(format!("no answer in {ANSWER_TIME_MAX:?} on UDP port {}", broker.port)),
     }
 }
 

@@ -65,13 +65,14 @@ pub struct ProduceArgs {
     value: Option<String>,
     #[command(flatten)]
     given: Given,
-    /// Read this file, plain, gzip or zstd ['-' or nothing: standard input]
+    /// Read this file, plain, gzip or zstd (in 'quire consume', -f is --format) ['-' or nothing: standard input]
     #[arg(short, long, value_name = "FILE", value_parser = path())]
     file: Option<PathBuf>,
     /// What a line is
     #[arg(short, long, value_enum, default_value_t = Input::Lines)]
     input: Input,
-    /// The separator between key and value in a line; '\t' is a tab. --key gives all records the same key
+    /// The separator between key and value in a line; '\t' is a tab. --key gives all records the same key (in 'quire consume',
+    /// -k is --key)
     #[arg(short, long, value_name = "TEXT", value_parser = separator)]
     key_separator: Option<String>,
     /// Keep the carriage return of lines that end with one, as part of the value
@@ -84,7 +85,7 @@ pub struct ProduceArgs {
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
     /// How batches are compressed
-    #[arg(short = 'z', long, value_enum, default_value_t = CompressionArg::None)]
+    #[arg(short = 'z', long, alias = "compression-codec", value_enum, default_value_t = CompressionArg::None)]
     compression: CompressionArg,
     /// Give records a traceparent header, of the trace in TRACEPARENT or of a new one; OTEL_ variables say where its span goes
     #[arg(long)]

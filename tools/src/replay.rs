@@ -64,6 +64,9 @@ pub struct ReplayArgs {
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     from: PositionArg,
+    /// Kafka's spelling of the default, --from beginning
+    #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
+    _from_beginning: bool,
     /// Where to stop in each partition, before the record there [default: the end at the start]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     until: Option<PositionArg>,
@@ -71,7 +74,7 @@ pub struct ReplayArgs {
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
     /// Stop after this many records
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(short = 'n', long, alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// So many times as fast as recorded: 10, or 0.5 [default: 1]
     #[arg(short, long, value_name = "N", allow_hyphen_values = true, value_parser = speed)]
@@ -82,7 +85,7 @@ pub struct ReplayArgs {
     /// Wait no longer than this for the next record: 5s, 500ms, 2m
     #[arg(long, value_name = "TIME", value_parser = span)]
     max_gap: Option<Duration>,
-    /// Only records with this key; of several, any
+    /// Only records with this key; of several, any (in 'quire produce', -k is --key-separator)
     #[arg(short, long, value_name = "KEY")]
     key: Vec<String>,
     /// Only records with this header; of several, all
@@ -97,7 +100,7 @@ pub struct ReplayArgs {
     /// Only say how many records over what time it would be
     #[arg(long)]
     dry_run: bool,
-    /// How a record is written
+    /// How a record is written (in 'quire produce', -f is --file)
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
     format: Option<Template>,
     /// Write one JSON object a line; with --into or --dry-run, one in all

@@ -66,6 +66,7 @@ pub struct CreateArgs {
     partitions: Option<u32>,
     /// How many brokers hold each partition [default: the cluster's]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(alias = "replication-factor")]
     replicas: Option<u32>,
     /// A setting, e.g. retention.ms=3600000 or sync=interval; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = setting)]

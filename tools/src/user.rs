@@ -1,29 +1,32 @@
 //! `quire user`: who may log in.
 
+mod destination;
 pub(crate) mod password;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand, ValueEnum};
-use quire_client::{Acl, AclOperation, Client, Profile, Timestamp, User};
-use rustix::fs::{FileType, Mode, fchmod, fstat};
+use quire_client::{Acl, AclOperation, Client, Timestamp, User};
 use serde::Serialize;
 
 use crate::acl::{self, PermissionOperation, spelling};
 use crate::choice::Choice;
 use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
+use crate::flags::{JsonArg, path};
 use crate::output::{self, Align, Palette, Table};
 use crate::{connect, question, time};
+use destination::Destination;
 use password::Password;
 
 /// What to do with users.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Create a user, and print its profile
+    /// Create a user, and write its profile
     Create(CreateArgs),
     /// List users, when they were last seen and when their certificates expire
     List(JsonArg),
-    /// Print another profile of a user, with a new key; profiles in use renew themselves
-    Renew(NameArg),
+    /// Write another profile of a user, with a new key; profiles in use renew themselves
+    Renew(RenewArgs),
     /// Set the password with which Kafka's clients log in
     Password(PasswordArgs),
     /// Make all profiles and the password of a user invalid, and end its connections
@@ -46,7 +49,7 @@ The profile holds the user's key: keep it as you keep a password.
 
 Examples:
   quire user create billing --may consume:flights --may join:billing \\
-      > billing.toml
+      --out billing.toml
   quire consume flights --group billing --profile ./billing.toml")]
 pub struct CreateArgs {
     #[command(flatten)]
@@ -59,6 +62,19 @@ pub struct CreateArgs {
     password: bool,
     #[command(flatten)]
     source: password::Source,
+    /// Write the profile to this new file [default: standard output]
+    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    out: Option<PathBuf>,
+}
+
+/// Another profile of a user.
+#[derive(Debug, Args)]
+pub struct RenewArgs {
+    #[command(flatten)]
+    user: NameArg,
+    /// Write the profile to this file; a profile in it is replaced [default: standard output]
+    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    out: Option<PathBuf>,
 }
 
 /// A new password.
@@ -91,8 +107,9 @@ pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure
     let work = async |client: &Client| match command {
         UserCommand::Create(args) => create(client, args).await,
         UserCommand::List(args) => list(client, args.json).await,
-        UserCommand::Renew(user) => {
-            print_profile(&client.admin().renew_user(user.name()?).await?)?;
+        UserCommand::Renew(RenewArgs { user, out }) => {
+            let destination = Destination::replacing(out.as_deref())?;
+            destination.write(&client.admin().renew_user(user.name()?).await?)?;
             output::note(&format!("made another profile of {}", user.name));
             Ok(())
         }
@@ -134,8 +151,11 @@ impl EndArgs {
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
     let name = args.user.name()?;
     let permissions = args.may.iter().map(|given| permission(name, given)).collect::<Result<Vec<_>, _>>()?;
+    let destination = Destination::new(args.out.as_deref())?;
     let password = (args.password || args.source.is_given()).then(|| args.source.read()).transpose()?;
-    print_profile(&client.admin().create_user(name).await?)?;
+    destination.write(&client.admin().create_user(name).await?).map_err(|failure| {
+        failure.hint(format!("the user exists, without permissions; for a profile: quire user renew {name}"))
+    })?;
     output::note(&format!("created user {name}"));
     for permission in &permissions {
         let added = client.admin().add_acl(permission.clone()).await;
@@ -159,6 +179,12 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
         true => format!("password of {name}, shown only now: {}", password.text),
         false => format!("the password of {name} is set"),
     });
+    if password.is_weak(name) {
+        output::note(&format!(
+            "warning: this password is easy to guess; use {} or more varied characters, or let 'quire user password {name}' generate one",
+            password::STRONG_CHARS_MIN
+        ));
+    }
     Ok(())
 }
 
@@ -182,17 +208,6 @@ fn permission(user: &str, given: &str) -> Result<Acl, Failure> {
         (_, prefix) => spelling::prefix(prefix, "--may", &all)?,
     };
     Ok(Acl { principal: user.to_owned(), operation, prefix: prefix.to_owned() })
-}
-
-/// A file that the shell opened for it becomes its owner's alone first.
-fn print_profile(profile: &Profile) -> Result<(), Failure> {
-    let stdout = std::io::stdout();
-    let is_file =
-        fstat(&stdout).is_ok_and(|about| FileType::from_raw_mode(about.st_mode) == FileType::RegularFile);
-    if is_file && fchmod(&stdout, Mode::RUSR | Mode::WUSR).is_err() {
-        output::note("the profile holds a key: see that only its owner can read the file");
-    }
-    output::print(&profile.to_toml())
 }
 
 #[derive(Serialize)]
@@ -231,13 +246,22 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
         let granted = granted.collect::<Vec<_>>().join(" ");
         table.row(vec![
             user.name,
-            user.seen_at.map_or("never".to_owned(), time::show_distance),
+            user.seen_at.map_or("never".to_owned(), |at| last_seen(at, time::now())),
             user.expires_at.map_or("no certificate".to_owned(), time::show_distance),
             if user.has_password { "yes" } else { "no" }.to_owned(),
             granted,
         ]);
     }
     output::print(&table.render(Palette::stdout()))
+}
+
+/// Brokers record a user's activity once an hour, so a count of minutes would be wrong for a user who is still connected.
+fn last_seen(at: Timestamp, now: Timestamp) -> String {
+    match now.0.saturating_sub(at.0) {
+        ..60_000 => "now".to_owned(),
+        60_000..3_600_000 => "in the last hour".to_owned(),
+        _ => time::show_distance(at),
+    }
 }
 
 #[cfg(test)]
@@ -254,5 +278,16 @@ mod tests {
         for given in ["consume", "consume:", "", "read:a", "administer:a", "consume:a,join:b"] {
             assert_eq!(read(given), None, "{given}");
         }
+    }
+
+    #[test]
+    fn the_last_login_is_as_exact_as_brokers_record_it() {
+        let now = time::now();
+        let shown =
+            [-5, 1, 60, 3599, 3600, 7200].map(|seconds| last_seen(Timestamp(now.0 - seconds * 1000), now));
+        assert_eq!(
+            shown,
+            ["now", "now", "in the last hour", "in the last hour", "under 2 hours ago", "2 hours ago"]
+        );
     }
 }

@@ -45,6 +45,9 @@ pub enum ProfileError {
 }
 
 impl ProfileError {
+    /// Why a file without any text is not a profile.
+    pub(crate) const EMPTY: &str = "the file is empty";
+
     /// A sentence that says what to do.
     pub fn advice(&self) -> String {
         match self {
@@ -56,6 +59,9 @@ impl ProfileError {
             }
             ProfileError::Name(_) => "Choose another name.".into(),
             ProfileError::File { .. } => "Check the path and the file.".into(),
+            ProfileError::Invalid { why, .. } if why == ProfileError::EMPTY => {
+                "A shell's '>' empties a file even if the command fails. Write a new one: 'quire user renew NAME --out FILE'.".into()
+            }
             ProfileError::Invalid { .. } => {
                 "Correct it, or write a new one on a broker's machine: 'quire cluster profile --data DIR'."
                     .into()

@@ -8,7 +8,7 @@ use crate::flags::HeaderArg;
 /// As `quire replay` has it.
 #[derive(Debug, Default, Args)]
 pub(super) struct FilterArgs {
-    /// Only records with this key; of several, any
+    /// Only records with this key; of several, any (in 'quire produce', -k is --key-separator)
     #[arg(short, long, value_name = "KEY")]
     key: Vec<String>,
     /// Only records with this header; of several, all

@@ -2,10 +2,12 @@
 //! broker in use.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use quire_client::{Profile, ProfileError};
 
 use super::{NAME, is_free_udp};
+use crate::choice;
 use crate::failure::Failure;
 
 /// Names tried where no name was given and the first are in use.
@@ -28,6 +30,37 @@ pub(super) enum Standing {
 /// If the profile asked for leads to another broker in use.
 pub(super) fn name(given: Option<&str>, ours: SocketAddr) -> Result<String, Failure> {
     choose(given, |name| standing(name, ours))
+}
+
+/// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
+pub(super) fn is_file(given: &str) -> bool {
+    let is_name = Profile::path(given).is_ok_and(|path| path.exists());
+    // Errors repeat a path, so the contents of a profile must not count as one.
+    let is_contents = given.contains('\n') || given.contains("-----BEGIN");
+    !is_name && !is_contents && (given.contains(std::path::is_separator) || given.ends_with(".toml"))
+}
+
+/// The file to write, if the broker is at `ours`.
+///
+/// # Errors
+/// If the file holds something that must not be replaced.
+pub(super) fn file(given: &str, ours: SocketAddr, is_ephemeral: bool) -> Result<PathBuf, Failure> {
+    let path = quire_broker::config::from_home(given.into());
+    let path = std::path::absolute(&path).map_err(|error| Failure::file(&path, &error))?;
+    if path.metadata().ok().is_none_or(|about| about.is_file() && about.len() == 0) {
+        return Ok(path);
+    }
+    let Ok(profile) = Profile::load_file(&path) else {
+        return Err(Failure::usage(format!("{given} exists and is not a profile"))
+            .hint("choose another file with --profile ./FILE.toml"));
+    };
+    // The variable is usually set for other commands, and the file may hold a user's only key.
+    if !is_ephemeral && choice::from_environment().is_some_and(|file| file == given) {
+        return Err(Failure::usage(format!("QUIRE_PROFILE names {given}, which would be replaced"))
+            .hint("unset QUIRE_PROFILE for this command"));
+    }
+    choose(Some(given), |_| standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok()))?;
+    Ok(path)
 }
 
 /// Whether a profile of this name becomes the default.

@@ -26,7 +26,8 @@ impl Library {
         matches!(self, Library::Librdkafka | Library::Python | Library::Kafkajs)
     }
 
-    pub(super) fn settings(self, address: &str, access: &KafkaProbe) -> String {
+    pub(super) fn settings(self, servers: &[String], access: &KafkaProbe) -> String {
+        let address = &servers.join(",");
         let text = match self {
             Library::Java => {
                 let lines = java(address, access)
@@ -40,8 +41,8 @@ impl Library {
                 words.collect::<Vec<_>>().join(" \\\n")
             }
             Library::Python => format!("{:#}", Value::from_iter(librdkafka(address, access))),
-            Library::Kafkajs => format!("{:#}", kafkajs(address, access)),
-            Library::FranzGo => franz_go(address, access),
+            Library::Kafkajs => format!("{:#}", kafkajs(servers, access)),
+            Library::FranzGo => franz_go(servers, access),
         };
         text + "\n"
     }
@@ -116,8 +117,8 @@ fn librdkafka(address: &str, access: &KafkaProbe) -> Properties {
     all
 }
 
-fn kafkajs(address: &str, access: &KafkaProbe) -> Value {
-    let mut all = json!({ "brokers": [address] });
+fn kafkajs(servers: &[String], access: &KafkaProbe) -> Value {
+    let mut all = json!({ "brokers": servers });
     if let Some((user, password)) = &access.login {
         all["sasl"] =
             json!({ "mechanism": MECHANISM.to_lowercase(), "username": user, "password": password });
@@ -133,8 +134,9 @@ fn kafkajs(address: &str, access: &KafkaProbe) -> Value {
 }
 
 /// Texts in JSON are valid in Go.
-fn franz_go(address: &str, access: &KafkaProbe) -> String {
-    let mut lines = vec![format!("opts := []kgo.Opt{{kgo.SeedBrokers({})}}", json!(address))];
+fn franz_go(servers: &[String], access: &KafkaProbe) -> String {
+    let seeds: Vec<_> = servers.iter().map(|server| json!(server).to_string()).collect();
+    let mut lines = vec![format!("opts := []kgo.Opt{{kgo.SeedBrokers({})}}", seeds.join(", "))];
     if let Some((user, password)) = &access.login {
         lines.push(format!("login := scram.Auth{{User: {}, Pass: {}}}", json!(user), json!(password)));
         lines.push("opts = append(opts, kgo.SASL(login.AsSha512Mechanism()))".into());

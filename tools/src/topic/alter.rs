@@ -31,12 +31,13 @@ pub struct AlterArgs {
     partitions: Option<u32>,
     /// Replicas of each partition; waits until new replicas have all records
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(alias = "replication-factor")]
     replicas: Option<u32>,
     /// A setting to change; may be repeated
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = setting)]
+    #[arg(short, long, alias = "add-config", value_name = "KEY=VALUE", value_parser = setting)]
     config: Vec<(String, String)>,
     /// A setting to return to its default; may be repeated
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, alias = "delete-config", value_name = "KEY")]
     unset: Vec<String>,
     #[command(flatten)]
     output: JsonArg,

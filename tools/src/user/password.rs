@@ -1,5 +1,6 @@
 //! Where a password comes from: a file, the terminal, or the system's randomness. Never an argument, which process lists show.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,11 @@ use crate::failure::Failure;
 use crate::flags::path;
 use crate::question;
 
+/// A shorter password causes a warning.
+pub(super) const STRONG_CHARS_MIN: usize = 12;
+/// So does one with fewer different characters.
+const DISTINCT_CHARS_MIN: usize = 5;
+
 #[derive(Debug, Args)]
 pub(crate) struct Source {
     /// Read the password from this file, or with - from standard input
@@ -26,8 +32,17 @@ pub(super) struct Password {
     pub(super) is_generated: bool,
 }
 
+impl Password {
+    /// Whether it is short, repetitive, or little more than the user's name.
+    pub(super) fn is_weak(&self, user: &str) -> bool {
+        let rest = self.text.to_lowercase().replacen(&user.to_lowercase(), "?", 1);
+        rest.chars().count() < STRONG_CHARS_MIN
+            || rest.chars().collect::<BTreeSet<_>>().len() < DISTINCT_CHARS_MIN
+    }
+}
+
 impl Source {
-    pub(super) fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         self.password_file.is_some()
     }
 
@@ -126,5 +141,12 @@ mod tests {
         for saved in [&b"\n"[..], b"a\nb", b"a \n", b"\xff\xfea\0", b"a\0b\0", b"p\xe4ss", &[b'a'; 1025]] {
             assert!(checked(saved).is_err(), "{saved:?}");
         }
+    }
+
+    #[test]
+    fn short_and_repetitive_passwords_are_weak() {
+        let is_weak = |text: &str| Password { text: text.into(), is_generated: false }.is_weak("billing");
+        assert!(["abc", "äöüßéèêàçñå", "abababababababab", "Billing-2024!"].into_iter().all(is_weak));
+        assert!(!is_weak("correct horse battery") && !generate().expect("random").is_weak("billing"));
     }
 }

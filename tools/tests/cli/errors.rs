@@ -91,7 +91,7 @@ fn a_broker_that_is_not_there_is_exit_code_3() {
     // One that keeps its data keeps its profile.
     let (home, _) = Dev::start_in(Home::new(), &[]).stop();
     let (gone, _) = Dev::start().stop();
-    assert!(gone.failure(&["topic", "list"], 2).contains("there is no profile \"dev\""));
+    assert!(gone.failure(&["topic", "list"], 2).contains("no profile is set up"));
     let failure = home.failure(&["topic", "list"], 3);
     assert!(failure.starts_with("error: no broker answers at 127.0.0.1:"), "{failure}");
     assert!(failure.contains("\n  check that the broker runs"), "{failure}");
@@ -124,4 +124,14 @@ fn usage_errors_suggest_what_was_meant() {
         let failure = home.failure(args, 2);
         assert!(failure.contains(said), "{args:?}: {failure}");
     }
+}
+
+/// A socket that never answers behaves like a firewall that drops UDP.
+#[test]
+fn dropped_datagrams_are_explained_with_udp_and_the_port() {
+    let dev = Dev::start();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let at = silent.local_addr().expect("it is bound");
+    let failure = dev.home.failure(&["topic", "list", "--broker", &at.to_string()], 3);
+    assert!(failure.contains(&format!("allow UDP to port {};", at.port())), "{failure}");
 }

@@ -8,6 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{Dev, Home, Running, is_left_out, path};
 
+const METADATA: u8 = 3;
 const API_VERSIONS: u8 = 18;
 
 fn connect(dev: &Dev) -> TcpStream {
@@ -203,11 +204,17 @@ fn broker(lines: &str) -> (Home, Running, String) {
         "--kafka",
         free,
     ]);
+    let address = kafka_address(&mut broker);
+    home.stdout(&["cluster", "profile", "--data", path(&data)]);
+    (home, broker, address)
+}
+
+/// Reads the broker's log up to the address of its listener.
+fn kafka_address(broker: &mut Running) -> String {
     let address = (0..1000).find_map(|_| {
         Some(broker.error_line().split_once("clients are served on ")?.1.split(';').next()?.to_owned())
     });
-    home.stdout(&["cluster", "profile", "--data", path(&data)]);
-    (home, broker, address.expect("it says where"))
+    address.expect("it says where")
 }
 
 #[test]
@@ -245,6 +252,12 @@ fn check_says_what_a_client_lacks_and_client_config_has_it() {
                 && !settings.contains("PRIVATE KEY")
         );
     }
+    let config = ["kafka", "client-config", &at, "--for", "java", "--user", "billing"];
+    for (flags, is_asked) in [(&[][..], false), (&["--password-file", path(&right)], true)] {
+        let printed = home.quire(&[&config, flags].concat()).assert().success().get_output().clone();
+        assert_eq!(crate::support::text(&printed.stderr).contains("only bootstrap server"), !is_asked);
+        assert!(!crate::support::text(&printed.stdout).contains("pencil"));
+    }
     home.failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
 }
 
@@ -254,4 +267,45 @@ fn check_finds_a_wrong_advertised_address() {
     let (home, _broker, at) = broker(&format!("listen = ['127.0.0.1:0']\nadvertise = ['{elsewhere}']"));
     let expected = format!("broker 1 at {elsewhere}: a broker of another cluster answers there\n");
     home.quire(&["kafka", "check", &at]).assert().code(1).stdout(expected);
+}
+
+#[test]
+fn client_config_names_every_broker() {
+    let (home, _first, at) = broker("");
+    let (data, free) = (home.path().join("second"), "127.0.0.1:0");
+    let native = home.json(&["profile", "show", "--json"])[0]["address"]
+        .as_str()
+        .expect("text")
+        .replace("quire://", "");
+    let token = home.file("token", home.stdout(&["cluster", "token"]));
+    let join = ["broker", "-v", "--join", &native, "--token-file", path(&token), "--data", path(&data)];
+    let ports = ["--no-admin", "--listen", free, "--peer-listen", free, "--kafka", free];
+    let mut second = home.spawn(&[&join[..], &ports].concat());
+    let other = kafka_address(&mut second);
+    let settings = |library| home.stdout(&["kafka", "client-config", &at, "--for", library]);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !settings("java").contains(&format!("bootstrap.servers={at},{other}\n")) {
+        assert!(Instant::now() < deadline, "{}", settings("java"));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert!(settings("franz-go").contains(&format!("SeedBrokers(\"{at}\", \"{other}\")")));
+    let kafkajs: serde_json::Value = serde_json::from_str(&settings("kafkajs")).expect("JSON");
+    assert_eq!(kafkajs["brokers"], serde_json::json!([at, other]));
+
+    drop(second);
+    let offline = home.stdout(&["kafka", "client-config", &other, "--for", "java"]);
+    assert!(offline.contains(&format!("bootstrap.servers={other}\n")), "{offline}");
+}
+
+#[test]
+fn dev_creates_topics_for_kafkas_clients_as_the_environment_says() {
+    for (creates, topics) in [("true", 1), ("false", 0)] {
+        let (home, free) = (Home::new(), "127.0.0.1:0");
+        let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];
+        let mut broker = home.spawn_with(&args, &[("QUIRE_KAFKA_AUTO_CREATE_TOPICS", creates.as_ref())]);
+        let ready = serde_json::from_str(&broker.line()).expect("it is ready");
+        let dev = Dev { home, broker, ready };
+        ask(&connect(&dev), METADATA, &[&1_u32.to_be_bytes(), &text("flights")]);
+        assert_eq!(dev.home.json(&["topic", "list", "--json"]).len(), topics);
+    }
 }

@@ -115,3 +115,31 @@ fn a_reversed_range_and_a_group_that_does_not_exist_are_named() {
     let failure = dev.home.failure(&["group", "reset", "biling", "--to", "end"], 2);
     assert!(failure.starts_with("error: no group \"biling\""), "{failure}");
 }
+
+#[test]
+fn kafkas_flags_work_and_are_not_in_the_help() {
+    let dev = Dev::start();
+    let (home, at) = (&dev.home, dev.ready["address"].as_str().expect("text"));
+    home.stdout(&["topic", "create", "t", "--replication-factor", "1", "--bootstrap-server", at]);
+    home.stdout(&["topic", "alter", "t", "--add-config", "retention.ms=7d"]);
+    home.stdout(&["topic", "alter", "t", "--delete-config", "retention.ms"]);
+    home.pipe(&["produce", "t", "--compression-codec", "lz4", "--broker-list", at], "a\nb\n");
+    for command in ["consume", "replay"] {
+        assert_eq!(home.stdout(&[command, "t", "--from-beginning", "--max-messages", "1"]), "a\n");
+        home.failure(&[command, "t", "--from-beginning", "--from", "end"], 2);
+        let help = home.stdout(&[command, "--help"]);
+        assert!(
+            ["--from-beginning", "--max-messages", "--bootstrap"].iter().all(|flag| !help.contains(flag))
+        );
+    }
+}
+
+#[test]
+fn the_help_says_where_a_letter_means_something_else() {
+    let (in_produce, in_consume) =
+        (["-k is --key-separator)", "-f is --file)"], ["-k is --key)", "-f is --format)"]);
+    for (command, notes) in [("produce", in_consume), ("consume", in_produce), ("replay", in_produce)] {
+        let help = Home::new().stdout(&[command, "--help"]).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(notes.iter().all(|note| help.contains(note)), "{help}");
+    }
+}

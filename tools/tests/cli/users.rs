@@ -54,3 +54,44 @@ fn a_revoked_administrator_gets_in_again_with_the_data_directory() {
     let (_home, _) = dev.stop();
     assert_private(&data);
 }
+
+/// A second `user create billing > billing.toml` emptied the good profile.
+#[test]
+fn out_writes_a_profile_and_a_failure_destroys_nothing() {
+    let Dev { home, broker: _broker, .. } = Dev::start();
+    let file = home.path().join("billing.toml");
+    let out = path(&file);
+    assert_eq!(home.stdout(&["user", "create", "billing", "--out", out]), "");
+    assert_private(&file);
+    let first = fs::read(&file).expect("written");
+    let (notes, missing) = (home.file("notes", "mine"), home.path().join("missing/b.toml"));
+    home.failure(&["user", "create", "billing", "--out", out], 1);
+    home.failure(&["user", "create", "other", "--out", out], 1);
+    home.failure(&["user", "create", "other", "--out", path(&missing)], 1);
+    home.failure(&["user", "renew", "nobody", "--out", out], 1);
+    home.failure(&["user", "renew", "billing", "--out", path(&notes)], 1);
+    assert!(fs::read(&file).expect("kept") == first && fs::read(notes).expect("kept") == b"mine");
+    assert!(!home.stdout(&["user", "list"]).contains("other"));
+
+    home.stdout(&["user", "renew", "billing", "--out", out]);
+    assert!(fs::read(&file).expect("replaced") != first);
+    home.file("billing.toml", "");
+    let empty = home.failure(&["topic", "list", "--profile", out], 2);
+    assert!(empty.contains("the file is empty") && empty.contains("user renew NAME --out"), "{empty}");
+    home.stdout(&["user", "renew", "billing", "--out", out]);
+    home.stdout(&["topic", "list", "--profile", out]);
+    let listed = home.stdout(&["user", "list"]);
+    assert!(listed.lines().any(|line| line.split_whitespace().take(2).eq(["billing", "now"])), "{listed}");
+}
+
+#[test]
+fn a_weak_password_is_set_with_a_warning() {
+    let dev = Dev::start();
+    for (command, password, is_weak) in
+        [("create", "abc", true), ("password", "abc", true), ("password", "correct horse battery", false)]
+    {
+        let mut set = dev.home.quire(&["user", command, "billing", "--password-file", "-"]);
+        let said = text(&set.write_stdin(password).assert().success().get_output().stderr);
+        assert!(said.contains("is set") && said.contains("easy to guess") == is_weak, "{said}");
+    }
+}

@@ -40,7 +40,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 pub enum JoinError {
     /// Nobody answers there.
     #[error(
-        "{at} cannot be reached: {why}; give the address that clients of a broker of the cluster connect to"
+        "{at} cannot be reached: {why}; give the address that clients of a broker of the cluster connect to, \
+         and check that firewalls allow UDP to that port"
     )]
     Unreachable {
         /// Where.

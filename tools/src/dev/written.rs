@@ -1,0 +1,109 @@
+//! Writes the profile of `quire dev`. For an ephemeral broker, restores the earlier profile and default at the end.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use quire_broker::Broker;
+use quire_client::Profile;
+
+use super::profile;
+use crate::failure::Failure;
+use crate::{embedded, output};
+
+/// How clients reach the broker. Dropping that of an ephemeral broker undoes the changes.
+pub(super) struct WrittenProfile {
+    /// The value for `--profile`: a name or a file.
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+    pub(super) is_default: bool,
+    before: Option<Before>,
+}
+
+/// The state that an ephemeral broker restores.
+struct Before {
+    contents: Option<Vec<u8>>,
+    default: Option<String>,
+    /// The ephemeral broker's address. A profile without it was replaced meanwhile, and is kept.
+    address: String,
+}
+
+impl WrittenProfile {
+    /// Writes the profile that `given` names, or one with a free name.
+    pub(super) fn of(
+        given: Option<&str>,
+        broker: &Broker,
+        is_ephemeral: bool,
+    ) -> Result<WrittenProfile, Failure> {
+        let ours = embedded::from_here(broker.address());
+        let (name, path, is_default) = match given.filter(|given| profile::is_file(given)) {
+            Some(file) => (file.to_owned(), profile::file(file, ours, is_ephemeral)?, false),
+            None => {
+                let name = profile::name(given, ours)?;
+                let (path, is_default) = (Profile::path(&name)?, profile::becomes_default(&name, ours)?);
+                (name, path, is_default)
+            }
+        };
+        let before = is_ephemeral.then(|| Before::read(&path, ours.to_string())).transpose()?;
+        embedded::profile(broker).save(&path)?;
+        let written = WrittenProfile { name, path, is_default, before };
+        if is_default {
+            Profile::make_default(&written.name)?;
+        }
+        Ok(written)
+    }
+
+    pub(super) fn how_to_use(&self) -> String {
+        match self.is_default {
+            true => "used by default".to_owned(),
+            false => format!("use it with --profile {}; the default stays what it is", self.name),
+        }
+    }
+
+    fn restore(&self, before: &Before) -> Result<(), Failure> {
+        let is_ours = |address: &str| address.trim().trim_start_matches("quire://") == before.address;
+        if Profile::load_file(&self.path).is_ok_and(|now| !now.address().split(',').any(is_ours)) {
+            return Ok(());
+        }
+        // A default that the user has chosen meanwhile is kept.
+        if Profile::default_name().is_ok_and(|default| default == self.name) {
+            match &before.default {
+                Some(default) => Profile::make_default(default)?,
+                None => Profile::remove(&self.name)?,
+            }
+        }
+        let restored = match &before.contents {
+            Some(contents) => replace(&self.path, contents),
+            None if self.path.exists() => fs::remove_file(&self.path),
+            None => Ok(()),
+        };
+        restored.map_err(|error| Failure::file(&self.path, &error))
+    }
+}
+
+impl Drop for WrittenProfile {
+    fn drop(&mut self) {
+        if let Some(Err(failure)) = self.before.as_ref().map(|before| self.restore(before)) {
+            output::report(&failure.context("the profiles were not restored"));
+        }
+    }
+}
+
+impl Before {
+    fn read(path: &Path, address: String) -> Result<Before, Failure> {
+        let contents = match fs::read(path) {
+            Ok(contents) => Some(contents),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(Failure::file(path, &error)),
+        };
+        Ok(Before { contents, default: Profile::default_name().ok(), address })
+    }
+}
+
+/// Replaces the file atomically. Only its owner can read the new one.
+fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
+    file.write_all(contents)?;
+    file.as_file().sync_all()?;
+    file.persist(path).map(drop).map_err(|failed| failed.error)
+}

@@ -1,0 +1,80 @@
+//! The profiles that `quire dev` writes, and the environment variables that it reads.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::Signal;
+
+use crate::support::{Dev, Home, path, text};
+
+const DEV: [&str; 7] = ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"];
+
+/// An ephemeral broker deleted the profile `dev` and left no default.
+#[test]
+fn an_ephemeral_broker_restores_profiles_and_the_default() {
+    let dev = Dev::start_in(Home::new(), &[]);
+    let work = dev.home.file("work.toml", dev.home.stdout(&["user", "create", "me"]));
+    dev.home.stdout(&["profile", "use", path(&work)]);
+    let (mut home, _) = dev.stop();
+    let state = |home: &Home| {
+        let read = |name| fs::read(home.path().join("config/quire/profiles").join(name)).expect("it exists");
+        (home.stdout(&["profile", "list"]), read("dev.toml"), read("work.toml"))
+    };
+    let before = state(&home);
+    for named in [&[][..], &["--profile", "work"], &["--profile", "new"]] {
+        let dev = Dev::start_in(home, &[&["--ephemeral"], named].concat());
+        dev.home.stdout(&["topic", "create", "t"]);
+        (home, _) = dev.stop();
+        assert!(state(&home) == before, "{named:?}");
+    }
+
+    let dev = Dev::start_in(home, &["--ephemeral", "--profile", "new"]);
+    dev.home.stdout(&["profile", "use", "dev"]);
+    assert_eq!(dev.stop().0.json(&["profile", "show", "--json"])[0]["name"], "dev", "a later choice is kept");
+}
+
+#[test]
+fn a_profile_file_is_written_and_the_default_is_not_changed() {
+    let home = Home::new();
+    let file = home.path().join("test.toml");
+    let named = ["--profile", path(&file)];
+    let dev = Dev::start_in(home, &["--ephemeral", "--profile", "~/test.toml"]);
+    dev.home.stdout(&["topic", "create", "t", "--profile", path(&file)]);
+    assert!(dev.home.failure(&["topic", "list"], 2).contains("no profile is set up"));
+    assert!(dev.home.failure(&[&DEV[..], &named].concat(), 2).contains("which runs"));
+    let (home, _) = dev.stop();
+    assert!(!file.exists());
+
+    let (home, _) = Dev::start_in(home, &named).stop();
+    let kept = fs::read(&file).expect("a broker that keeps its data keeps its profile");
+    home.quire(&DEV).env("QUIRE_PROFILE", &file).assert().code(2);
+    assert!(fs::read(&file).expect("it exists") == kept);
+
+    let other = home.file("Cargo.toml", "[package]\n");
+    for (given, why) in [(path(&other), "is not a profile"), ("a b", "cannot be a profile's name")] {
+        let said = home.failure(&[&DEV[..], &["--ephemeral", "--profile", given]].concat(), 2);
+        assert!(said.contains(why) && !said.contains("sync"), "{said}");
+    }
+    assert_eq!(fs::read_to_string(other).expect("it exists"), "[package]\n");
+}
+
+#[test]
+fn variables_are_applied_refused_or_named_in_a_warning() {
+    let home = Home::new();
+    let refused = home.quire(&DEV).env("QUIRE_KAFKA_AUTO_CREATE_TOPIC", "false").assert().code(2);
+    assert!(text(&refused.get_output().stderr).contains("did you mean \"QUIRE_KAFKA_AUTO_CREATE_TOPICS\""));
+
+    let real = home.path().join("real");
+    let variables = [
+        ("QUIRE_BROKER_RACK", Path::new("rack-7")),
+        ("QUIRE_BROKER_DATA_DIR", &real),
+        ("QUIRE_NETWORK_LISTEN", Path::new("127.0.0.1:0")),
+    ];
+    let mut broker = home.spawn_with(&DEV, &variables);
+    broker.line();
+    assert!(home.status(&[]).to_string().contains("rack-7"));
+    broker.signal(Signal::TERM);
+    let log = text(&broker.end().stderr);
+    assert!(log.contains("ignores QUIRE_BROKER_DATA_DIR: use --data") && !real.exists(), "{log}");
+    assert!(!log.contains("QUIRE_NETWORK_LISTEN"), "a flag overrides it: {log}");
+}
