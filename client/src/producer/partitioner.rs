@@ -9,7 +9,7 @@ use quire_protocol::batch::Record;
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// By murmur2 of the key, as Kafka's clients do, so that a key lands on the same partition from any client.
+    /// By murmur2 of the key, as Kafka's Java client does. librdkafka does so only with `partitioner=murmur2_random`.
     /// Records without a key fill a batch of one partition, then one of the next partition. A partition that refuses records, is slow
     /// or has no leader is avoided while others accept records.
     #[default]

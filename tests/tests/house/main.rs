@@ -3,4 +3,5 @@
 mod circles;
 mod dependencies;
 mod floors;
+mod reference;
 mod tidy;
