@@ -2,16 +2,19 @@
 //! below what they let it have. Half of the limit is reserved for the logs.
 
 use quire_protocol::limits;
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The soft limit where the hard one is unlimited, as on macOS: its `OPEN_MAX`. A higher one may be refused, or accepted and not honored.
+const OPEN_MAX: u64 = 10_240;
 
 /// Lets this process open as many files as it may, and warns if that is few.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     // No limit is no number.
-    let Some(hard) = limit.maximum.or(limit.current) else { return };
-    let mut soft = limit.current.unwrap_or(hard);
+    let Some(mut soft) = limit.current else { return };
+    let hard = highest(limit);
     if soft < hard {
-        let raised = rustix::process::Rlimit { current: Some(hard), ..limit };
+        let raised = Rlimit { current: Some(hard), ..limit };
         match setrlimit(Resource::Nofile, raised) {
             Ok(()) => soft = hard,
             Err(error) => tracing::warn!(%error, soft, hard, "cannot raise the limit of open files"),
@@ -24,6 +27,11 @@ pub(crate) fn raise_limit() {
             "the limit of open files is low: raise it with 'ulimit -Hn' or systemd's LimitNOFILE, or many partitions in use fail"
         );
     }
+}
+
+/// The highest soft limit to ask for.
+fn highest(limit: Rlimit) -> u64 {
+    limit.maximum.unwrap_or(OPEN_MAX)
 }
 
 /// How many connections each of so many Kafka listeners may hold. Logs it if that is less than `configured`.
@@ -58,10 +66,16 @@ mod tests {
     #[test]
     fn the_soft_limit_is_the_hard_one_from_then_on() {
         let before = getrlimit(Resource::Nofile);
-        let lowered = rustix::process::Rlimit { current: before.current.map(|soft| soft.min(512)), ..before };
+        let lowered = Rlimit { current: before.current.map(|soft| soft.min(512)), ..before };
         setrlimit(Resource::Nofile, lowered).expect("it may be lowered");
         raise_limit();
         let after = getrlimit(Resource::Nofile);
-        assert_eq!(after.current, before.maximum.or(before.current));
+        assert_eq!(after.current, Some(highest(before)));
+    }
+
+    #[test]
+    fn an_unlimited_hard_limit_raises_the_soft_one_too() {
+        assert_eq!(highest(Rlimit { current: Some(256), maximum: None }), OPEN_MAX);
+        assert_eq!(highest(Rlimit { current: Some(256), maximum: Some(1024) }), 1024);
     }
 }

@@ -36,7 +36,8 @@ pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
 
 /// File descriptors in use, and their limit.
 pub(crate) fn open_files() -> Option<(usize, u64)> {
-    Some((std::fs::read_dir("/proc/self/fd").ok()?.count(), getrlimit(Resource::Nofile).current?))
+    let listed = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
+    Some((std::fs::read_dir(listed).ok()?.count(), getrlimit(Resource::Nofile).current?))
 }
 
 /// Processor time of the threads whose names start with `prefix`, by the rest of the name.

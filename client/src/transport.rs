@@ -161,8 +161,8 @@ fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoi
 fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(local), Type::DGRAM, Some(Protocol::UDP))?;
     // The kernel grants what it is configured to; less costs throughput only, so that a refusal is no error.
-    let _ = socket.set_send_buffer_size(limits::SOCKET_BUFFER_BYTES);
-    let _ = socket.set_recv_buffer_size(limits::SOCKET_BUFFER_BYTES);
+    let _ = quire_quic::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes));
+    let _ = quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes));
     if let (Ok(send), Ok(receive)) = (socket.send_buffer_size(), socket.recv_buffer_size()) {
         tracing::debug!(send, receive, asked = limits::SOCKET_BUFFER_BYTES, "socket buffers granted");
     }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::signals::StopSignals;
 
 /// What a pipe that has any room takes without blocking (bytes): `PIPE_BUF`.
-const PIECE_BYTES: usize = 4096;
+const PIECE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
 /// With so much it is let out (bytes): one piece, unless records are large, after which everything is out or nothing.
 const ENOUGH_BYTES: usize = PIECE_BYTES / 2;
 /// How long the rest of a record that is out in part has once the process is to stop.
@@ -164,6 +164,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's PIPE_BUF")]
     fn a_piece_is_whole_records_as_long_as_they_fit() {
         let mut pending = pending(&[1000, 3000, 90, 5, 2, 10_000, 7]);
         let mut pieces = Vec::new();

@@ -108,9 +108,10 @@ pub fn print_json(object: &impl Serialize) -> Result<(), Failure> {
 /// Whether whoever read standard output has gone, as far as that shows without writing to it.
 pub fn is_closed() -> bool {
     let stdout = io::stdout();
-    let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+    // macOS reports a closed pipe only if an event is requested, and `NVAL` for open devices that it cannot poll.
+    let mut watched = [PollFd::new(&stdout, PollFlags::OUT)];
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    let gone = PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL;
+    let gone = PollFlags::ERR | PollFlags::HUP;
     poll(&mut watched, Some(&at_once)).is_ok() && watched[0].revents().intersects(gone)
 }
 

@@ -119,12 +119,16 @@ async fn hung_up(hangup: &mut Option<Signal>) {
     }
 }
 
-/// Whether whoever started the process has it ignore SIGHUP, as `nohup` does. Where that can not be found out, it is taken to be so.
+/// Whether whoever started the process has it ignore SIGHUP, as `nohup` does. Without `/proc`, standard output decides: `nohup` never
+/// leaves it on a terminal.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_none_or(|mask| mask & (1 << (SignalKind::hangup().as_raw_value() - 1)) != 0)
+    match ignored {
+        Some(mask) => mask & (1 << (SignalKind::hangup().as_raw_value() - 1)) != 0,
+        None => !std::io::IsTerminal::is_terminal(&std::io::stdout()),
+    }
 }
 
 /// Keeps SIGHUP from ending the process: a broker that outlives its terminal goes on.

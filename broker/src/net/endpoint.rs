@@ -108,12 +108,19 @@ fn socket(listen: SocketAddr) -> io::Result<Socket> {
 fn enlarge_buffers(socket: &Socket) {
     let asked = limits::SOCKET_BUFFER_BYTES;
     let granted = |set: io::Result<()>, read: io::Result<usize>| set.and(read).unwrap_or(0);
-    let send = granted(socket.set_send_buffer_size(asked), socket.send_buffer_size());
-    let receive = granted(socket.set_recv_buffer_size(asked), socket.recv_buffer_size());
+    let send = granted(
+        quire_quic::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes)),
+        socket.send_buffer_size(),
+    );
+    let receive = granted(
+        quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes)),
+        socket.recv_buffer_size(),
+    );
     for (way, granted, sysctl) in
         [("send", send, "net.core.wmem_max"), ("receive", receive, "net.core.rmem_max")]
     {
         if granted < asked {
+            let sysctl = if cfg!(target_os = "linux") { sysctl } else { "kern.ipc.maxsockbuf" };
             tracing::warn!(
                 granted,
                 asked,
@@ -183,6 +190,7 @@ mod tests {
 
     /// Each connection on loopback began with eleven probes of 30 kB, and each on Ethernet lost probes that no network carries.
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn the_largest_datagram_is_found_with_few_probes() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let made = read(dir.path());

@@ -7,6 +7,7 @@ mod os;
 mod sim;
 #[cfg(test)]
 mod suite;
+pub(crate) mod system;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};

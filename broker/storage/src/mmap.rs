@@ -22,7 +22,8 @@ use bytes::Bytes;
 use memmap2::{MmapMut, MmapOptions, MmapRaw};
 use quire_protocol::limits;
 use rustix::io::Errno;
-use rustix::mm::Advice;
+
+use crate::disk::system;
 
 /// Maps alive in this process: the kernel's limit (`vm.max_map_count`) is one for the whole of it.
 static MAPS: AtomicUsize = AtomicUsize::new(0);
@@ -158,27 +159,30 @@ impl Map {
         let page = rustix::param::page_size();
         let start = range.start - range.start % page;
         let mut pages = vec![0u8; (range.end - start).div_ceil(page)];
-        // SAFETY: `start` is below `raw.len()`, as `Mapping::is_resident` checked, so the pointer stays inside the map.
+        // SAFETY: `start` is below `raw.len()`, as `Mapping` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
         // SAFETY: the bytes lie inside a live map, which is only asked about, and `pages` has a byte for each of their
         // pages.
         let asked =
-            unsafe { libc::mincore(address.cast_mut().cast(), range.end - start, pages.as_mut_ptr()) };
+            unsafe { libc::mincore(address.cast_mut().cast(), range.end - start, pages.as_mut_ptr().cast()) };
         // The other bits mean nothing.
         asked == 0 && pages.iter().all(|page| page & 1 == 1)
     }
 
     /// Reads a range into the page cache and maps its pages. If the device can not, this is an error, where a plain look
-    /// would be SIGBUS. (So it is on a kernel older than 5.14, which does not know how.)
+    /// would be SIGBUS. (So it is on a kernel older than 5.14, which does not know how.) A system without such a call gets an error
+    /// unless the pages are in memory already.
     fn populate(&self, range: &Range<usize>) -> io::Result<()> {
+        let Some(advice) = system::current().populate_advice() else {
+            let is_resident = !self.extent.hides_residency && self.is_resident(range);
+            return if is_resident { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) };
+        };
         let start = range.start - range.start % rustix::param::page_size();
         // SAFETY: `start` is below `raw.len()`, as `Mapping::give_out` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
         // SAFETY: the bytes lie inside a live map, and populating changes none of them.
-        unsafe {
-            rustix::mm::madvise(address.cast_mut().cast(), range.end - start, Advice::LinuxPopulateRead)
-        }
-        .map_err(io::Error::from)
+        unsafe { rustix::mm::madvise(address.cast_mut().cast(), range.end - start, advice) }
+            .map_err(io::Error::from)
     }
 }
 
@@ -186,6 +190,7 @@ impl Map {
 ///
 /// # Errors
 /// As `fdatasync`, which does not report the same error again.
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux writes ranges back"))]
 pub(crate) fn sync_range(file: &File, range: Range<u64>) -> io::Result<()> {
     let len = (range.end - range.start) as usize;
     MmapOptions::new().offset(range.start).len(len).map_raw_read_only(file).map_or(Ok(()), |map| map.flush())
@@ -218,8 +223,10 @@ impl HeldMemory {
     /// If the kernel has none.
     pub fn take(bytes: usize) -> io::Result<HeldMemory> {
         let mut map = MmapMut::map_anon(bytes)?;
-        // A kernel without huge pages refuses, and gives small ones.
-        let _ = map.advise(memmap2::Advice::HugePage);
+        if let Some(advice) = system::current().huge_page_advice() {
+            // A kernel without huge pages refuses, and gives small ones.
+            let _ = map.advise(advice);
+        }
         map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
         Ok(HeldMemory(map))
     }
@@ -304,6 +311,17 @@ mod tests {
         extent.reached(1 << 20);
         assert_eq!(map.slice(0..1 << 20), None);
         assert_eq!(map.resident_slice(0..1 << 20), None);
+    }
+
+    #[test]
+    fn the_portable_paths_keep_the_same_promises() {
+        system::portable::run(|| {
+            a_slice_outlives_its_mapping_and_its_file();
+            only_what_the_file_reached_is_given_out();
+            what_can_not_be_read_is_not_given_out();
+            a_resident_slice_is_given_out_as_any_other();
+            assert_eq!(HeldMemory::take(100_000).expect("there is memory").as_ref()[0], 1);
+        });
     }
 
     #[test]

@@ -13,5 +13,5 @@ mod transport;
 pub use ciphers::provider;
 pub use endpoint::endpoint;
 pub use pieces::pieces;
-pub use socket::socket;
+pub use socket::{enlarge_buffer, socket};
 pub use transport::{fit_send_window, transport};

@@ -20,6 +20,8 @@ use tokio::io::Interest;
 pub(crate) const SEND_BYTES_MAX: usize = 65_487;
 /// Most that the kernel joins into one received message (bytes).
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
+/// The smallest socket buffer to ask for (bytes). The default receive buffer of macOS is not much smaller.
+const BUFFER_BYTES_MIN: usize = 1024 * 1024;
 
 /// Makes a bound socket one for an endpoint. Must be called on a tokio runtime.
 ///
@@ -28,6 +30,21 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 pub fn socket(bound: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let state = UdpSocketState::new((&bound).into())?;
     Ok(Arc::new(Socket { io: tokio::net::UdpSocket::from_std(bound)?, state }))
+}
+
+/// Asks for a large socket buffer through `set`. Linux reduces a size above its limit. macOS refuses it and keeps a send buffer of 9 KiB,
+/// so smaller sizes are tried.
+///
+/// # Errors
+/// If the operating system refuses every size that is worth having.
+pub fn enlarge_buffer(mut set: impl FnMut(usize) -> io::Result<()>) -> io::Result<()> {
+    let mut bytes = limits::SOCKET_BUFFER_BYTES;
+    loop {
+        match set(bytes) {
+            Err(_) if bytes > BUFFER_BYTES_MIN => bytes /= 2,
+            result => return result,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -182,6 +199,21 @@ mod tests {
     }
 
     #[test]
+    fn a_refused_buffer_size_is_halved() {
+        let with_limit = |limit: usize| {
+            let mut asked = Vec::new();
+            let result = enlarge_buffer(|bytes| {
+                asked.push(bytes >> 20);
+                if bytes <= limit { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) }
+            });
+            (result.is_ok(), asked)
+        };
+        assert_eq!(with_limit(usize::MAX), (true, vec![8]));
+        assert_eq!(with_limit(3_700_000), (true, vec![8, 4, 2]));
+        assert_eq!(with_limit(0), (false, vec![8, 4, 2, 1]));
+    }
+
+    #[test]
     fn calls_are_as_few_as_the_kernel_allows_and_cut_no_datagram() {
         let to = SocketAddr::from(([127, 0, 0, 1], 1));
         let divided = |bytes, segment_size| {
@@ -213,6 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn more_than_the_kernel_takes_in_one_call_arrives_datagram_by_datagram() {
         let (from, to) = (bound(), bound());
         for size in [1200, 8950, 13_000, limits::UDP_PAYLOAD_BYTES_MAX.into()] {

@@ -120,7 +120,9 @@ fn files_are_touched_only_behind_the_disk() {
     };
     let storage: Vec<_> = shipped_files("broker/storage/src/")
         .into_iter()
-        .filter(|file| !file.path.ends_with("/disk/os.rs") && !file.path.ends_with("/mmap.rs"))
+        .filter(|file| {
+            !["/disk/os.rs", "/disk/system.rs", "/mmap.rs"].iter().any(|name| file.path.ends_with(name))
+        })
         .collect();
     assert_none("storage reaches files through trait Disk", breaches(&storage, is_file_access));
 

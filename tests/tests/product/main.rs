@@ -8,6 +8,7 @@ mod clocks;
 mod compaction;
 mod compat;
 mod copies;
+#[cfg(target_os = "linux")]
 mod disks;
 mod groups;
 mod integrity;

@@ -12,7 +12,6 @@ use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Account, Load, TOPIC};
 use quire_tests::power_loss::{SmallDisk, unavailable};
 use quire_tests::process::{FailingSyncs, can_trace, quire_binary};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -191,8 +190,11 @@ async fn a_leader_whose_disk_does_not_answer_hands_over() -> Result<()> {
 }
 
 /// A process that may open no more files was said to have a full disk, and its replicas stayed suspect until a restart.
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<()> {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
     if is_left_out("a_leader_without_file_descriptors_hands_over_and_recovers") {
         return Ok(());
     }

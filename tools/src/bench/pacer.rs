@@ -1,7 +1,6 @@
 //! Keeps the schedule: a thread of its own tells producers when records are due, since the runtime's timers tell
 //! milliseconds and a record takes less.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{Builder, JoinHandle};
@@ -15,7 +14,8 @@ use crate::schedule::Schedule;
 /// Records due within so short a time are told together: a thread does not wake more often than this.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
 /// How late the system may wake the pacer.
-const TIMER_SLACK_NS: NonZeroU64 = NonZeroU64::MIN;
+#[cfg(target_os = "linux")]
+const TIMER_SLACK_NS: std::num::NonZeroU64 = std::num::NonZeroU64::MIN;
 
 /// One producer's way to learn what is due.
 #[derive(Debug, Default)]

@@ -61,7 +61,13 @@ pub fn machine(machine: &Machine) -> Vec<Row> {
     vec![
         ("Processor", machine.cpu.clone()),
         ("Cores in use", machine.cores.to_string()),
-        ("Memory", quantity::memory(machine.memory_bytes as f64)),
+        (
+            "Memory",
+            match machine.memory_bytes {
+                0 => "not known".to_owned(),
+                bytes => quantity::memory(bytes as f64),
+            },
+        ),
         ("System", machine.os.clone()),
         ("File system", machine.file_system.clone().unwrap_or_else(|| "not known".to_owned())),
         (

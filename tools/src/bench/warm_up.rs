@@ -130,6 +130,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     fn the_default_leaves_most_of_the_memory_alone() {
         let available = machine::memory_available().expect("the system tells");
         assert!(default_bytes() > 0 && default_bytes() <= available / 2);

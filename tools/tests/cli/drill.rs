@@ -92,6 +92,7 @@ fn a_running_cluster_is_put_under_load_and_left_alone() {
 
 /// What does not run as long as the drill has no use: Ctrl-C ends the brokers too, and removes what they wrote.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn ctrl_c_leaves_no_process_and_no_file() {
     let home = Home::new();
     let drill = home.spawn(&["drill", "--duration", "60s"]);
@@ -106,6 +107,7 @@ fn ctrl_c_leaves_no_process_and_no_file() {
 
 /// A drill that is killed itself can clean up nothing; its brokers see the end of their input.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn no_broker_outlives_a_drill_that_is_killed() {
     let home = Home::new();
     let drill = home.spawn(&["drill", "--duration", "60s"]);

@@ -67,6 +67,7 @@ fn busy_ms(dev: &Dev) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     if is_left_out() {
         return;

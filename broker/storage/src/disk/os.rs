@@ -2,30 +2,26 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{Access, Advice, AtFlags, FallocateFlags};
+use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 
+use super::system::{self, Reserved};
 use super::{Disk, DiskFile, OpenMode};
-use crate::mmap::{self, Extent, Mapping};
+use crate::mmap::{Extent, Mapping};
 
 /// Only their owner may read records and metadata.
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// Slices that one `pwritev` takes (Linux: IOV_MAX).
+/// Slices that one `pwritev` takes (`IOV_MAX` of Linux and macOS).
 const SLICES_MAX: usize = 1024;
-/// Bytes announced at once: of more, Linux takes no notice beyond what its read-ahead or one request of the device takes.
-const ADVICE_STEP_BYTES: u64 = 128 * 1024;
 /// Zeros written at once where the file system can not allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
-/// A `tmpfs` with less room than this has its space reserved, as any disk (bytes).
-const MEMORY_PLENTY_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// The file system of this machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -73,7 +69,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        Ok(rustix::fs::fsync(File::open(dir)?)?)
+        system::current().sync_dir(&File::open(dir)?)
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
@@ -133,53 +129,28 @@ impl DiskFile for OsFile {
         if end <= len {
             return Ok(());
         }
-        if has_plenty_of_memory(&self.file, end - len) {
-            self.file.set_len(end)?;
-            self.extent.reached(end);
-            return Ok(());
-        }
-        // Only what is new: writes wait while the kernel walks the range. A write into an earlier hole may find no space.
-        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), len, end - len);
-        match rustix::io::retry_on_intr(allocate) {
-            Ok(()) => {}
-            Err(Errno::OPNOTSUPP) => write_zeros(&self.file, len..end)?,
-            Err(errno) => return Err(no_space(errno)),
+        if system::current().reserve(&self.file, len..end).map_err(no_space)? == Reserved::Unsupported {
+            write_zeros(&self.file, len..end)?;
         }
         self.extent.reached(end);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // Not repeated on any error, EINTR included: a second call may say OK and mean nothing.
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        system::current().sync_data(&self.file)
     }
 
     fn write_back(&self, range: Range<u64>) -> io::Result<()> {
-        mmap::sync_range(&self.file, range)
+        system::current().write_back(&self.file, range)
     }
 
     fn will_need(&self, range: Range<u64>) {
-        for start in range.clone().step_by(ADVICE_STEP_BYTES as usize) {
-            let len = NonZeroU64::new((range.end - start).min(ADVICE_STEP_BYTES));
-            if rustix::fs::fadvise(&self.file, start, len, Advice::WillNeed).is_err() {
-                return;
-            }
-        }
+        system::current().will_need(&self.file, range);
     }
 
     fn map(&self, len: u64) -> io::Result<Option<Mapping>> {
         Mapping::new(&self.file, len, Arc::clone(&self.extent))
     }
-}
-
-/// Whether the file is on a `tmpfs` with far more room than these bytes. To reserve space there is to take memory and clear it, which
-/// the write does for less and only when it is needed.
-fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
-    let is_tmpfs =
-        rustix::fs::fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) == libc::TMPFS_MAGIC.into());
-    let free_bytes =
-        || rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
-    is_tmpfs && free_bytes() > bytes + MEMORY_PLENTY_BYTES
 }
 
 /// Writes all of `slices`, however few bytes the kernel takes at a time; returns the position after the last byte.
@@ -224,8 +195,6 @@ fn no_space(errno: Errno) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     const MIB: u64 = 1024 * 1024;
@@ -265,33 +234,23 @@ mod tests {
         file.write_at(3, &[IoSlice::new(b"x")]).expect("above what was given out");
     }
 
-    /// A log grows its segment through a new descriptor each time, and every step walked the file from its beginning.
     #[test]
-    fn only_what_is_behind_the_end_is_allocated() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("f");
-        File::create(&path).and_then(|file| file.set_len(8 * MIB)).expect("a hole");
-        OsDisk.open(&path, OpenMode::ReadWrite).and_then(|file| file.allocate(9 * MIB)).expect("room");
-        let found = fs::metadata(&path).expect("there");
-        assert_eq!(found.len(), 9 * MIB);
-        assert!(found.blocks() * 512 < 2 * MIB, "the hole was filled");
-        let is_reserved = !has_plenty_of_memory(&File::open(&path).expect("there"), MIB);
-        assert_eq!(found.blocks() * 512 >= MIB, is_reserved);
-    }
-
-    #[test]
-    fn memory_is_reserved_only_when_it_is_short() {
-        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
-            return println!("skipped: memory_is_reserved_only_when_it_is_short (there is no /dev/shm)");
-        };
-        let path = dir.path().join("f");
-        let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > MEMORY_PLENTY_BYTES + MIB;
-        let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
-        file.allocate(MIB).expect("room");
-        let taken = fs::metadata(&path).expect("there").blocks() * 512;
-        assert_eq!((bytes_of(&*file), taken == 0), (vec![0; MIB as usize], is_plenty));
-        let all = OsDisk.total_bytes(dir.path()).expect("statvfs");
-        assert!(!has_plenty_of_memory(&File::open(&path).expect("there"), all));
+    fn the_portable_paths_map_only_pages_that_are_in_memory() {
+        system::portable::run(|| {
+            let dir = tempfile::tempdir().expect("a directory");
+            let file = OsDisk.open(&dir.path().join("f"), OpenMode::CreateNew).expect("created");
+            file.allocate(64 * MIB).expect("room");
+            file.write_at(0, &[IoSlice::new(b"departed")]).expect("room");
+            file.sync_data().expect("a healthy disk");
+            let map = file.map(64 * MIB).expect("maps").expect("below the limit");
+            assert_eq!(map.slice(0..6).expect("it was just written"), "depart");
+            assert_eq!(map.resident_slice(6..8).expect("it was just written"), "ed");
+            let never_read = 63 * MIB..63 * MIB + 4;
+            assert_eq!(map.slice(never_read.clone()), None, "a failed read would be SIGBUS");
+            let mut bytes = [1; 4];
+            file.read_exact_at(never_read.start, &mut bytes).expect("the file has them");
+            assert_eq!(bytes, [0; 4]);
+        });
     }
 
     #[test]

@@ -1,14 +1,16 @@
-//! What every disk must do: each test runs on the machine's own and on the simulated one.
+//! What every disk must do: each test runs on the machine's own, with its own calls and with the portable ones, and on the simulated one.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-use super::{Disk, DiskFile, OpenMode, OsDisk, SimDisk};
+use super::{Disk, DiskFile, OpenMode, OsDisk, SimDisk, system};
 
 /// Runs a test on a fresh directory of each disk.
 fn on_each_disk(test: impl Fn(&dyn Disk, &Path)) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     test(&OsDisk, dir.path());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    system::portable::run(|| test(&OsDisk, dir.path()));
     let sim = SimDisk::new(1);
     let dir = PathBuf::from("/data");
     sim.create_dir_all(&dir).expect("an empty disk");

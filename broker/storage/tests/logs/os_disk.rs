@@ -173,6 +173,7 @@ fn an_empty_or_small_log_takes_little_space() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn a_log_at_rest_holds_no_descriptor_and_no_map() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut log, _) = open(dir.path(), 1 << 20);
@@ -319,6 +320,7 @@ impl Cold {
         for path in segments(self.dir.path()) {
             let file = std::fs::File::open(path).expect("there");
             file.sync_all().expect("a healthy disk");
+            #[cfg(target_os = "linux")]
             rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("heard");
         }
     }
@@ -362,6 +364,7 @@ impl Cold {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs fadvise to empty the page cache")]
 fn what_was_read_ahead_is_served_without_waiting_also_in_the_next_segment() {
     let (cold, offsets) = Cold::with_first_segment_opened();
     let middle = offsets[0];

@@ -293,7 +293,7 @@ async fn pass_half(front: UdpSocket, broker: SocketAddr) -> Result<()> {
     }
 }
 
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 #[tokio::test]
 async fn unfinished_handshakes_of_one_address_keep_no_other_out() -> Result<()> {
     let (broker, mut tasks) = (start("").await?, JoinSet::new());

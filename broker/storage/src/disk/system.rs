@@ -1,0 +1,223 @@
+//! Everything in storage that differs between operating systems.
+//!
+//! The methods of [`System`] are the portable way, and each system overrides those for which it has a better or a necessary call.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+
+/// How [`System::reserve`] ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reserved {
+    /// The file has its new length.
+    Done,
+    /// The file system cannot reserve space: the caller writes zeros.
+    Unsupported,
+}
+
+/// The calls of one operating system.
+pub(crate) trait System {
+    /// Makes a file's bytes and length durable. Never repeated on an error, `EINTR` included: a second call may succeed although the
+    /// bytes are lost. `File::sync_data` would repeat it.
+    fn sync_data(&self, file: &File) -> io::Result<()> {
+        Ok(rustix::fs::fsync(file)?)
+    }
+
+    /// Makes a directory's entries durable.
+    fn sync_dir(&self, dir: &File) -> io::Result<()> {
+        Ok(rustix::fs::fsync(dir)?)
+    }
+
+    /// Grows a file by `range`, which starts at its end. The portable way reserves nothing, so a later write finds the full disk.
+    fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
+        rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| Reserved::Done)
+    }
+
+    /// Writes a range to the disk ahead of a sync. The portable way leaves it to the sync.
+    fn write_back(&self, _file: &File, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Starts to read a range into the page cache.
+    fn will_need(&self, _file: &File, _range: Range<u64>) {}
+
+    /// The advice that reads pages of a map and returns an error where an access would be SIGBUS. Without one, a map serves only pages
+    /// that are in memory.
+    fn populate_advice(&self) -> Option<rustix::mm::Advice> {
+        None
+    }
+
+    /// The advice that asks for huge pages.
+    fn huge_page_advice(&self) -> Option<memmap2::Advice> {
+        None
+    }
+}
+
+/// The system that this process runs on.
+pub(crate) fn current() -> &'static dyn System {
+    #[cfg(test)]
+    if portable::IS_CHOSEN.get() {
+        return &portable::Portable;
+    }
+    &native::Native
+}
+
+#[cfg(target_os = "linux")]
+mod native {
+    use std::num::NonZeroU64;
+
+    use rustix::fs::{Advice, FallocateFlags};
+    use rustix::io::Errno;
+
+    use super::{File, Range, Reserved, System, io};
+
+    /// Bytes announced at once: Linux ignores what exceeds its read-ahead or one request of the device.
+    const ADVICE_STEP_BYTES: u64 = 128 * 1024;
+    /// A `tmpfs` with less room than this has its space reserved, as any disk (bytes).
+    const MEMORY_PLENTY_BYTES: u64 = 1024 * 1024 * 1024;
+
+    pub(super) struct Native;
+
+    impl System for Native {
+        fn sync_data(&self, file: &File) -> io::Result<()> {
+            Ok(rustix::fs::fdatasync(file)?)
+        }
+
+        fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
+            let len = range.end - range.start;
+            if has_plenty_of_memory(file, len) {
+                let grow = || rustix::fs::ftruncate(file, range.end);
+                return rustix::io::retry_on_intr(grow).map(|()| Reserved::Done);
+            }
+            // Only what is new: writes wait while the kernel walks the range. A write into an earlier hole may find no space.
+            let allocate = || rustix::fs::fallocate(file, FallocateFlags::empty(), range.start, len);
+            match rustix::io::retry_on_intr(allocate) {
+                Ok(()) => Ok(Reserved::Done),
+                Err(Errno::OPNOTSUPP) => Ok(Reserved::Unsupported),
+                Err(errno) => Err(errno),
+            }
+        }
+
+        fn write_back(&self, file: &File, range: Range<u64>) -> io::Result<()> {
+            crate::mmap::sync_range(file, range)
+        }
+
+        fn will_need(&self, file: &File, range: Range<u64>) {
+            for start in range.clone().step_by(ADVICE_STEP_BYTES as usize) {
+                let len = NonZeroU64::new((range.end - start).min(ADVICE_STEP_BYTES));
+                if rustix::fs::fadvise(file, start, len, Advice::WillNeed).is_err() {
+                    return;
+                }
+            }
+        }
+
+        fn populate_advice(&self) -> Option<rustix::mm::Advice> {
+            Some(rustix::mm::Advice::LinuxPopulateRead)
+        }
+
+        fn huge_page_advice(&self) -> Option<memmap2::Advice> {
+            Some(memmap2::Advice::HugePage)
+        }
+    }
+
+    /// Whether the file is on a `tmpfs` with far more room than these bytes. To reserve space there is to take memory and clear it, which
+    /// the write does for less and only when it is needed.
+    fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
+        let is_tmpfs =
+            rustix::fs::fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) == libc::TMPFS_MAGIC.into());
+        let free_bytes =
+            || rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+        is_tmpfs && free_bytes() > bytes + MEMORY_PLENTY_BYTES
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use std::fs;
+        use std::os::unix::fs::MetadataExt;
+
+        use super::*;
+        use crate::disk::{Disk, OpenMode, OsDisk};
+
+        const MIB: u64 = 1024 * 1024;
+
+        /// A log grows its segment through a new descriptor each time, and every step walked the file from its beginning.
+        #[test]
+        fn only_what_is_behind_the_end_is_allocated() {
+            let dir = tempfile::tempdir().expect("a directory");
+            let path = dir.path().join("f");
+            File::create(&path).and_then(|file| file.set_len(8 * MIB)).expect("a hole");
+            OsDisk.open(&path, OpenMode::ReadWrite).and_then(|file| file.allocate(9 * MIB)).expect("room");
+            let found = fs::metadata(&path).expect("there");
+            assert_eq!(found.len(), 9 * MIB);
+            assert!(found.blocks() * 512 < 2 * MIB, "the hole was filled");
+            let is_reserved = !has_plenty_of_memory(&File::open(&path).expect("there"), MIB);
+            assert_eq!(found.blocks() * 512 >= MIB, is_reserved);
+        }
+
+        #[test]
+        fn memory_is_reserved_only_when_it_is_short() {
+            let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
+                return println!("skipped: memory_is_reserved_only_when_it_is_short (there is no /dev/shm)");
+            };
+            let path = dir.path().join("f");
+            let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > MEMORY_PLENTY_BYTES + MIB;
+            let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
+            file.allocate(MIB).expect("room");
+            let taken = fs::metadata(&path).expect("there").blocks() * 512;
+            assert_eq!((fs::read(&path).expect("there"), taken == 0), (vec![0; MIB as usize], is_plenty));
+            let all = OsDisk.total_bytes(dir.path()).expect("statvfs");
+            assert!(!has_plenty_of_memory(&File::open(&path).expect("there"), all));
+        }
+    }
+}
+
+/// Space is not reserved here: rustix's `fallocate` asks `F_PREALLOCATE` for the whole new length beyond the end, at every step.
+#[cfg(target_vendor = "apple")]
+mod native {
+    use super::{File, Range, System, io};
+
+    pub(super) struct Native;
+
+    impl System for Native {
+        /// `fsync` leaves the bytes in the drive's cache. A file system without `F_FULLFSYNC` returns an error, and there is no fallback.
+        fn sync_data(&self, file: &File) -> io::Result<()> {
+            Ok(rustix::fs::fcntl_fullfsync(file)?)
+        }
+
+        fn sync_dir(&self, dir: &File) -> io::Result<()> {
+            self.sync_data(dir)
+        }
+
+        fn will_need(&self, file: &File, range: Range<u64>) {
+            let _ = rustix::fs::fcntl_rdadvise(file, range.start, range.end.saturating_sub(range.start));
+        }
+    }
+}
+
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+mod native {
+    pub(super) struct Native;
+
+    impl super::System for Native {}
+}
+
+/// Lets a test take the portable paths on any system.
+#[cfg(test)]
+pub(crate) mod portable {
+    use std::cell::Cell;
+
+    thread_local! {
+        pub(super) static IS_CHOSEN: Cell<bool> = const { Cell::new(false) };
+    }
+
+    pub(super) struct Portable;
+
+    impl super::System for Portable {}
+
+    /// Runs `test` with the portable paths on this thread.
+    pub(crate) fn run(test: impl FnOnce()) {
+        IS_CHOSEN.set(true);
+        test();
+        IS_CHOSEN.set(false);
+    }
+}
