@@ -23,6 +23,7 @@ pub(crate) struct Finding {
 /// Which check made a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Check {
+    Links,
     Outages,
     Rebuild,
     Resources,

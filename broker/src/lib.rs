@@ -34,6 +34,8 @@ pub mod config;
 pub mod recovery;
 #[doc(hidden)]
 pub mod traces;
+#[doc(hidden)]
+pub mod whole_file;
 
 mod budget;
 mod clock;

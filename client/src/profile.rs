@@ -375,7 +375,7 @@ fn default_path(folder: &Path) -> PathBuf {
 
 fn default_name(folder: &Path) -> Result<String, ProfileError> {
     let path = default_path(folder);
-    match fs::read_to_string(&path) {
+    match fs::File::open(&path).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX))) {
         Ok(name) if !name.trim().is_empty() => Ok(name.trim().to_owned()),
         Ok(_) => Err(ProfileError::NoDefault { looked_for: path }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -218,6 +218,8 @@ pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 pub const PEER_RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest such pause: how late a broker that is back is found.
 pub const PEER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long a failed attempt to connect counts. A link that is in use is tried again within this time.
+pub const PEER_FAILURE_AGE_MAX: Duration = Duration::from_secs(3);
 /// A control connection on which nothing arrives for so long is closed. Short, since the older a silence, the longer QUIC
 /// waits before it tries again: a new connection is there sooner.
 pub const PEER_CONTROL_IDLE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -476,6 +478,12 @@ pub const PRODUCER_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 pub const CONSUMER_MEMORY_BYTES_DEFAULT: usize = 32 * 1024 * 1024;
 /// Longest line that `quire produce` reads: the largest batch in base64 or escaped, with room to spare (bytes).
 pub const INPUT_LINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
+/// Largest configuration file (bytes).
+pub const CONFIG_FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Largest file of certificates or keys (bytes). A system's bundle of roots has a few hundred KiB.
+pub const PEM_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Largest file of reports that `quire bench compare` reads (bytes).
+pub const BENCH_REPORT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Records that `quire produce` parses ahead of the producer.
 pub const INPUT_RECORDS_AHEAD: usize = 1024;
 /// Bytes of records that `quire produce` parses ahead of the producer.

@@ -8,6 +8,7 @@
 
 pub mod args;
 pub mod broker;
+mod cgroup;
 pub mod compare;
 pub mod figure;
 pub mod html;

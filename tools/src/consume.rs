@@ -22,6 +22,7 @@ use crate::failure::{Exit, Failure};
 use crate::flags::PartitionRange;
 use crate::output::{self, counted};
 use crate::position::PositionArg;
+use crate::printable;
 use crate::record_format::{self, Shown, Template};
 use crate::signals::StopSignals;
 use crate::time;
@@ -326,6 +327,8 @@ async fn pump(
 pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     pub(crate) out: W,
     form: Form,
+    /// Control characters are escaped on a terminal. Pipes and files get the bytes.
+    is_terminal: bool,
     pub(crate) records: u64,
     pub(crate) skipped: Skipped,
 }
@@ -362,9 +365,15 @@ impl RecordWriter {
 }
 
 impl<W: Write> RecordWriter<W> {
-    /// To something else.
+    /// To standard output through another buffer.
     pub(crate) fn to(form: Form, out: W) -> RecordWriter<W> {
-        RecordWriter { out, form, records: 0, skipped: Skipped::default() }
+        RecordWriter {
+            out,
+            form,
+            is_terminal: io::stdout().is_terminal(),
+            records: 0,
+            skipped: Skipped::default(),
+        }
     }
 
     pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
@@ -382,6 +391,14 @@ impl<W: Write> RecordWriter<W> {
     /// The same of a record from wherever.
     pub(crate) fn show(&mut self, record: &Shown<'_>) -> Result<(), Failure> {
         match &self.form {
+            Form::Json { parse } if self.is_terminal => {
+                let mut line = Vec::new();
+                record_format::write_json(record, *parse, &mut line)?;
+                self.out.write_all(printable::json(&String::from_utf8_lossy(&line)).as_bytes())?;
+            }
+            Form::Template(template) if self.is_terminal => {
+                template.write_printable(record, &mut self.out)?
+            }
             Form::Json { parse } => record_format::write_json(record, *parse, &mut self.out)?,
             Form::Template(template) => template.write(record, &mut self.out)?,
         }

@@ -9,7 +9,9 @@ use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
+use quire_broker::whole_file;
 use quire_client::DEFAULT_PORT;
+use quire_protocol::limits;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -236,7 +238,8 @@ impl Target {
         const BEGIN: &str = "-----BEGIN CERTIFICATE-----\n";
         const END: &str = "-----END CERTIFICATE-----\n";
         let Some(file) = &self.ca_file else { return Ok(String::new()) };
-        let bytes = std::fs::read(file).map_err(|error| Failure::file(file, &error))?;
+        let bytes = whole_file::read(file, limits::PEM_FILE_BYTES_MAX)
+            .map_err(|error| Failure::file(file, &error))?;
         let text: String =
             String::from_utf8_lossy(&bytes).lines().flat_map(|line| [line.trim(), "\n"]).collect();
         let blocks = text.split_inclusive(END).filter(|block| block.ends_with(END));

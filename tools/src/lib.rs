@@ -48,6 +48,7 @@ mod embedded;
 mod logging;
 mod obstacles;
 mod outlet;
+mod printable;
 mod question;
 
 use args::{Cli, Command};

@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::printable;
 
 /// Between two looks whether standard output is still read.
 const CLOSED_LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -85,7 +86,8 @@ pub fn is_verbose() -> bool {
 /// # Errors
 /// If whoever reads it has gone, or it can not be written.
 pub fn print(text: &str) -> Result<(), Failure> {
-    print_as_is(&shown(text, has_symbols()))
+    let text = shown(text, has_symbols());
+    if io::stdout().is_terminal() { print_as_is(&printable::page(&text)) } else { print_as_is(&text) }
 }
 
 fn print_as_is(text: &str) -> Result<(), Failure> {
@@ -102,7 +104,7 @@ pub fn print_json(object: &impl Serialize) -> Result<(), Failure> {
     let mut line = serde_json::to_string(object)
         .map_err(|error| Failure::failed(format!("an answer could not be written as JSON: {error}")))?;
     line.push('\n');
-    print_as_is(&line)
+    print_as_is(&if io::stdout().is_terminal() { printable::json(&line) } else { line })
 }
 
 /// Whether whoever read standard output has gone, as far as that shows without writing to it.
@@ -124,7 +126,7 @@ pub async fn closed() {
 
 /// Writes one line to standard error. A standard error that is closed is nothing to fail for.
 pub fn note(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", shown(line, has_symbols()));
+    let _ = writeln!(io::stderr().lock(), "{}", printable::page(&shown(line, has_symbols())));
 }
 
 /// Whether the terminal is one that shows more than ASCII: the language is not `C`.
@@ -271,7 +273,8 @@ impl Table {
     }
 
     /// Adds a row. Cells beyond the columns are remarks and follow the last column as they are.
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub fn row(&mut self, mut cells: Vec<String>) {
+        cells.iter_mut().take(self.columns.len()).for_each(|cell| *cell = printable::cell(cell));
         self.rows.push(cells);
     }
 
@@ -311,8 +314,8 @@ impl Table {
     }
 
     fn width(&self, column: usize, heading: &str) -> usize {
-        let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.max().unwrap_or(0).max(heading.chars().count())
+        let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| printable::width(cell));
+        cells.max().unwrap_or(0).max(printable::width(heading))
     }
 
     fn line(&self, cells: &[String], widths: &[usize]) -> String {
@@ -320,7 +323,7 @@ impl Table {
         for (index, cell) in cells.iter().enumerate() {
             line.push_str(if index == 0 { " " } else { "  " });
             let width = widths.get(index).copied().unwrap_or(0);
-            let padding = " ".repeat(width.saturating_sub(cell.chars().count()));
+            let padding = " ".repeat(width.saturating_sub(printable::width(cell)));
             match self.columns.get(index).map(|column| column.1) {
                 Some(Align::Right) => line.push_str(&format!("{padding}{cell}")),
                 _ => line.push_str(&format!("{cell}{padding}")),
@@ -345,6 +348,22 @@ mod tests {
             table.render(Palette::PLAIN),
             " PART  ISR       SIZE\n    0  1,2,3  8.1 MiB\n   12  3            -  ! offline\n"
         );
+    }
+
+    #[test]
+    fn wide_characters_marks_colours_and_escapes_keep_columns_aligned() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right)]);
+        let palette = Palette { coloured: true };
+        for name in ["請求書", "e\u{301}", "🚀", "a\nb", &palette.bad("x")] {
+            table.row(vec![name.into(), "1".into()]);
+        }
+        assert_eq!(
+            table.render(Palette::PLAIN),
+            " NAME    N\n 請求書  1\n e\u{301}       1\n 🚀      1\n a\\nb    1\n \x1b[1;31mx\x1b[0m       1\n"
+        );
+        for paint in [Palette::bold, Palette::dim, Palette::good, Palette::warning, Palette::bad] {
+            assert_eq!(printable::page(&paint(palette, "x")), paint(palette, "x"));
+        }
     }
 
     #[test]

@@ -56,7 +56,7 @@ Examples:
 
 ndjson is one object a line: {\"key\", \"value\", \"timestamp\", \"headers\"}. A value is a string, or any JSON, which is
 stored as its text; null is a tombstone. A timestamp is in milliseconds or RFC 3339. Bytes that are not text stand
-under \"key_base64\" and \"value_base64\".
+under \"key_base64\" and \"value_base64\". The output of kcat -J is read too.
 A line ends with a line feed, or with a carriage return and a line feed, as on Windows (see --keep-cr).")]
 pub struct ProduceArgs {
     /// The topic to write to

@@ -12,7 +12,7 @@ pub fn can_be_asked() -> bool {
 
 /// Asks, and returns whether the answer is yes.
 pub fn ask(question: &str) -> bool {
-    eprint!("{question} [y/N] ");
+    eprint!("{} [y/N] ", crate::printable::page(question));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if !answer.ends_with('\n') {

@@ -10,6 +10,8 @@ use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
 use serde_json::value::RawValue;
 
+use crate::printable;
+
 /// What there is to show of one record.
 #[derive(Debug, Clone, Copy)]
 pub struct Shown<'a> {
@@ -143,28 +145,46 @@ impl Template {
     /// # Errors
     /// Those of `out`.
     pub fn write(&self, record: &Shown<'_>, out: &mut impl Write) -> io::Result<()> {
+        self.write_with(record, out, |bytes, out| out.write_all(bytes))
+    }
+
+    /// As [`Template::write`], with the record's control characters escaped. Those of the template stay.
+    pub(crate) fn write_printable(&self, record: &Shown<'_>, out: &mut impl Write) -> io::Result<()> {
+        self.write_with(record, out, printable::write_bytes)
+    }
+
+    fn write_with<W: Write>(
+        &self,
+        record: &Shown<'_>,
+        out: &mut W,
+        field: impl Fn(&[u8], &mut W) -> io::Result<()>,
+    ) -> io::Result<()> {
         self.0.iter().try_for_each(|piece| match piece {
             Piece::Text(text) => out.write_all(text),
-            Piece::Topic => out.write_all(record.topic.as_bytes()),
+            Piece::Topic => field(record.topic.as_bytes(), out),
             Piece::Partition => write!(out, "{}", record.partition),
             Piece::Offset => write!(out, "{}", record.offset),
             Piece::Timestamp => write!(out, "{}", record.timestamp),
-            Piece::Key => out.write_all(record.key.unwrap_or_default()),
-            Piece::Value => out.write_all(record.value.unwrap_or_default()),
-            Piece::Headers => write_headers(record.headers, out),
+            Piece::Key => field(record.key.unwrap_or_default(), out),
+            Piece::Value => field(record.value.unwrap_or_default(), out),
+            Piece::Headers => write_headers(record.headers, out, &field),
         })
     }
 }
 
 /// `name=value,name=value`
-fn write_headers(headers: &[Header], out: &mut impl Write) -> io::Result<()> {
+fn write_headers<W: Write>(
+    headers: &[Header],
+    out: &mut W,
+    field: impl Fn(&[u8], &mut W) -> io::Result<()>,
+) -> io::Result<()> {
     for (index, header) in headers.iter().enumerate() {
         if index > 0 {
             out.write_all(b",")?;
         }
-        out.write_all(header.key.as_bytes())?;
+        field(header.key.as_bytes(), out)?;
         out.write_all(b"=")?;
-        out.write_all(header.value.as_deref().unwrap_or_default())?;
+        field(header.value.as_deref().unwrap_or_default(), out)?;
     }
     Ok(())
 }

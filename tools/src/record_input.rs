@@ -1,5 +1,7 @@
 //! Turns lines into records: plain lines, or one JSON object a line.
 
+mod kcat;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
 
@@ -267,6 +269,22 @@ fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
+    own_ndjson(line)
+        .or_else(|problem| kcat::record(line).map_err(|error| of_kcat(line, &error).unwrap_or(problem)))
+        .map(Some)
+}
+
+/// What is wrong with a line, if kcat seems to have written it.
+fn of_kcat(line: &[u8], error: &serde_json::Error) -> Option<Problem> {
+    let object: BTreeMap<String, serde::de::IgnoredAny> =
+        serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;
+    ["topic", "partition", "offset", "payload"].iter().all(|name| object.contains_key(*name)).then(|| {
+        let what = format!("not a record as kcat -J writes it: {}", describe_json(error));
+        Problem::new(what, "dump the topic with kcat -C -e -J, without -s")
+    })
+}
+
+fn own_ndjson(line: &[u8]) -> Result<Record, Problem> {
     let text = std::str::from_utf8(line).map_err(|error| {
         let column = error.valid_up_to() + 1;
         Problem::new(
@@ -279,12 +297,12 @@ fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
     if fields.value.is_none() && fields.value_base64.is_none() {
         return Err(Problem::new("no \"value\" in it", NDJSON_ADVICE));
     }
-    Ok(Some(Record {
+    Ok(Record {
         key: bytes_of("key", fields.key, fields.key_base64.as_deref())?,
         value: bytes_of("value", fields.value, fields.value_base64.as_deref())?,
         timestamp,
         headers: fields.headers.map(|raw| headers(raw.get())).transpose()?.unwrap_or_default(),
-    }))
+    })
 }
 
 /// Why a line is no record: it may be a part of one JSON text, or a whole object of its user's own.
@@ -578,6 +596,29 @@ mod tests {
         assert_eq!(one(r#"{"value":12.0e3}"#).expect("valid").value, bytes("12.0e3"));
         assert_eq!(one(r#"{"key":7,"value":null}"#).map(|r| (r.key, r.value)), Ok((bytes("7"), None)));
         assert_eq!(one(r#"{"value_base64":"//4="}"#).expect("valid").value, Some(vec![0xff, 0xfe].into()));
+    }
+
+    #[test]
+    fn kcat_dumps_keep_binary_values_tombstones_and_repeated_headers() {
+        let line = |rest: &[u8]| [br#"{"topic":"t","partition":0,"offset":1,"#, rest, b"}"].concat();
+        let kcat = |rest: &[u8]| read(LineFormat::Ndjson, &line(rest)).remove(0).map(|input| input.record);
+        let record =
+            kcat(b"\"ts\":5,\"headers\":[\"a\",\"1\",\"a\",null],\"key\":null,\"payload\":\"\xff\\u0000\"");
+        let headers = [bytes("1"), None].map(|value| Header { key: "a".into(), value }).to_vec();
+        let value = Some(vec![0xff, 0].into());
+        assert_eq!(record, Ok(Record { key: None, value, timestamp: Some(Timestamp(5)), headers }));
+        let tombstone = kcat(br#""tstype":"unknown","ts":0,"key":"k","payload":null"#);
+        assert_eq!(tombstone, Ok(Record { key: bytes("k"), ..Record::default() }));
+        for (rest, what) in [
+            (r#""headers":["a"],"payload":"v""#, "are not pairs"),
+            (r#""payload":{"a":1},"value_schema_id":3"#, "as kcat -J writes it"),
+            (r#""ts":1357035420000000,"payload":"v""#, "after the year 9999"),
+            (r#""key":"k""#, "no \"value\""),
+        ] {
+            let error = kcat(rest.as_bytes()).expect_err("no record");
+            assert!(error.what.contains(what), "{error}");
+        }
+        assert!(one(r#"{"payload":"of my own"}"#).expect_err("no dump").advice.contains("--input lines"));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! runtime of its own, beside whatever the data plane does.
 
 pub(crate) mod announcing;
+mod broken_links;
 pub(crate) mod certificates;
 mod converting;
 pub(crate) mod elections;
@@ -301,6 +302,7 @@ impl Cluster {
         let mut tasks = vec![
             control.handle().spawn(isolation::watch(view.clone())),
             control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
+            control.handle().spawn(broken_links::watch(view.clone())),
             control.handle().spawn(removal::watch(view.clone())),
             control.handle().spawn(elections::run(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),

@@ -259,6 +259,16 @@ impl Peers {
         control.filter_map(|((broker, ..), link)| Some((*broker, link.round_trip()?))).collect()
     }
 
+    /// The brokers that this one currently fails to connect to, each with the reason.
+    pub(crate) fn unreachable(&self) -> BTreeMap<BrokerId, String> {
+        let links = self.shared.links();
+        links
+            .links
+            .iter()
+            .filter_map(|((broker, ..), link)| Some((*broker, link.recent_failure()?)))
+            .collect()
+    }
+
     /// Says where a broker is. A connection that works is kept.
     pub(crate) fn set_address(&self, broker: BrokerId, address: HostPort) {
         let mut links = self.shared.links();

@@ -9,7 +9,6 @@ mod raw;
 mod security;
 
 use std::fmt;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -180,13 +179,8 @@ impl Config {
     /// # Errors
     /// If the file cannot be read, or anything in it or in the environment is not an option or out of its range.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read_to_string(file).map_err(|error| {
-            let source = match error.kind() {
-                io::ErrorKind::InvalidData => io::Error::other("it is not in UTF-8: save it again as UTF-8"),
-                _ => error,
-            };
-            ConfigError::Read { file: file.to_owned(), source }
-        })?;
+        let text = crate::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
+            .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
         let config =
             Config::parse(&text, &file.display().to_string(), load::candidates(std::env::vars_os())?)?;
         Ok(config.with_passphrase())

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -116,18 +117,26 @@ fn enlarge_buffers(socket: &Socket) {
         quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes)),
         socket.recv_buffer_size(),
     );
-    for (way, granted, sysctl) in
-        [("send", send, "net.core.wmem_max"), ("receive", receive, "net.core.rmem_max")]
-    {
-        if granted < asked {
-            let sysctl = if cfg!(target_os = "linux") { sysctl } else { "kern.ipc.maxsockbuf" };
-            tracing::warn!(
-                granted,
-                asked,
-                "the socket's {way} buffer is small: raise it with 'sysctl -w {sysctl}={asked}'"
-            );
-        }
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if let Some(warning) = buffer_warning(send, receive, &HAS_WARNED) {
+        tracing::warn!(send, receive, asked, "{warning}");
     }
+}
+
+/// One warning for all sockets of a process, because the same settings limit them all.
+fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Option<String> {
+    let asked = limits::SOCKET_BUFFER_BYTES;
+    let small = match cfg!(target_os = "linux") {
+        true => vec![(receive, "net.core.rmem_max"), (send, "net.core.wmem_max")],
+        false => vec![(receive.min(send), "kern.ipc.maxsockbuf")],
+    };
+    let small = small.into_iter().filter(|(granted, _)| *granted < asked);
+    let settings: String = small.map(|(_, sysctl)| format!(" {sysctl}={asked}")).collect();
+    (!settings.is_empty() && !has_warned.swap(true, Ordering::Relaxed)).then(|| {
+        format!(
+            "UDP socket buffers are small, which limits throughput: raise them with 'sysctl -w{settings}'"
+        )
+    })
 }
 
 /// The transport of client connections.
@@ -272,5 +281,18 @@ mod tests {
             let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed()).await;
             assert_eq!(closed.expect("it is told at once"), ConnectionError::Reset);
         });
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn small_buffers_cause_one_warning_that_names_both_settings() {
+        let (asked, has_warned) = (limits::SOCKET_BUFFER_BYTES, AtomicBool::new(false));
+        assert_eq!(buffer_warning(asked, asked, &has_warned), None);
+        let warning = buffer_warning(1, 1, &has_warned).expect("both are small");
+        assert!(
+            warning.ends_with(&format!("'sysctl -w net.core.rmem_max={asked} net.core.wmem_max={asked}'")),
+            "{warning}"
+        );
+        assert_eq!(buffer_warning(1, 1, &has_warned), None);
     }
 }

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quire_protocol::limits;
 use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::{Error, PemObject};
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Where systems keep their trusted authorities.
@@ -33,19 +34,21 @@ pub(crate) fn client_config(
         .expect("there are suites for both versions")
         .with_root_certificates(roots);
     let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let secret = PrivateKeyDer::from_pem_file(&key).map_err(|error| unreadable(&key, &error))?;
+    let secret = PrivateKeyDer::from_pem_slice(&read(&key)?).map_err(|_| not_pem(&key))?;
     let config = builder.with_client_auth_cert(certificates(&certificate)?, secret);
     config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
 }
 
 fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
+    CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<_, _>>().map_err(|_| not_pem(path))
+}
+
+fn read(path: &str) -> Result<Vec<u8>, String> {
+    crate::whole_file::read(Path::new(path), limits::PEM_FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {path}: {error}"))
 }
 
 /// Quotes nothing, because the file may hold a key.
-fn unreadable(path: &str, error: &Error) -> String {
-    match error {
-        Error::Io(error) => format!("cannot read {path}: {error}"),
-        _ => format!("{path} is not the expected PEM file"),
-    }
+fn not_pem(path: &str) -> String {
+    format!("{path} is not the expected PEM file")
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quire_protocol::limits;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
@@ -50,7 +51,11 @@ impl Bundle {
     pub(crate) fn of_system() -> Bundle {
         let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
         let mut files = named.into_iter().chain(SYSTEM_FILES.map(PathBuf::from));
-        Bundle::from_pem(&files.find_map(|file| std::fs::read_to_string(file).ok()).unwrap_or_default())
+        Bundle::from_pem(
+            &files
+                .find_map(|file| crate::whole_file::read_text(&file, limits::PEM_FILE_BYTES_MAX).ok())
+                .unwrap_or_default(),
+        )
     }
 
     /// The issuer at which this chain breaks off, if it leads to no root in `trusted`. The server's certificate is the first.

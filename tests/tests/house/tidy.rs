@@ -127,7 +127,8 @@ fn files_are_touched_only_behind_the_disk() {
     assert_none("storage reaches files through trait Disk", breaches(&storage, is_file_access));
 
     // What the system says of the process is no data of ours.
-    let own_files = ["broker/src/config/", "broker/src/tls/", "broker/src/process.rs"];
+    let own_files =
+        ["broker/src/config/", "broker/src/tls/", "broker/src/process.rs", "broker/src/whole_file.rs"];
     let broker: Vec<_> = shipped_files("broker/src/")
         .into_iter()
         .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))

@@ -4,15 +4,17 @@ use std::fs;
 use std::path::Path;
 use std::thread::available_parallelism;
 
+use super::cgroup::Cgroup;
 use super::report::Machine;
 
 /// This machine, with the file system under `data` if the broker keeps its data here.
 pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let installed = memory(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0);
     Machine {
         cpu: cpu(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: available_parallelism().map_or(1, |cores| cores.get() as u32),
-        memory_bytes: memory(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0),
+        memory_bytes: Cgroup::limiting().iter().map(|cgroup| cgroup.limit_bytes).fold(installed, u64::min),
         os: operating_system(),
         file_system: data.and_then(|data| {
             let data = data.canonicalize().ok()?;
@@ -22,9 +24,10 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     }
 }
 
-/// Memory that could be had without swapping (bytes).
+/// Memory that could be had without swapping or exceeding a cgroup's limit (bytes).
 pub fn memory_available() -> Option<u64> {
-    memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
+    let of_host = memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")?;
+    Some(Cgroup::limiting().iter().map(Cgroup::available_bytes).fold(of_host, u64::min))
 }
 
 fn operating_system() -> String {

@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use quire_storage::HeldMemory;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
+use super::cgroup::Cgroup;
 use super::machine;
 use crate::failure::{Exit, Failure, describe_io};
 use crate::output;
@@ -70,7 +72,15 @@ pub async fn memory(bytes: u64) -> Result<WarmMemory, Failure> {
     let mut line = String::new();
     match stdout.read_line(&mut line).await {
         Ok(_) if line == READY => Ok(WarmMemory { _process: process, _stdin: stdin }),
-        _ => Err(failed("see the line above")),
+        _ => {
+            drop(stdin);
+            Err(failed(&match process.wait().await.ok().and_then(|status| status.signal()) {
+                Some(signal) => {
+                    format!("its process was killed by signal {signal}, probably for lack of memory")
+                }
+                None => "see the line above".to_owned(),
+            }))
+        }
     }
 }
 
@@ -91,12 +101,13 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
     let held = tokio::task::spawn_blocking(move || take(bytes)).await;
     let held = held.map_err(io::Error::other).flatten();
     let mut held = held.map_err(|error| Failure::failed(describe_io(&error)))?;
-    let floor = memory_free().unwrap_or(0) + AHEAD_BYTES;
+    let cgroups = Cgroup::limiting();
+    let floor = memory_free(&cgroups).unwrap_or(0) + AHEAD_BYTES;
     output::print(READY)?;
     // Ends with the process.
     thread::spawn(move || {
         while !held.is_empty() {
-            match memory_free() {
+            match memory_free(&cgroups) {
                 Some(free) if free >= floor => thread::sleep(LOOK_EVERY),
                 _ => drop(held.pop()),
             }
@@ -112,8 +123,9 @@ fn take(bytes: u64) -> io::Result<Vec<HeldMemory>> {
     (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
 }
 
-fn memory_free() -> Option<u64> {
-    machine::memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemFree:")
+fn memory_free(cgroups: &[Cgroup]) -> Option<u64> {
+    let of_host = machine::memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemFree:")?;
+    Some(cgroups.iter().map(Cgroup::free_bytes).fold(of_host, u64::min))
 }
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ fn name(group: &Look) -> &str {
 
 /// A member as people know it.
 pub fn member_name(member: &GroupMember) -> String {
-    member.instance_id.clone().unwrap_or_else(|| short(&member.id))
+    crate::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
 }
 
 /// As much of a member's id as distinguishes it. That of a classic member is its client's name, which many share, and 32 drawn digits.

@@ -20,8 +20,8 @@ pub(super) fn headline(look: &Look, palette: Palette) -> String {
         state_name(group.summary.state).to_owned(),
         format!("generation {}", group.summary.generation),
         format!("coordinator broker {}", group.coordinator),
-        group.assignor.clone(),
-        format!("protocol {}", group.protocol),
+        output::one_line(&group.assignor),
+        format!("protocol {}", output::one_line(&group.protocol)),
     ]
     .join("   ")
 }

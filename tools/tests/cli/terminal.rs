@@ -39,6 +39,12 @@ impl Terminal {
         Terminal::start_through(&shell, home, args, out, file.into_file().into())
     }
 
+    /// With its standard output on the terminal too.
+    pub fn start_on_screen(home: &Home, args: &[&str]) -> Terminal {
+        let unused = BufReader::new(tempfile::tempfile().expect("a temporary file"));
+        Terminal::start_through(&["sh", "-c", "exec \"$@\" >&2", "sh"], home, args, unused, Stdio::null())
+    }
+
     pub fn start_into(home: &Home, args: &[&str], out: BufReader<File>, stdout: Stdio) -> Terminal {
         Terminal::start_through(&[], home, args, out, stdout)
     }

@@ -87,10 +87,15 @@ impl Three {
 
     /// Cuts a broker off from the other brokers, but not from clients.
     pub fn cut_off(&self, broker: u32) {
-        for other in (1..=3).filter(|other| *other != broker).map(BrokerId) {
-            self.cluster.set_link(BrokerId(broker), other, Conditions::CUT);
-            self.cluster.set_link(other, BrokerId(broker), Conditions::CUT);
+        for other in (1..=3).filter(|other| *other != broker) {
+            self.set_link(broker, other, Conditions::CUT);
         }
+    }
+
+    /// Sets the link between two brokers, in both directions.
+    pub fn set_link(&self, one: u32, other: u32, conditions: Conditions) {
+        self.cluster.set_link(BrokerId(one), BrokerId(other), conditions);
+        self.cluster.set_link(BrokerId(other), BrokerId(one), conditions);
     }
 
     pub fn pause(&mut self, broker: u32) {

@@ -23,6 +23,8 @@ pub(super) struct Link {
     broker: BrokerId,
     lane: Lane,
     phase: watch::Sender<Phase>,
+    /// When and why the last attempt failed, unless it succeeded.
+    failure: watch::Sender<Option<(Instant, String)>>,
 }
 
 #[derive(Debug, Clone)]
@@ -39,7 +41,12 @@ enum Phase {
 
 impl Link {
     pub(super) fn new(broker: BrokerId, lane: Lane) -> Link {
-        Link { broker, lane, phase: watch::Sender::new(Phase::Idle { failures: 0 }) }
+        Link {
+            broker,
+            lane,
+            phase: watch::Sender::new(Phase::Idle { failures: 0 }),
+            failure: watch::Sender::new(None),
+        }
     }
 
     /// A connection that worked a moment ago, made now if there is none.
@@ -93,6 +100,7 @@ impl Link {
             let next = match attempt.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
                 Ok(connection) => {
                     tracing::debug!(broker = link.broker.0, lane = ?link.lane, "connected to a broker");
+                    link.failure.send_replace(None);
                     Phase::Connected(connection)
                 }
                 Err(why) => {
@@ -100,6 +108,7 @@ impl Link {
                     if failures == 0 {
                         tracing::info!(broker = link.broker.0, lane = ?link.lane, why, "cannot connect to a broker");
                     }
+                    link.failure.send_replace(Some((Instant::now(), why.clone())));
                     let until = Instant::now() + pause(failures, u64::from_le_bytes(random()));
                     Phase::Pausing { failures: failures.saturating_add(1), until, why: why.into() }
                 }
@@ -177,6 +186,12 @@ impl Link {
             Phase::Connected(connection) if connection.close_reason().is_none() => Some(connection.rtt()),
             _ => None,
         }
+    }
+
+    /// Why the last attempt to connect failed, if it was recent.
+    pub(super) fn recent_failure(&self) -> Option<String> {
+        let (at, why) = self.failure.borrow().clone()?;
+        (at.elapsed() < limits::PEER_FAILURE_AGE_MAX).then_some(why)
     }
 
     /// Forgets a pause: something changed that may have been the reason.

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use quire_broker::whole_file;
+use quire_protocol::limits;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -14,7 +16,8 @@ use crate::failure::Failure;
 /// # Errors
 /// If it cannot be read, or holds anything but reports of a format that this version knows.
 pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
-    let bytes = std::fs::read(path).map_err(|error| Failure::file(path, &error))?;
+    let bytes = whole_file::read(path, limits::BENCH_REPORT_BYTES_MAX)
+        .map_err(|error| Failure::file(path, &error))?;
     parse(&bytes).map_err(|what| {
         Failure::failed(format!("{}: {what}", path.display()))
             .hint("give what 'quire bench … --json' printed, or a page that '--report FILE' wrote")

@@ -1,0 +1,77 @@
+//! A line of `kcat -J`. kcat copies bytes that are not UTF-8 into its strings unchanged, so strings are read as bytes.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quire_client::moment;
+use quire_protocol::Timestamp;
+use quire_protocol::batch::{Header, Record};
+use serde::de::{Error, IgnoredAny, Visitor};
+use serde::{Deserialize, Deserializer};
+
+/// The position is required, so that a user's own object with a `payload` is not mistaken for a dump. Unknown fields are
+/// refused: kcat adds some when it has decoded Avro, and then the original bytes are gone.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    #[serde(rename = "topic")]
+    _topic: IgnoredAny,
+    #[serde(rename = "partition")]
+    _partition: IgnoredAny,
+    #[serde(rename = "offset")]
+    _offset: IgnoredAny,
+    #[serde(rename = "broker", default)]
+    _broker: IgnoredAny,
+    tstype: Option<String>,
+    ts: Option<i64>,
+    /// Names and values in turn.
+    #[serde(default)]
+    headers: Vec<Option<ByteString>>,
+    key: Option<ByteString>,
+    /// Required, although it may be null.
+    #[serde(deserialize_with = "Option::deserialize")]
+    payload: Option<ByteString>,
+}
+
+pub(super) fn record(line: &[u8]) -> Result<Record, serde_json::Error> {
+    let line: Line = serde_json::from_slice(line)?;
+    let is_known = line.tstype.as_deref() != Some("unknown");
+    let timestamp = line.ts.filter(|ts| is_known && *ts >= 0).map(Timestamp);
+    if timestamp.is_some_and(|time| time > moment::TIMESTAMP_MAX) {
+        return Err(Error::custom("\"ts\" is after the year 9999 in milliseconds"));
+    }
+    let headers: Option<Vec<_>> = line.headers.chunks(2).map(header).collect();
+    Ok(Record {
+        key: line.key.map(|key| key.0),
+        value: line.payload.map(|payload| payload.0),
+        timestamp,
+        headers: headers
+            .ok_or_else(|| serde_json::Error::custom("\"headers\" are not pairs of a name and a value"))?,
+    })
+}
+
+fn header(pair: &[Option<ByteString>]) -> Option<Header> {
+    let [Some(name), value] = pair else { return None };
+    let key = str::from_utf8(&name.0).ok()?.to_owned();
+    Some(Header { key, value: value.as_ref().map(|value| value.0.clone()) })
+}
+
+struct ByteString(Bytes);
+
+impl<'de> Deserialize<'de> for ByteString {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ByteString, D::Error> {
+        struct BytesVisitor;
+        impl Visitor<'_> for BytesVisitor {
+            type Value = ByteString;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a string")
+            }
+
+            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<ByteString, E> {
+                Ok(ByteString(Bytes::copy_from_slice(bytes)))
+            }
+        }
+        deserializer.deserialize_bytes(BytesVisitor)
+    }
+}
