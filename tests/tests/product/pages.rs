@@ -164,6 +164,8 @@ impl Scratch {
         if words[1] == "dev" {
             // It would take the port that Kafka's clients look for, which may be somebody's.
             words.push("--no-kafka");
+            // The pages run at the same time, and would race for the default port.
+            words.extend(["--admin", "127.0.0.1:0"]);
         }
         let child = self.command(&words).env("NOTIFY_SOCKET", &socket).stderr(Stdio::piped()).spawn()?;
         let mut server = Server { child, place: format!("{}:{line}", self.page) };
