@@ -22,7 +22,10 @@ struct Candidate<'a> {
     rack: &'a str,
     state: BrokerState,
     replicas: u32,
+    /// Partitions whose preferred leader it is. Who leads at the moment changes with each restart.
     leaderships: u32,
+    /// Those of them that were placed here, which belong to one topic.
+    new_leaderships: u32,
     /// Decides between equals, so that small topics do not all end up on the broker with the lowest number.
     lot: u64,
 }
@@ -33,8 +36,8 @@ impl<'a> Placement<'a> {
         let replicas = image.replica_counts();
         let mut leaderships: BTreeMap<BrokerId, u32> = BTreeMap::new();
         let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
-        for leader in partitions.filter_map(|partition| partition.leader) {
-            *leaderships.entry(leader).or_default() += 1;
+        for leader in partitions.filter_map(|partition| partition.replicas.first()) {
+            *leaderships.entry(*leader).or_default() += 1;
         }
         let candidate = |broker: &'a super::image::Broker| Candidate {
             broker: broker.id,
@@ -42,6 +45,7 @@ impl<'a> Placement<'a> {
             state: broker.state,
             replicas: replicas.get(&broker.id).copied().unwrap_or(0),
             leaderships: leaderships.get(&broker.id).copied().unwrap_or(0),
+            new_leaderships: 0,
             lot: random.next_u64(),
         };
         Placement { candidates: image.brokers().map(candidate).collect(), placed: 0 }
@@ -68,7 +72,7 @@ impl<'a> Placement<'a> {
         }
         let leader = *chosen.iter().min_by_key(|at| {
             let candidate = &self.candidates[**at];
-            (candidate.state, candidate.leaderships, candidate.lot)
+            (candidate.state, candidate.new_leaderships, candidate.leaderships, candidate.lot)
         })?;
         chosen.retain(|at| *at != leader);
         chosen.insert(0, leader);
@@ -88,6 +92,7 @@ impl<'a> Placement<'a> {
             self.candidates[*at].replicas += 1;
         }
         self.candidates[leader].leaderships += 1;
+        self.candidates[leader].new_leaderships += 1;
         let of = |is_fit: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<BrokerId> {
             let candidates = chosen.iter().map(|at| &self.candidates[*at]);
             candidates.filter(|candidate| is_fit(candidate)).map(|candidate| candidate.broker).collect()

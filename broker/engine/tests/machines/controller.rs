@@ -231,6 +231,27 @@ fn partitions_spread_over_racks_and_brokers() {
     assert_eq!(image.replica_counts().into_values().collect::<Vec<_>>(), [6; 6]);
 }
 
+/// New topics got leaders 0/3/3 while one broker led more of the older partitions than the others.
+#[test]
+fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
+    let (mut controller, mut random) = controller(1, 1);
+    commit(&mut controller, &mut random, Request::CreateTopic(create("older", 6)))
+        .expect("one broker holds it");
+    for broker in [1, 2] {
+        commit(&mut controller, &mut random, register(broker, "")).expect("it is new");
+    }
+    // The remainders go to the brokers that lead the fewest partitions.
+    for (name, partitions, expected) in [("six", 6, [2, 2, 2]), ("five", 5, [1, 2, 2]), ("two", 2, [0, 1, 1])]
+    {
+        let request = Request::CreateTopic(CreateTopic { replicas: Some(3), ..create(name, partitions) });
+        let Ok(Response::Topic(topic)) = commit(&mut controller, &mut random, request) else {
+            panic!("three brokers hold it")
+        };
+        let led = |broker| topic.partitions.iter().filter(|it| it.replicas[0] == BrokerId(broker)).count();
+        assert_eq!([0, 1, 2].map(led), expected, "{name}");
+    }
+}
+
 #[test]
 fn a_deleted_topic_is_remembered_until_every_holder_confirmed() {
     let (mut controller, mut random) = controller(2, 1);
