@@ -55,7 +55,7 @@ pub enum ClusterCommand {
     Remove(operations::RemoveArgs),
     /// Even out replicas and leaderships; shows the plan, and --execute runs it
     Rebalance(rebalance::RebalanceArgs),
-    /// Elect leaders for all partitions without one, after a cluster was restored from copies
+    /// Elect leaders for all partitions without one, after damage or a restore from copies
     Elect(elect::ElectArgs),
     /// Make one broker the whole cluster, after the others were lost for good
     Recover(recover::RecoverArgs),

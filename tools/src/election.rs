@@ -83,7 +83,17 @@ impl Election {
             true => "; replicas that are lost or were not read may have had more",
             false => "",
         };
-        format!("{name}: broker {} would lead, and {loss}{unread}\n{}", plan.leader, table.render(palette))
+        let warnings = String::from_iter(plan.replicas.iter().filter_map(|replica| warning(plan, replica)));
+        format!(
+            "{name}: broker {} would lead, and {loss}{unread}\n{}{warnings}",
+            plan.leader,
+            table.render(palette)
+        )
+    }
+
+    /// Whether the partition's only replica is repaired, so that its leader stays.
+    pub fn is_repair(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.replicas.len() == 1)
     }
 
     pub fn json(&self) -> ElectionJson<'_> {
@@ -106,6 +116,21 @@ impl Election {
             replicas,
         }
     }
+}
+
+/// How to save the records that this replica would delete when it follows the new leader.
+fn warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Option<String> {
+    let broker = replica.broker;
+    if replica.error.is_some() {
+        return Some(format!(
+            "broker {broker} will delete the records that the new leader lacks: start it before the election, if you can\n"
+        ));
+    }
+    let is_lost =
+        |held: &Range<Offset>| plan.lost.iter().any(|lost| lost.start < held.end && held.start < lost.end);
+    replica.intact.iter().any(is_lost).then(|| {
+        format!("broker {broker} holds some of the lost records: to save them, stop it and run 'quire log export' first\n")
+    })
 }
 
 fn row(replica: &ElectionCandidate) -> Vec<String> {

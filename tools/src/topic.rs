@@ -358,6 +358,9 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
         let election = election.as_ref().map(Election::json);
         return output::print_json(&ElectedJson { name: &args.topic, elected, election });
     }
+    if let Some(election) = election.filter(Election::is_repair) {
+        return output::print(&format!("{} partition {} is repaired\n", args.topic, election.partition));
+    }
     output::print(&format!("{}: {} with another leader\n", args.topic, counted(elected.into(), "partition")))
 }
 

@@ -25,6 +25,9 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
 const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
 const AUTOMATIC_INTERVAL: Duration = Duration::from_millis(500);
+/// An automatic election among suspects waits this long for replicas that cannot be read. After a restart of the whole cluster, the
+/// broker with the most records may be the last to start.
+const ABSENCE_WAIT: Duration = Duration::from_secs(30);
 
 /// The result of asking one replica's broker.
 #[derive(Debug, Clone)]
@@ -177,29 +180,35 @@ fn is_usable(result: Option<&Result<LogContents, RequestError>>, idle: Duration)
 /// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
 pub(super) async fn run(cluster: ClusterView) {
     let mut images = cluster.metadata.changes();
+    let mut pending: HashMap<TopicPartition, Instant> = HashMap::new();
     loop {
-        let image = images.borrow_and_update().clone();
-        let pending = election::pending(&image);
+        let (image, now) = (images.borrow_and_update().clone(), Instant::now());
+        let since = |id| (id, pending.get(&id).copied().unwrap_or(now));
+        pending = election::pending(&image).into_iter().map(since).collect();
         if pending.is_empty() && images.changed().await.is_err() {
             return;
         }
         if cluster.is_controller() && image.supports(Feature::ElectionByContents) {
-            join_all(pending.into_iter().map(|id| elect(&cluster, &image, id))).await;
+            join_all(pending.iter().map(|(id, since)| elect(&cluster, &image, *id, now - *since))).await;
         }
         sleep(AUTOMATIC_INTERVAL).await;
     }
 }
 
-async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition) {
-    let Some(survey) = cluster.survey(image, id).await else { return };
+/// Whether an election may rest on these results without a person's decision, when the partition has waited so long for one.
+fn may_elect(replicas: &[(BrokerId, ReplicaSurvey)], waited: Duration) -> bool {
+    let logs = Vec::from_iter(replicas.iter().filter_map(|(_, replica)| match replica {
+        ReplicaSurvey::Read(log) => Some(log),
+        ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => None,
+    }));
     // Only a person may decide that a partition whose logs are all lost continues empty.
-    let is_lost = |(_, replica): &(BrokerId, ReplicaSurvey)| match replica {
-        ReplicaSurvey::Read(log) => log.is_damaged && log.runs.is_empty(),
-        ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => true,
-    };
-    if survey.replicas.iter().all(is_lost) {
-        return;
-    }
+    let are_all_lost = logs.iter().all(|log| log.is_damaged && log.runs.is_empty());
+    !are_all_lost && (logs.len() == replicas.len() || waited >= ABSENCE_WAIT)
+}
+
+async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition, waited: Duration) {
+    let survey = cluster.survey(image, id).await;
+    let Some(survey) = survey.filter(|survey| may_elect(&survey.replicas, waited)) else { return };
     let Some((request, plan)) = survey.request().zip(survey.plan) else { return };
     let partition = image.partition_name(id);
     match cluster.metadata.propose(request).await {
@@ -220,5 +229,17 @@ mod tests {
         let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));
         assert!(is_usable(Some(&read), ANSWER_TIME_MAX) && !is_usable(Some(&read), SURVEY_IDLE_MAX));
         assert!(is_usable(None, SURVEY_IDLE_MAX) && !is_usable(Some(&failed), Duration::ZERO));
+    }
+
+    #[test]
+    fn an_automatic_election_waits_for_a_replica_that_is_down_but_not_for_ever() {
+        let empty = (BrokerId(1), ReplicaSurvey::Read(LogContents::default()));
+        let lost =
+            (BrokerId(2), ReplicaSurvey::Read(LogContents { is_damaged: true, ..LogContents::default() }));
+        let down = (BrokerId(3), ReplicaSurvey::Unknown("the broker is down".to_owned()));
+        assert!(may_elect(&[empty.clone(), lost.clone()], Duration::ZERO));
+        let one_down = [empty, down.clone()];
+        assert!(!may_elect(&one_down, ABSENCE_WAIT / 2) && may_elect(&one_down, ABSENCE_WAIT));
+        assert!(!may_elect(&[lost, down], ABSENCE_WAIT));
     }
 }

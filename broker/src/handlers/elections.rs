@@ -52,9 +52,14 @@ pub(crate) async fn plan_unclean(
     partition: PartitionIndex,
 ) -> Result<Option<Survey>, RequestError> {
     access::check(caller, Operation::Administer, "")?;
-    let id = TopicPartition { topic: find(caller, topic)?.id, partition };
+    let topic = find(caller, topic)?;
+    let id = TopicPartition { topic: topic.id, partition };
     let image = caller.context.metadata.image();
-    let Some(known) = image.partition(id) else { return Ok(None) };
+    let known = image.partition(id).ok_or_else(|| Refusal::UnknownPartition {
+        topic: topic.name.clone(),
+        last: topic.partitions.len().saturating_sub(1) as u32,
+        given: partition,
+    })?;
     let has_leader = |leader| Refusal::HasLeader { partition: image.partition_name(id), leader }.into();
     match known.leader {
         Some(_) if known.lacks_witness(&image) => return Ok(None),

@@ -116,7 +116,7 @@ fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
                  leader's log: quire topic elect {} --unclean {}",
                 topic.name, id.partition
             ),
-            None if own.contains(&id) => "its last stop may have lost records".to_owned(),
+            None if own.contains(&id) => "it may lack records since its last stop, or since its log was damaged".to_owned(),
             None if partition.leader.is_some() => {
                 "it lacked acknowledged records, and has not caught up yet".to_owned()
             }

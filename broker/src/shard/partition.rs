@@ -97,7 +97,10 @@ impl Partition {
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while it was being opened.
         log.set_options(log_options(&config));
-        let damage = log.corruption().map(ToString::to_string);
+        // Recovery reads only the end of a log, so it does not find again what a reader found before the last stop.
+        let marked =
+            || log.is_corrupt().then(|| "a reader found that before the broker's last start".to_owned());
+        let damage = log.corruption().map(ToString::to_string).or_else(marked);
         let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
         let refusal = damage.as_deref().map(RequestError::corrupt_log);
         let is_outdated = damage.is_none() && outdated.is_some();

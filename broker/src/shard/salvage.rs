@@ -53,7 +53,9 @@ impl Shared {
         if !is_marked && !self.is_replicated() && self.assignment().leader.is_some() {
             return Err(RequestError::new(
                 ErrorCode::NotPossible,
-                format!("the log of {self} is not damaged"),
+                format!(
+                    "no damage has been found in the log of {self}; the broker finds it when the records are consumed"
+                ),
             ));
         }
         let end = reader.as_ref().map(|reader| reader.end_offset());

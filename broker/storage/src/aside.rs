@@ -42,6 +42,11 @@ pub(crate) struct Aside {
     complete_at: Option<Offset>,
 }
 
+/// Whether this is the name of a segment that was set aside.
+pub fn is_aside_file(name: &str) -> bool {
+    AsideFile::parse(name).is_some()
+}
+
 impl AsideFile {
     fn new(segment: &str, generation: u32, offsets: Range<Offset>) -> AsideFile {
         let name = format!("{segment}.{generation}-{}-{}.aside", offsets.start.0, offsets.end.0);

@@ -45,7 +45,7 @@ mod suspicion;
 mod synced_end;
 mod unwritten;
 
-pub use aside::set_log_aside;
+pub use aside::{is_aside_file, set_log_aside};
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };

@@ -2,6 +2,7 @@
 
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{Finding, FindingKind, InspectError, VerifyReport, verify};
+use quire_storage::is_aside_file;
 use serde::Serialize;
 
 use super::directory::FoundLog;
@@ -35,6 +36,13 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
             output::print_json(&VerifyJson::new(log, &report))?;
         }
         verdict.add(log, &report, palette);
+        if disk.list(&log.path).is_ok_and(|names| names.iter().any(|name| is_aside_file(name))) {
+            verdict.findings.push(format!(
+                "{}: the replica is being fetched again. Its older segments are set aside and not counted here; 'quire log export' \
+                 reads them too\n",
+                log.title()
+            ));
+        }
     }
     progress.clear();
     if !json {

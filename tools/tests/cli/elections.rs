@@ -8,6 +8,7 @@ use quire_client::Offset;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::inspect;
 use quire_storage::{Log, LogOptions, Want};
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::{Dev, Home, is_left_out, path, text};
@@ -31,15 +32,23 @@ fn third_value(data: &Path) -> (PathBuf, usize) {
     let mut files = entries(data.join("topics")).flat_map(entries).flat_map(entries);
     let found = files.find_map(|file| {
         let bytes = fs::read(&file).expect("a file");
-        Some((file, bytes.windows(VALUES[2].len()).position(|window| window == VALUES[2].as_bytes())?))
+        Some((file, position_of(VALUES[2], &bytes)?))
     });
     found.expect("the record is stored")
 }
 
 fn damage(data: &Path) {
     let (file, position) = third_value(data);
-    let mut bytes = fs::read(&file).expect("a file");
-    bytes[position] ^= 1;
+    flip(&file, &[position]);
+}
+
+fn position_of(value: &str, bytes: &[u8]) -> Option<usize> {
+    bytes.windows(value.len()).position(|window| window == value.as_bytes())
+}
+
+fn flip(file: &Path, positions: &[usize]) {
+    let mut bytes = fs::read(file).expect("a file");
+    positions.iter().for_each(|position| bytes[*position] ^= 1);
     fs::write(file, bytes).expect("it is writable");
 }
 
@@ -47,7 +56,7 @@ fn consumed(home: &Home, count: &str) -> String {
     home.answer(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
 }
 
-/// The leader's log is damaged, and the other two replicas have lost their files. Returns the leader.
+/// The leader's log is damaged, and the other two replicas have lost their files. Returns the leader, which starts last.
 fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
     fill(&three.home, &[&["--replicas", "3"], options].concat());
     let leader =
@@ -59,8 +68,14 @@ fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
         fs::remove_dir_all(segment.parent().expect("the log")).expect("it is writable");
     }
     damage(&three.data(leader));
-    (1..=3).for_each(|broker| three.restart(broker));
-    (1..=3).for_each(|broker| three.wait_for_answer(broker));
+    let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    others.into_iter().for_each(|broker| three.restart(broker));
+    others.into_iter().for_each(|broker| three.wait_for_answer(broker));
+    three.wait_for_status(others[0], "the leader is fenced", |status| {
+        status["brokers"][leader as usize - 1]["state"] == "fenced"
+    });
+    three.restart(leader);
+    three.wait_for_answer(leader);
     leader
 }
 
@@ -88,6 +103,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
     let headline =
         format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)");
     assert!(shown.starts_with(&headline) && shown.contains("4  0 to 1, 3 to 4  damaged"), "{shown}");
+    assert!(!shown.contains("log export"), "no other replica holds the lost record: {shown}");
     assert!(home.failure(&["cluster", "elect"], 1).contains("--yes"));
 
     let elected = home.quire(&["cluster", "elect", "--yes", "--json"]).output().expect("it runs");
@@ -110,21 +126,74 @@ fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
 }
 
 #[test]
+fn the_plan_names_the_brokers_that_may_hold_what_would_be_lost() {
+    if is_left_out() {
+        return;
+    }
+    let mut three = Three::start();
+    fill(&three.home, &["--replicas", "3"]);
+    three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    (1..=3).for_each(|broker| three.kill(broker));
+    damage(&three.data(1));
+    damage(&three.data(3));
+    let (file, _) = third_value(&three.data(2));
+    let bytes = fs::read(&file).expect("a file");
+    let damaged = ["second", "fourth"].map(|value| position_of(value, &bytes).expect("it is stored"));
+    flip(&file, &damaged);
+    let plan = |three: &Three, expected: &str| {
+        let shown = three.home.answer(&[
+            "--profile",
+            "broker-1",
+            "topic",
+            "elect",
+            "orders",
+            "--unclean",
+            "0",
+            "--dry-run",
+        ]);
+        assert!(shown.contains(expected), "{shown}");
+    };
+    let is_offline = |serving: usize| {
+        move |status: &serde_json::Value| {
+            let brokers = status["brokers"].as_array().into_iter().flatten();
+            status["offline"] == 1
+                && brokers.filter(|it| it["state"] == "serving" && it["epoch"] == 2).count() == serving
+        }
+    };
+
+    (1..=3).for_each(|broker| three.restart(broker));
+    (1..=3).for_each(|broker| three.wait_for_answer(broker));
+    three.wait_for_status(1, "all serve, and the partition is offline", is_offline(3));
+    plan(&three, "broker 2 holds some of the lost records");
+    three.kill(2);
+    three.wait_for_status(1, "broker 2 is fenced", is_offline(2));
+    plan(&three, "broker 2 will delete the records that the new leader lacks");
+}
+
+#[test]
 fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
     let home = Home::new();
     let data = home.path().join("data");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
     fill(&dev.home, &[]);
     let elect = ["topic", "elect", "orders", "--unclean", "0"];
-    assert!(dev.home.failure(&elect, 1).contains("is not damaged"));
+    assert!(dev.home.failure(&elect, 1).contains("no damage has been found"));
+    let unknown = dev.home.failure(&["topic", "elect", "orders", "--unclean", "7", "--dry-run"], 1);
+    assert!(unknown.contains("UNKNOWN_PARTITION"), "{unknown}");
     let (home, _) = dev.stop();
     damage(&data);
 
     let dev = Dev::start_in(home, &["--data", path(&data)]);
+    let consume = ["consume", "orders", "--from", "beginning", "--no-follow"];
+    assert!(dev.home.failure(&consume, 1).contains("damaged"));
+    assert!(dev.home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
+
+    // Damage that a reader had found was forgotten at a restart, except that the log still refused records.
+    dev.broker.signal(Signal::INT);
+    dev.broker.end();
+    let dev = Dev::start_in(dev.home, &["--data", path(&data)]);
     let home = &dev.home;
-    assert!(
-        home.failure(&["consume", "orders", "--from", "beginning", "--no-follow"], 1).contains("damaged")
-    );
+    assert_eq!(home.status(&[])["is_well"], false);
     assert!(home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
     let elected = home.quire(&elect).output().expect("it runs");
     assert!(
@@ -152,5 +221,6 @@ fn export_reads_the_segments_that_a_reset_has_set_aside() {
     log.restart_at(Offset::ZERO);
     log.run_jobs(Want { sync: true });
     log.close().expect("room");
+    assert!(home.answer(&["log", "verify", path(&data)]).contains("set aside"));
     assert_eq!(home.answer(&["log", "export", path(&data), "orders", "--format", "%o %s\\n"]), INTACT);
 }

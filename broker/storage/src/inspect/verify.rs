@@ -308,8 +308,9 @@ impl Finding {
             what: corruption.why.clone(),
             is_suspicious: false,
             meaning: format!(
-                "{affected}. The broker serves what is intact and takes no more records for this partition: restore it \
-                 from a replica or a backup."
+                "{affected}. The broker serves what is intact and takes no more records for this partition. It fetches the log again \
+                 from an intact replica. Without one, restore it from a backup, or give up the damaged records with \
+                 'quire topic elect --unclean'."
             ),
         }
     }

@@ -218,6 +218,8 @@ async fn consumers_that_do_not_read_old_records_lose_their_memory_to_waiting_cli
     broker.shutdown().await;
     let broker = start_in(dir, "[memory]\ncold_read_bytes = '32MiB'").await?;
     let has_read = async |count| Ok(metric(&broker, "quire_consume_cold_reads_total").await? == count);
+    let mut client = Client::connect(&broker).await?;
+    until("the log is open", async || Ok(client.offset_of(7, -1).await?.1 == 5)).await?;
     let mut kafka = slow_reader(&broker).await?;
     kafka.send(11, &fetch(11, Uuid::nil(), 0)).await?;
     until("the Kafka client has the user's share", async || has_read(1).await).await?;
