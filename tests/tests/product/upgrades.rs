@@ -1,6 +1,6 @@
 //! A cluster of a released version whose brokers are replaced one by one by this version, and one of them back, while it serves.
 //!
-//! `QUIRE_RELEASED` names the `quire` binary of the release. Without it there is nothing to upgrade from, and the test says so.
+//! `QUIRE_RELEASED` names the `quire` binary of the release. The gate builds the last release and sets it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -87,11 +87,11 @@ async fn administer(client: &Client, step: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release in QUIRE_RELEASED"]
 async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
-    let Some(released) = std::env::var_os(VARIABLE).map(PathBuf::from) else {
-        println!("skipped: {VARIABLE} does not name the quire binary of a release");
-        return Ok(());
-    };
+    let released = std::env::var_os(VARIABLE).map(PathBuf::from);
+    let released =
+        released.with_context(|| format!("{VARIABLE} does not name the quire binary of a release"))?;
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&released, folder.path(), BROKERS)).await?;
