@@ -100,7 +100,7 @@ use quire_storage::disk::{Disk, OsDisk};
 use tokio::sync::watch;
 
 use config::{FirstStart, HostPort, KafkaListen};
-use running::Running;
+use running::{Handover, Running};
 
 pub use cluster::ClusterError;
 pub use cluster::join::ask::JoinError;
@@ -271,7 +271,15 @@ impl Broker {
 
     /// Stops: takes no new work, answers what was taken, tells clients, and closes every log.
     pub async fn shutdown(self) -> ShutdownReport {
-        let stopped: BoxFuture<'static, ShutdownReport> = Box::pin(self.running.shutdown());
+        let stopped: BoxFuture<'static, ShutdownReport> =
+            Box::pin(self.running.shutdown(Handover::Leaderships));
+        stopped.await
+    }
+
+    /// As [`Broker::shutdown`], but keeps its leaderships. Use it when all brokers of a cluster stop together: a handover would
+    /// wait for brokers that are stopping too.
+    pub async fn shutdown_without_handover(self) -> ShutdownReport {
+        let stopped: BoxFuture<'static, ShutdownReport> = Box::pin(self.running.shutdown(Handover::Nothing));
         stopped.await
     }
 }

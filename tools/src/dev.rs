@@ -1,5 +1,6 @@
 //! `quire dev`: a broker on this machine with everything made for it, so that the next command needs no flags.
 
+mod cluster;
 mod environment;
 mod occupied;
 mod profile;
@@ -10,8 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quire_broker::Builder;
 use quire_broker::config::listen_address;
-use quire_broker::{Broker, Builder};
 use quire_client::DEFAULT_PORT;
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
@@ -22,6 +23,7 @@ use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette};
 use crate::signals::{self, StopSignals};
 use crate::time;
+use cluster::{Addresses, BrokerJson, Cluster};
 use written::WrittenProfile;
 
 /// Where Kafka's clients look by default.
@@ -46,8 +48,14 @@ default are as they were before.
 Environment variables QUIRE_<SECTION>_<KEY> apply as for 'quire broker', except those for addresses, certificates and the data
 folder, which cause a warning.
 
+With --brokers, the other brokers take the next free ports and keep their data in subdirectories. Existing data grows to a
+higher number; a lower one is refused.
+
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
+    /// Run a cluster of so many brokers [default: as many as the data directory holds, or 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(cluster::BROKERS_MAX)))]
+    brokers: Option<u8>,
     /// Keep data here [default: quire/dev in your data folder]
     #[arg(long, value_name = "DIR", conflicts_with = "ephemeral", value_parser = path())]
     data: Option<PathBuf>,
@@ -80,25 +88,22 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let builder = environment::builder(args)?;
     let data = DataFolder::of(args)?;
     occupied::check(data.path()).await?;
-    let builder = builder
-        .data_dir(data.path())
-        .listen(args.listen.map_or_else(|| next_free(DEFAULT_PORT, is_free_udp), Ok)?)
-        .admin(Some(args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?));
+    let listen = args.listen.map_or_else(|| next_free(DEFAULT_PORT, is_free_udp), Ok)?;
+    let admin = args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?;
+    let builder = builder.data_dir(data.path()).listen(listen).admin(Some(admin));
     let builder = with_kafka(args, builder)?;
     let is_new = embedded::is_new(data.path());
-    let started = match args.ephemeral {
-        true => Some(embedded::start_temporary(builder).await?),
-        false => embedded::start(builder.start(), &mut stop).await?,
-    };
-    let Some(broker) = started else { return Ok(Exit::Done) };
-    embedded::keep_profile(&embedded::profile(&broker), &data.path().join(CLIENT_PROFILE));
-    let announced = WrittenProfile::of(name, &broker, args.ephemeral)
-        .and_then(|profile| announce(args, &broker, data.path(), is_new, &profile).map(|()| profile));
+    let addresses = Addresses::first(args, listen, admin);
+    let started = Cluster::start(args, builder, addresses, data.path(), &mut stop).await?;
+    let Some(cluster) = started else { return Ok(Exit::Done) };
+    embedded::keep_profile(&cluster.profile(), &data.path().join(CLIENT_PROFILE));
+    let announced = WrittenProfile::of(name, &cluster, args.ephemeral)
+        .and_then(|profile| announce(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
     let profile = match announced {
         Ok(profile) => profile,
         Err(failure) => {
-            // The broker must stop writing before a temporary folder is removed.
-            broker.shutdown().await;
+            // The brokers must stop writing before a temporary folder is removed.
+            cluster.shutdown().await;
             return Err(failure);
         }
     };
@@ -106,7 +111,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     // Before the shutdown, which a second Ctrl-C can cut short.
     drop(profile);
     stop.force_and_remove(args.ephemeral.then(|| data.path().to_owned()));
-    let report = broker.shutdown().await;
+    let report = cluster.shutdown().await;
     output::note(&embedded::stopping(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
@@ -184,21 +189,23 @@ struct ReadyJson {
     profile: PathBuf,
     is_default: bool,
     ready_ms: u64,
+    brokers: Vec<BrokerJson>,
 }
 
 fn announce(
     args: &DevArgs,
-    broker: &Broker,
+    cluster: &Cluster,
     data: &Path,
     is_new: bool,
     profile: &WrittenProfile,
 ) -> Result<(), Failure> {
+    let broker = cluster.first();
     let address = format!("quire://{}", embedded::from_here(broker.address()));
     let admin = broker.admin_address().map(|address| format!("http://{address}"));
     let kafka = broker.kafka_address().map(|address| address.to_string());
     if args.output.json {
         let data = data.to_owned();
-        let ready_ms = broker.ready_in().as_millis() as u64;
+        let ready_ms = cluster.ready_in().as_millis() as u64;
         return output::print_json(&ReadyJson {
             address,
             admin,
@@ -208,11 +215,12 @@ fn announce(
             profile: profile.path.clone(),
             is_default: profile.is_default,
             ready_ms,
+            brokers: cluster.json(),
         });
     }
     let palette = Palette::stderr();
     let admin = admin.map(|admin| format!("   admin {admin}")).unwrap_or_default();
-    let ready = palette.good(&format!("ready in {}", time::show_took(broker.ready_in()))).into_owned();
+    let ready = palette.good(&format!("ready in {}", time::show_took(cluster.ready_in()))).into_owned();
     output::note(&format!("{ready}   {} (TLS 1.3){admin}", palette.bold(&address)));
     match kafka {
         Some(kafka) => output::note(&format!(
@@ -224,6 +232,7 @@ fn announce(
             "Kafka's clients are not served: another program has {KAFKA}; choose another address with --kafka"
         )),
     }
+    cluster.note_brokers();
     let kept = match (args.ephemeral, is_new) {
         (true, _) => " (removed at the end)",
         (false, true) => " (new)",

@@ -60,6 +60,13 @@ pub(crate) struct Running {
     ready_in: Duration,
 }
 
+/// What a stopping broker moves to the others first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handover {
+    Leaderships,
+    Nothing,
+}
+
 /// What is taken apart at the end.
 struct Parts {
     context: Arc<Context>,
@@ -228,7 +235,7 @@ impl Running {
     }
 
     /// Stops in order: no new work, answers to what was taken, then the connections, then the logs.
-    pub(crate) async fn shutdown(mut self) -> ShutdownReport {
+    pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let began = Instant::now();
         let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
             self.parts.take().expect("a broker is shut down once");
@@ -236,7 +243,9 @@ impl Running {
         let connections = context.connections.count();
         tracing::info!(connections, "shutting down");
         // Leaders move away while everything still works: clients follow them.
-        logs.cluster.drain(budget).await;
+        if handover == Handover::Leaderships {
+            logs.cluster.drain(budget).await;
+        }
         stop.request();
         if timeout(budget.answers(), context.streams.idle()).await.is_err() {
             tracing::warn!(

@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quire_broker::Broker;
 use quire_client::Profile;
 
+use super::cluster::Cluster;
 use super::profile;
 use crate::failure::Failure;
 use crate::{embedded, output};
@@ -32,10 +32,10 @@ impl WrittenProfile {
     /// Writes the profile that `given` names, or one with a free name.
     pub(super) fn of(
         given: Option<&str>,
-        broker: &Broker,
+        cluster: &Cluster,
         is_ephemeral: bool,
     ) -> Result<WrittenProfile, Failure> {
-        let ours = embedded::from_here(broker.address());
+        let ours = embedded::from_here(cluster.first().address());
         let (name, path, is_default) = match given.filter(|given| profile::is_file(given)) {
             Some(file) => (file.to_owned(), profile::file(file, ours, is_ephemeral)?, false),
             None => {
@@ -45,7 +45,7 @@ impl WrittenProfile {
             }
         };
         let before = is_ephemeral.then(|| Before::read(&path, ours.to_string())).transpose()?;
-        embedded::profile(broker).save(&path)?;
+        cluster.profile().save(&path)?;
         let written = WrittenProfile { name, path, is_default, before };
         if is_default {
             Profile::make_default(&written.name)?;

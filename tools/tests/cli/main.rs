@@ -7,6 +7,7 @@ mod broker;
 mod chains;
 mod cluster;
 mod demo;
+mod dev_cluster;
 mod dev_settings;
 mod drill;
 mod elections;

@@ -1,0 +1,359 @@
+//! The brokers of `quire dev`, all in this process.
+//!
+//! The first broker keeps its data in the data directory itself, and the others in its subdirectories `broker-2`, `broker-3`
+//! and so on. A standalone broker therefore grows into a cluster without moving a file.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use quire_broker::config::{FirstStart, HostPort};
+use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
+use quire_client::{BrokerState, Client, ClusterStatus, Profile};
+use quire_protocol::limits;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{DevArgs, KAFKA, PORTS_SPOKEN_FOR, PORTS_TRIED, is_free_tcp, is_free_udp, short};
+use crate::embedded::{self, from_here};
+use crate::failure::Failure;
+use crate::output::{self, counted};
+use crate::signals::StopSignals;
+
+/// The most brokers in one process. They share its file descriptors.
+pub(super) const BROKERS_MAX: u8 = 9;
+/// The file that a broker writes once it is a member of a cluster.
+const IDENTITY: &str = "broker";
+/// The size of the metadata quorum in a cluster with at least so many brokers.
+const VOTERS: usize = 3;
+/// A cluster that is not healthy after this time is announced with a warning, because its repair needs the profile.
+const HEALTHY_TIME_MAX: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The addresses of one broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Addresses {
+    listen: SocketAddr,
+    admin: SocketAddr,
+    kafka: Option<SocketAddr>,
+}
+
+/// Running brokers with their data directories. The founder is first, and is always there.
+pub(super) struct Cluster {
+    members: Vec<(Broker, PathBuf)>,
+    /// How many brokers this start added to existing data.
+    added: usize,
+    ready_in: Duration,
+}
+
+/// One broker in the output of `--json`.
+#[derive(Serialize)]
+pub(super) struct BrokerJson {
+    id: u32,
+    address: String,
+    admin: Option<String>,
+    kafka: Option<String>,
+    data: PathBuf,
+}
+
+impl Addresses {
+    /// The addresses of the first broker.
+    pub(super) fn first(args: &DevArgs, listen: SocketAddr, admin: SocketAddr) -> Addresses {
+        let default = || (!args.no_kafka && is_free_tcp(KAFKA).is_ok()).then_some(KAFKA);
+        Addresses { listen, admin, kafka: args.kafka.or_else(default) }
+    }
+
+    /// The addresses of `count` more brokers: the next free ports after these.
+    fn following(self, count: usize) -> Result<Vec<Addresses>, Failure> {
+        let mut taken = [PORTS_SPOKEN_FOR, &[self.listen.port(), self.admin.port()]].concat();
+        taken.extend(self.kafka.map(|kafka| kafka.port()));
+        let next = |_| {
+            Ok(Addresses {
+                listen: take_next(self.listen, &mut taken, is_free_udp)?,
+                admin: take_next(self.admin, &mut taken, is_free_tcp)?,
+                kafka: self.kafka.map(|kafka| take_next(kafka, &mut taken, is_free_tcp)).transpose()?,
+            })
+        };
+        (0..count).map(next).collect()
+    }
+}
+
+impl Cluster {
+    /// Starts the brokers that `data` holds, adds those that `--brokers` asks for, and waits until the cluster is healthy.
+    /// `first` configures the first broker, at `addresses`. Returns `None` if a signal stops the start.
+    ///
+    /// # Errors
+    /// If `data` holds more brokers than `--brokers`, or a broker does not start.
+    pub(super) async fn start(
+        args: &DevArgs,
+        first: Builder,
+        addresses: Addresses,
+        data: &Path,
+        stop: &mut StopSignals,
+    ) -> Result<Option<Cluster>, Failure> {
+        let began = Instant::now();
+        let (existing, mut new): (Vec<_>, Vec<_>) = (2..=BROKERS_MAX)
+            .map(|number| data.join(format!("broker-{number}")))
+            .partition(|dir| dir.join(IDENTITY).exists());
+        new.truncate(brokers_to_add(args.brokers, 1 + existing.len(), data)?);
+        let added = if embedded::is_new(data) { 0 } else { new.len() };
+        let following = addresses.following(existing.len() + new.len())?;
+        let mut others: Vec<_> = (existing.into_iter().chain(new.iter().cloned()).zip(following))
+            .map(|(dir, Addresses { listen, admin, kafka })| {
+                (first.clone().data_dir(&dir).listen(listen).admin(Some(admin)).kafka(kafka), dir)
+            })
+            .collect();
+        let joining = others.split_off(others.len() - new.len());
+        let members = if args.ephemeral {
+            vec![(embedded::start_temporary(first).await?, data.to_owned())]
+        } else {
+            others.insert(0, (first, data.to_owned()));
+            tokio::select! {
+                started = start_together(others) => started?,
+                () = stop.stop() => return Ok(stopped_early()),
+            }
+        };
+        let mut cluster = Cluster { members, added, ready_in: Duration::ZERO };
+        match cluster.complete(joining, stop).await {
+            Ok(true) => cluster.ready_in = began.elapsed(),
+            outcome => {
+                cluster.shutdown().await;
+                return outcome.map(|_| stopped_early());
+            }
+        }
+        Ok(Some(cluster))
+    }
+
+    pub(super) fn first(&self) -> &Broker {
+        &self.members[0].0
+    }
+
+    pub(super) fn ready_in(&self) -> Duration {
+        self.ready_in
+    }
+
+    /// An administrator's profile with the addresses of all brokers.
+    pub(super) fn profile(&self) -> Profile {
+        let addresses: Vec<_> = self.brokers().map(|it| from_here(it.address()).to_string()).collect();
+        embedded::profile(self.first()).at(format!("quire://{}", addresses.join(",")))
+    }
+
+    pub(super) fn json(&self) -> Vec<BrokerJson> {
+        let json = |(broker, data): &(Broker, PathBuf)| BrokerJson {
+            id: broker.id().0,
+            address: format!("quire://{}", from_here(broker.address())),
+            admin: broker.admin_address().map(|address| format!("http://{address}")),
+            kafka: broker.kafka_address().map(|address| address.to_string()),
+            data: data.clone(),
+        };
+        self.members.iter().map(json).collect()
+    }
+
+    /// Prints a line for each broker, if there are several.
+    pub(super) fn note_brokers(&self) {
+        if self.members.len() == 1 {
+            return;
+        }
+        for BrokerJson { id, address, admin, kafka, .. } in self.json() {
+            let admin = admin.map(|admin| format!("   admin {admin}")).unwrap_or_default();
+            let kafka = kafka.map(|kafka| format!("   Kafka {kafka}")).unwrap_or_default();
+            output::note(&format!("broker {id}   {address}{admin}{kafka}"));
+        }
+        if self.added > 0 {
+            let (added, replicas) = (counted(self.added as u64, "broker"), self.members.len().min(3));
+            output::note(&format!(
+                "{added} joined permanently; existing topics get more replicas with: quire topic alter TOPIC --replicas {replicas}"
+            ));
+        }
+    }
+
+    /// Stops all brokers at once. The report counts the connections and replicas of all of them.
+    pub(super) async fn shutdown(self) -> ShutdownReport {
+        let began = Instant::now();
+        let mut brokers = self.members.into_iter().map(|(broker, _)| broker);
+        let reports = match brokers.len() {
+            // Brokers of other processes may have joined it, and take over its partitions.
+            1 => join_all(brokers.next().map(Broker::shutdown)).await,
+            _ => join_all(brokers.map(Broker::shutdown_without_handover)).await,
+        };
+        ShutdownReport {
+            connections: reports.iter().map(|report| report.connections).sum(),
+            partitions: reports.iter().map(|report| report.partitions).sum(),
+            clean: reports.iter().all(|report| report.clean),
+            took: began.elapsed(),
+        }
+    }
+
+    fn brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.members.iter().map(|(broker, _)| broker)
+    }
+
+    /// Adds the new brokers and waits until the cluster is healthy. Returns false if a signal stops that.
+    async fn complete(
+        &mut self,
+        joining: Vec<(Builder, PathBuf)>,
+        stop: &mut StopSignals,
+    ) -> Result<bool, Failure> {
+        for (builder, dir) in joining {
+            // A signal waits for the end of a join, so that the cluster never counts on a broker without a data directory.
+            if stop.stop().now_or_never().is_some() {
+                return Ok(false);
+            }
+            let broker = self.join(builder).await.map_err(|failure| failure.context(&short(&dir)))?;
+            self.members.push((broker, dir));
+        }
+        if self.members.len() == 1 {
+            return Ok(true);
+        }
+        tokio::select! {
+            waited = timeout(HEALTHY_TIME_MAX, self.healthy()) => match waited {
+                Ok(healthy) => healthy?,
+                Err(_) => tracing::warn!("the cluster is not healthy yet; 'quire cluster status' shows why"),
+            },
+            () = stop.stop() => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    async fn join(&self, builder: Builder) -> Result<Broker, Failure> {
+        let token = self.first().join_token(limits::TOKEN_AGE_DEFAULT).await.map_err(|error| {
+            Failure::failed(error.to_string()).hint("run the command again: it adds the missing brokers")
+        })?;
+        let at = host_port(self.first().address());
+        let started = builder.first_start(FirstStart::Join { at, token }).start().await;
+        started.map_err(|error| embedded::explain_start(&error))
+    }
+
+    /// Returns once the cluster is healthy for native clients and for Kafka's.
+    async fn healthy(&self) -> Result<(), Failure> {
+        let client = Client::connect_with(self.profile()).await?;
+        // After a restart the broker that registered first leads everything. The controller would correct that in a minute.
+        if self.healthy_status(&client).await.unbalanced > 0
+            && client.admin().elect_preferred_leaders(None).await.is_ok()
+        {
+            self.healthy_status(&client).await;
+        }
+        client.close().await;
+        // Brokers advertise their Kafka listeners after they have registered, and the ports may differ from the last run.
+        let listeners = self.brokers().filter_map(Broker::kafka_address);
+        let listeners: Vec<_> = listeners.map(host_port).collect();
+        for listener in &listeners {
+            loop {
+                let listed = KafkaProbe::default().look(listener).await.map(|view| view.brokers);
+                let listed = listed.unwrap_or_default();
+                if listeners.iter().all(|ours| listed.iter().any(|(_, at)| at.port == ours.port)) {
+                    break;
+                }
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn healthy_status(&self, client: &Client) -> ClusterStatus {
+        loop {
+            match client.admin().cluster_status().await {
+                Ok(status) if is_healthy(&status, self.members.len()) => return status,
+                _ => sleep(CHECK_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// How many brokers must join a data directory that holds `held`. Brokers are never removed: that could lose records.
+fn brokers_to_add(wanted: Option<u8>, held: usize, data: &Path) -> Result<usize, Failure> {
+    let wanted = wanted.map_or(held, usize::from);
+    wanted.checked_sub(held).ok_or_else(|| {
+        let (data, wanted) = (short(data), counted(wanted as u64, "broker"));
+        Failure::usage(format!("{data} holds a cluster of {held} brokers, which cannot run as {wanted}"))
+            .hint(format!("to start that cluster, leave out --brokers or use --brokers {held}"))
+            .hint(format!("for {wanted} without its data, add --data DIR or --ephemeral, or delete {data}"))
+    })
+}
+
+/// Starts brokers at the same time, because each waits for a quorum. Returns them in the order given.
+async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker, PathBuf)>, Failure> {
+    let mut starting = JoinSet::new();
+    for (builder, dir) in brokers {
+        starting.spawn(async move { (builder.start().await, dir) });
+    }
+    let (is_cluster, mut members) = (starting.len() > 1, Vec::new());
+    while let Some(ended) = starting.join_next().await {
+        match ended.map_err(|error| Failure::failed(format!("the broker did not start: {error}")))? {
+            (Ok(broker), dir) => members.push((broker, dir)),
+            (Err(error @ StartError::Cluster(ClusterError::Refused(_))), dir) if is_cluster => {
+                let failure = embedded::explain_start(&error).context(&short(&dir));
+                return Err(
+                    failure.hint("if this broker was removed from the cluster, delete its subdirectory")
+                );
+            }
+            (Err(error), dir) if is_cluster => {
+                return Err(embedded::explain_start(&error).context(&short(&dir)));
+            }
+            (Err(error), _) => return Err(embedded::explain_start(&error)),
+        }
+    }
+    members.sort_by(|(_, one), (_, other)| one.cmp(other));
+    Ok(members)
+}
+
+fn stopped_early() -> Option<Cluster> {
+    output::note("stopped before it was ready");
+    None
+}
+
+/// Whether all of `brokers` serve, the quorum is complete, and every partition has a leader and all replicas in sync.
+fn is_healthy(status: &ClusterStatus, brokers: usize) -> bool {
+    let serving = status.brokers.iter().filter(|broker| broker.state != BrokerState::Fenced).count();
+    let has_quorum = status.controller.is_some() && (brokers < VOTERS || status.voters.len() >= VOTERS);
+    let partitions_behind = status.offline + status.recovering + status.under_replicated;
+    serving >= brokers && has_quorum && partitions_behind == 0
+}
+
+/// The first free port after that of `first` that is not in `taken`, to which it is added. Port 0 stays 0.
+fn take_next(
+    first: SocketAddr,
+    taken: &mut Vec<u16>,
+    is_free: fn(SocketAddr) -> io::Result<()>,
+) -> Result<SocketAddr, Failure> {
+    if first.port() == 0 {
+        return Ok(first);
+    }
+    let ports =
+        (first.port()..=first.port().saturating_add(PORTS_TRIED)).filter(|port| !taken.contains(port));
+    let free = ports.map(|port| SocketAddr::new(first.ip(), port)).find(|next| is_free(*next).is_ok());
+    let free = free.ok_or_else(|| {
+        Failure::failed(format!("no free port after {first} for the next broker"))
+            .hint("choose another address with --listen, --admin or --kafka; port 0 takes any free ports")
+    })?;
+    taken.push(free.port());
+    Ok(free)
+}
+
+fn host_port(address: SocketAddr) -> HostPort {
+    let address = from_here(address);
+    HostPort { host: address.ip().to_string(), port: address.port() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn further_brokers_take_the_next_ports_that_are_free_and_not_taken() {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let is_free = |address: SocketAddr| match address.port() {
+            9443 => Err(io::ErrorKind::AddrInUse.into()),
+            _ => Ok(()),
+        };
+        let mut taken = vec![9440, 9441, u16::MAX];
+        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9442)));
+        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9444)));
+        assert_eq!(take_next(at(0), &mut taken, is_free), Ok(at(0)));
+        assert!(take_next(at(u16::MAX), &mut taken, is_free).is_err());
+    }
+}

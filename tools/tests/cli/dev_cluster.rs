@@ -1,0 +1,93 @@
+//! `quire dev --brokers`: a cluster in one process.
+
+use quire_broker::KafkaProbe;
+use serde_json::Value;
+
+use crate::support::{Dev, Home};
+
+fn brokers(dev: &Dev) -> &[Value] {
+    dev.ready["brokers"].as_array().expect("it lists its brokers")
+}
+
+fn records(home: &Home) -> usize {
+    home.stdout(&["consume", "orders", "--from", "beginning", "--until", "end"]).lines().count()
+}
+
+/// Checks without waiting that native clients and Kafka's see three healthy brokers.
+fn assert_three_are_ready(dev: &Dev) {
+    let kafka = brokers(dev).iter().map(|broker| broker["kafka"].as_str().expect("an address"));
+    let kafka: Vec<_> = kafka.collect();
+    assert_eq!(kafka.len(), 3);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    for address in &kafka {
+        let view = runtime.block_on(KafkaProbe::default().look(&address.parse().expect("an address")));
+        let mut listed = view.expect("it answers").brokers;
+        listed.sort_by_key(|(id, _)| *id);
+        assert_eq!(listed.iter().map(|(_, at)| at.to_string()).collect::<Vec<_>>(), kafka);
+    }
+    let status = dev.home.status(&[]);
+    assert_eq!(status["voters"].as_array().map(Vec::len), Some(3), "{status}");
+    assert_eq!((&status["offline"], &status["under_replicated"]), (&0.into(), &0.into()), "{status}");
+    let profile = std::fs::read_to_string(dev.ready["profile"].as_str().expect("a path")).expect("a profile");
+    for broker in brokers(dev) {
+        let address = broker["address"].as_str().expect("an address");
+        assert!(profile.contains(address.trim_start_matches("quire://")), "the profile lacks {address}");
+    }
+}
+
+#[test]
+fn a_temporary_cluster_is_ready_when_it_says_so_and_leaves_no_data() {
+    let dev = Dev::start_in(Home::new(), &["--ephemeral", "--brokers", "3"]);
+    assert_three_are_ready(&dev);
+    dev.home.stdout(&["topic", "create", "orders", "--replicas", "3"]);
+    dev.home.pipe(&["produce", "orders"], "a\nb\n");
+    let data = std::path::PathBuf::from(dev.ready["data"].as_str().expect("a path"));
+    let (_home, last) = dev.stop();
+    assert!(last.contains("synced, clean") && !last.contains("handed over"), "{last}");
+    assert!(!data.exists());
+}
+
+#[test]
+fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink() {
+    let dev = Dev::start_in(Home::new(), &[]);
+    dev.home.stdout(&["topic", "create", "orders", "--partitions", "3"]);
+    dev.home.pipe(&["produce", "orders"], "a\nb\n");
+
+    let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
+    assert_three_are_ready(&dev);
+    dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
+    dev.home.pipe(&["produce", "orders"], "c\n");
+    dev.home.stdout(&["topic", "create", "spread", "--partitions", "3"]);
+    let (home, _) = dev.stop();
+
+    let refusal = home.failure(&["dev", "--brokers", "1", "--no-kafka"], 2);
+    assert!(refusal.contains("holds a cluster of 3 brokers") && refusal.contains("--brokers 3"), "{refusal}");
+
+    // Every start has other ports.
+    let dev = Dev::start_in(home, &[]);
+    assert_three_are_ready(&dev);
+    assert_eq!(records(&dev.home), 3);
+    assert_eq!(dev.home.status(&[])["not_on_preferred_leader"], 0);
+
+    let Dev { home, broker: killed, .. } = dev;
+    drop(killed);
+    let dev = Dev::start_in(home, &["--brokers", "3"]);
+    assert_three_are_ready(&dev);
+    dev.home.pipe(&["produce", "orders"], "d\n");
+    assert_eq!(records(&dev.home), 4);
+    dev.stop();
+}
+
+#[test]
+fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
+    let dev = Dev::start_in(Home::new(), &["--brokers", "3"]);
+    let removed = brokers(&dev)[2]["data"].as_str().expect("a path").to_owned();
+    dev.home.stdout(&["cluster", "rebalance", "--without", "3", "--execute"]);
+    dev.home.stdout(&["cluster", "remove", "3"]);
+    let (home, _) = dev.stop();
+    let refusal =
+        home.failure(&["dev", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"], 1);
+    assert!(refusal.contains("broker-3: ") && refusal.contains("delete its subdirectory"), "{refusal}");
+    std::fs::remove_dir_all(removed).expect("it is there");
+    assert_eq!(brokers(&Dev::start_in(home, &[])).len(), 2);
+}
