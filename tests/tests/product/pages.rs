@@ -179,7 +179,9 @@ impl Scratch {
                 notified.recv(&mut message).with_context(|| server.failed(&says))?;
             }
         } else {
-            let ready = says.recv_timeout(READY_TIME_MAX).unwrap_or_default();
+            // A nearly full disk is the machine's fault, not the page's.
+            let mut lines = std::iter::from_fn(|| says.recv_timeout(READY_TIME_MAX).ok());
+            let ready = lines.find(|line| !line.contains("WARN the disk of broker")).unwrap_or_default();
             ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failed(&says));
         }
         Ok(server)

@@ -288,7 +288,7 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
             (Err(error @ StartError::Cluster(ClusterError::Refused(_))), dir) if is_cluster => {
                 let failure = embedded::explain_start(&error).context(&short(&dir));
                 return Err(
-                    failure.hint("if this broker was removed from the cluster, delete its subdirectory")
+                    failure.instead("if this broker was removed from the cluster, delete its subdirectory")
                 );
             }
             (Err(error), dir) if is_cluster => {
