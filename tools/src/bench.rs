@@ -119,6 +119,11 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     let profile = running_profile(choice, args)?;
     let address = profile.as_ref().map(|profile| profile.address().to_owned());
     let plans = args.plans(scenario, address)?;
+    if cfg!(debug_assertions) {
+        output::note(
+            "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
+        );
+    }
     let mut stop = StopSignals::listen()?;
     let mut session = Session::new(args, profile);
     let outcome = tokio::select! {

@@ -28,7 +28,7 @@ const STOP: &str = "<!-- test: stop -->";
 
 const CARGO: &str = r#"#!/usr/bin/env bash
 case "$*" in
-    "run --release -- "*) shift 3; exec quire "$@" ;;
+    "run -- "*) shift 2; exec quire "$@" ;;
     "test --workspace") ;; # this test is a part of it
     "install --path tools --locked") test -f "$REPOSITORY/tools/Cargo.toml" ;;
     *) echo "tests/tests/product/pages.rs does not know: cargo $*" >&2; exit 1 ;;
@@ -283,7 +283,7 @@ fn the_commands_for_kafkas_clients_work() -> Result<()> {
 fn the_readme_begins_with_what_the_gate_runs() -> Result<()> {
     let readme = fs::read_to_string(root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = steps(&readme).into_iter().next() else { bail!("no sh block") };
-    assert_eq!(script, "cargo run --release -- demo\ncargo test --workspace");
+    assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
     let gate = fs::read_to_string(root().join(".ci/run"))?;
     // The gate builds the same program from its packages.
     for command in ["quire\" demo", "cargo test --workspace --locked"] {

@@ -218,6 +218,7 @@ fn people_get_a_line_for_each_repetition_a_table_and_a_page() {
         assert!(out.contains(&format!("\n {row} ")), "{row}: {out}");
     }
     assert!(err.contains("\n  1/2  produced ") && err.contains("\n  2/2  produced "), "{err}");
+    assert_eq!(err.contains("not optimized"), cfg!(debug_assertions), "{err}");
     let compared = home.json(&["bench", "compare", path(&page), "--json"]);
     assert_eq!(compared[0]["reports"][0]["repetitions"], 2);
 }
