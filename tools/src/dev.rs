@@ -53,7 +53,7 @@ higher number; a lower one is refused.
 
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
-    /// Run a cluster of so many brokers [default: as many as the data directory holds, or 1]
+    /// Run a cluster of N brokers [default: as many as the data directory holds, or 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(cluster::BROKERS_MAX)))]
     brokers: Option<u8>,
     /// Keep data here [default: quire/dev in your data folder]

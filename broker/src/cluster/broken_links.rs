@@ -1,4 +1,4 @@
-//! Reports brokers that the controller reaches and this broker does not. Nobody is fenced then, but replicas cannot catch up.
+//! Reports brokers that the controller reaches and this broker does not. No broker is fenced then, but replicas cannot catch up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

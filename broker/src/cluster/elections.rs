@@ -177,19 +177,36 @@ fn is_usable(result: Option<&Result<LogContents, RequestError>>, idle: Duration)
     result.is_none_or(|result| result.is_ok() && idle < SURVEY_IDLE_MAX)
 }
 
+/// A partition's wait for the replicas that are down.
+struct Wait {
+    since: Instant,
+    active_replicas: usize,
+}
+
+impl Wait {
+    /// The wait starts again when a broker returns, because the others may be starting too.
+    fn next(last: Option<&Wait>, active_replicas: usize, now: Instant) -> Wait {
+        let last = last.filter(|last| active_replicas <= last.active_replicas);
+        Wait { since: last.map_or(now, |last| last.since), active_replicas }
+    }
+}
+
 /// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
 pub(super) async fn run(cluster: ClusterView) {
     let mut images = cluster.metadata.changes();
-    let mut pending: HashMap<TopicPartition, Instant> = HashMap::new();
+    let mut pending: HashMap<TopicPartition, Wait> = HashMap::new();
     loop {
         let (image, now) = (images.borrow_and_update().clone(), Instant::now());
-        let since = |id| (id, pending.get(&id).copied().unwrap_or(now));
-        pending = election::pending(&image).into_iter().map(since).collect();
+        let wait = |id| {
+            let replicas = image.partition(id).into_iter().flat_map(|partition| &partition.replicas);
+            (id, Wait::next(pending.get(&id), replicas.filter(|id| image.is_active(**id)).count(), now))
+        };
+        pending = election::pending(&image).into_iter().map(wait).collect();
         if pending.is_empty() && images.changed().await.is_err() {
             return;
         }
         if cluster.is_controller() && image.supports(Feature::ElectionByContents) {
-            join_all(pending.iter().map(|(id, since)| elect(&cluster, &image, *id, now - *since))).await;
+            join_all(pending.iter().map(|(id, wait)| elect(&cluster, &image, *id, now - wait.since))).await;
         }
         sleep(AUTOMATIC_INTERVAL).await;
     }
@@ -232,7 +249,15 @@ mod tests {
     }
 
     #[test]
-    fn an_automatic_election_waits_for_a_replica_that_is_down_but_not_for_ever() {
+    fn the_wait_starts_again_when_a_broker_returns() {
+        let start = Instant::now();
+        let (first, later) = (Wait::next(None, 2, start), start + ABSENCE_WAIT);
+        let since = |active_replicas| Wait::next(Some(&first), active_replicas, later).since;
+        assert_eq!([since(1), since(2), since(3)], [start, start, later]);
+    }
+
+    #[test]
+    fn an_automatic_election_waits_for_a_replica_that_is_down_but_not_forever() {
         let empty = (BrokerId(1), ReplicaSurvey::Read(LogContents::default()));
         let lost =
             (BrokerId(2), ReplicaSurvey::Read(LogContents { is_damaged: true, ..LogContents::default() }));

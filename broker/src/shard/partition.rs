@@ -98,8 +98,7 @@ impl Partition {
         // The settings may have changed while it was being opened.
         log.set_options(log_options(&config));
         // Recovery reads only the end of a log, so it does not find again what a reader found before the last stop.
-        let marked =
-            || log.is_corrupt().then(|| "a reader found that before the broker's last start".to_owned());
+        let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
         let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
         let refusal = damage.as_deref().map(RequestError::corrupt_log);

@@ -99,6 +99,13 @@ impl Cluster {
         let (existing, mut new): (Vec<_>, Vec<_>) = (2..=BROKERS_MAX)
             .map(|number| data.join(format!("broker-{number}")))
             .partition(|dir| dir.join(IDENTITY).exists());
+        if embedded::is_new(data) && !existing.is_empty() {
+            return Err(Failure::usage(format!(
+                "{} holds the data directories of another cluster",
+                short(data)
+            ))
+            .hint("choose another directory with --data DIR"));
+        }
         new.truncate(brokers_to_add(args.brokers, 1 + existing.len(), data)?);
         let added = if embedded::is_new(data) { 0 } else { new.len() };
         let following = addresses.following(existing.len() + new.len())?;
@@ -277,6 +284,8 @@ fn brokers_to_add(wanted: Option<u8>, held: usize, data: &Path) -> Result<usize,
 
 /// Starts brokers at the same time, because each waits for a quorum. Returns them in the order given.
 async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker, PathBuf)>, Failure> {
+    // The first broker's directory contains the others, so no hint may suggest deleting it.
+    let subdirectories = Vec::from_iter(brokers.iter().skip(1).map(|(_, dir)| dir.clone()));
     let mut starting = JoinSet::new();
     for (builder, dir) in brokers {
         starting.spawn(async move { (builder.start().await, dir) });
@@ -285,7 +294,9 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
     while let Some(ended) = starting.join_next().await {
         match ended.map_err(|error| Failure::failed(format!("the broker did not start: {error}")))? {
             (Ok(broker), dir) => members.push((broker, dir)),
-            (Err(error @ StartError::Cluster(ClusterError::Refused(_))), dir) if is_cluster => {
+            (Err(error @ StartError::Cluster(ClusterError::Refused(_))), dir)
+                if subdirectories.contains(&dir) =>
+            {
                 let failure = embedded::explain_start(&error).context(&short(&dir));
                 return Err(
                     failure.instead("if this broker was removed from the cluster, delete its subdirectory")

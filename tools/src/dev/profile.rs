@@ -12,6 +12,8 @@ use crate::failure::Failure;
 
 /// Names tried where no name was given and the first are in use.
 const NAMES_TRIED: u32 = 100;
+/// The first line of a file that `--profile ./FILE.toml` has written.
+pub(super) const FILE_HEADER: &str = "# 'quire dev' replaces this file at each start.\n";
 
 /// What the profile of a name leads to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +46,7 @@ pub(super) fn is_file(given: &str) -> bool {
 ///
 /// # Errors
 /// If the file holds something that must not be replaced.
-pub(super) fn file(given: &str, ours: SocketAddr, is_ephemeral: bool) -> Result<PathBuf, Failure> {
+pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     let path = quire_broker::config::from_home(given.into());
     let path = std::path::absolute(&path).map_err(|error| Failure::file(&path, &error))?;
     if path.metadata().ok().is_none_or(|about| about.is_file() && about.len() == 0) {
@@ -54,10 +56,15 @@ pub(super) fn file(given: &str, ours: SocketAddr, is_ephemeral: bool) -> Result<
         return Err(Failure::usage(format!("{given} exists and is not a profile"))
             .hint("choose another file with --profile ./FILE.toml"));
     };
-    // The variable is usually set for other commands, and the file may hold a user's only key.
-    if !is_ephemeral && choice::from_environment().is_some_and(|file| file == given) {
+    // The variable is usually set for other commands.
+    if choice::from_environment().is_some_and(|file| file == given) {
         return Err(Failure::usage(format!("QUIRE_PROFILE names {given}, which would be replaced"))
             .hint("unset QUIRE_PROFILE for this command"));
+    }
+    // Any other file may hold a user's only key.
+    if !std::fs::read_to_string(&path).is_ok_and(|text| text.starts_with(FILE_HEADER)) {
+        return Err(Failure::usage(format!("{given} holds a profile that 'quire dev' has not written"))
+            .hint("choose another file with --profile ./FILE.toml, or delete this one"));
     }
     choose(Some(given), |_| standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok()))?;
     Ok(path)

@@ -36,8 +36,9 @@ impl WrittenProfile {
         is_ephemeral: bool,
     ) -> Result<WrittenProfile, Failure> {
         let ours = embedded::from_here(cluster.first().address());
-        let (name, path, is_default) = match given.filter(|given| profile::is_file(given)) {
-            Some(file) => (file.to_owned(), profile::file(file, ours, is_ephemeral)?, false),
+        let file = given.filter(|given| profile::is_file(given));
+        let (name, path, is_default) = match file {
+            Some(file) => (file.to_owned(), profile::file(file, ours)?, false),
             None => {
                 let name = profile::name(given, ours)?;
                 let (path, is_default) = (Profile::path(&name)?, profile::becomes_default(&name, ours)?);
@@ -46,6 +47,10 @@ impl WrittenProfile {
         };
         let before = is_ephemeral.then(|| Before::read(&path, ours.to_string())).transpose()?;
         cluster.profile().save(&path)?;
+        if file.is_some() {
+            let marked = format!("{}{}", profile::FILE_HEADER, cluster.profile().to_toml());
+            replace(&path, marked.as_bytes()).map_err(|error| Failure::file(&path, &error))?;
+        }
         let written = WrittenProfile { name, path, is_default, before };
         if is_default {
             Profile::make_default(&written.name)?;

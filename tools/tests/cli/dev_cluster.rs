@@ -88,6 +88,23 @@ fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
     let refusal =
         home.failure(&["dev", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"], 1);
     assert!(refusal.contains("broker-3: ") && refusal.contains("delete its subdirectory"), "{refusal}");
+    let elsewhere = home.path().join("elsewhere");
+    std::fs::create_dir(&elsewhere).expect("it is writable");
+    std::os::unix::fs::symlink(&removed, elsewhere.join("broker-2")).expect("it is writable");
+    let refusal = home.failure(
+        &[
+            "dev",
+            "--listen",
+            "127.0.0.1:0",
+            "--admin",
+            "127.0.0.1:0",
+            "--no-kafka",
+            "--data",
+            elsewhere.to_str().expect("text"),
+        ],
+        2,
+    );
+    assert!(refusal.contains("another cluster"), "{refusal}");
     std::fs::remove_dir_all(removed).expect("it is there");
     assert_eq!(brokers(&Dev::start_in(home, &[])).len(), 2);
 }

@@ -46,6 +46,13 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
     assert!(!file.exists());
 
     let (home, _) = Dev::start_in(home, &named).stop();
+    let dev = Dev::start_in(home, &named);
+    let user = dev.home.stdout(&["user", "create", "billing", "--profile", path(&file)]);
+    let billing = dev.home.file("billing.toml", &user);
+    let (home, _) = dev.stop();
+    let said = home.failure(&[&DEV[..], &["--profile", path(&billing)]].concat(), 2);
+    assert!(said.contains("has not written"), "{said}");
+    assert!(fs::read_to_string(billing).expect("it exists") == user, "a user's only key is kept");
     let kept = fs::read(&file).expect("a broker that keeps its data keeps its profile");
     home.quire(&DEV).env("QUIRE_PROFILE", &file).assert().code(2);
     assert!(fs::read(&file).expect("it exists") == kept);

@@ -22,7 +22,7 @@ struct Candidate<'a> {
     rack: &'a str,
     state: BrokerState,
     replicas: u32,
-    /// Partitions whose preferred leader it is. Who leads at the moment changes with each restart.
+    /// Partitions whose preferred leader it is. The current leader changes with each restart.
     leaderships: u32,
     /// Those of them that were placed here, which belong to one topic.
     new_leaderships: u32,
