@@ -119,11 +119,6 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     let profile = running_profile(choice, args)?;
     let address = profile.as_ref().map(|profile| profile.address().to_owned());
     let plans = args.plans(scenario, address)?;
-    if cfg!(debug_assertions) {
-        output::note(
-            "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
-        );
-    }
     let mut stop = StopSignals::listen()?;
     let mut session = Session::new(args, profile);
     let outcome = tokio::select! {
@@ -134,6 +129,11 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     session.end(&plans).await;
     // What was measured is shown, whatever ended it.
     let shown = session.show(plans.len());
+    if cfg!(debug_assertions) && outcome.is_ok() {
+        output::note(
+            "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
+        );
+    }
     let explain = |failure| if args.cluster { connect::naming_profile(choice, failure) } else { failure };
     match outcome.map_err(explain)? {
         Exit::Done => shown.map(|()| session.verdict()),
