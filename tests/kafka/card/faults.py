@@ -85,6 +85,8 @@ def killed(cluster, client, topic):
             consumer.wait("the consumer's records", lambda: set(contents(consumer.records)) == sent)
             member.wait("the member's records", lambda: set(contents(member.records)) == sent)
 
+        # The readers find their first offsets before a leader moves: aiokafka repeats that lookup without refreshing its metadata.
+        pass_records()
         for number in cluster.BROKERS:  # one of them is the coordinator
             cluster.make_leader(number, topic)
             pass_records()
