@@ -61,7 +61,7 @@ fn decode(c: &mut Criterion) {
     group.finish();
 }
 
-/// What the leader does with a produced batch: the CRC, and then the records. Throughput counts bytes before compression.
+/// The leader's check of a produced batch: the CRC, and then the records. Throughput counts bytes before compression.
 fn validate(c: &mut Criterion) {
     let rules = RecordRules { needs_keys: true, decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX };
     let mut group = c.benchmark_group("validate 256 KiB batch");

@@ -394,7 +394,7 @@ impl Builder {
         let data_dir = self.data_dir.ok_or(StartError::NoDataDirectory)?;
         let mut config = self.config.unwrap_or_else(|| {
             let mut config = Config::new(&data_dir);
-            // Nobody waits for a second consumer on a developer's machine.
+            // A group does not wait for a second consumer on a developer's machine.
             config.additions_mut().kafka.group_delay = Duration::ZERO;
             config
         });

@@ -1,4 +1,4 @@
-//! What a replica's files hold intact, as its broker reports it before an unclean election.
+//! The intact records in a replica's files, as its broker reports them before an unclean election.
 
 use std::ops::Range;
 

@@ -274,7 +274,7 @@ fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
         .map(Some)
 }
 
-/// What is wrong with a line, if kcat seems to have written it.
+/// The error in a line, if kcat seems to have written it.
 fn of_kcat(line: &[u8], error: &serde_json::Error) -> Option<Problem> {
     let object: BTreeMap<String, serde::de::IgnoredAny> =
         serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;

@@ -119,7 +119,7 @@ async fn hung_up(hangup: &mut Option<Signal>) {
     }
 }
 
-/// Whether whoever started the process has it ignore SIGHUP, as `nohup` does. Without `/proc`, standard output decides: `nohup` never
+/// Whether the process was started with SIGHUP ignored, as by `nohup`. Without `/proc`, standard output decides: `nohup` never
 /// leaves it on a terminal.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

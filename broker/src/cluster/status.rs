@@ -35,7 +35,7 @@ impl ClusterView {
     /// Whether any one broker may stop now. Asks every broker that is not fenced, this one included.
     ///
     /// # Errors
-    /// What to wait for.
+    /// The reasons to wait.
     pub(crate) async fn check_in_sync(&self) -> Result<(), String> {
         let applied = self.metadata.quorum().applied;
         let image = self.image_without_obstacle()?;

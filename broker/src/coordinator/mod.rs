@@ -165,20 +165,20 @@ impl Coordinators {
 
     /// The members of a group that were removed lately, the latest last.
     pub(crate) fn departures(&self, group: &str) -> Vec<Departure> {
-        self.departures.lock().expect("nobody panics while holding it").of(group)
+        self.departures.lock().expect("the lock is not poisoned").of(group)
     }
 
     /// The offsets of a group that members moved back lately, the latest last.
     pub(crate) fn rewinds(&self, group: &str) -> Vec<Rewind> {
-        self.rewinds.lock().expect("nobody panics while holding it").of(group)
+        self.rewinds.lock().expect("the lock is not poisoned").of(group)
     }
 
     pub(crate) fn add_rewind(&self, group: Arc<str>, rewind: Rewind) {
-        self.rewinds.lock().expect("nobody panics while holding it").add(group, rewind);
+        self.rewinds.lock().expect("the lock is not poisoned").add(group, rewind);
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, Queue>> {
-        self.running.lock().expect("nobody panics while holding it")
+        self.running.lock().expect("the lock is not poisoned")
     }
 
     /// Has a coordinator beside every replica of the internal topic that is held here; each finds out by itself when it is

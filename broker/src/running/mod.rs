@@ -60,7 +60,7 @@ pub(crate) struct Running {
     ready_in: Duration,
 }
 
-/// What a stopping broker moves to the others first.
+/// The roles that a stopping broker first moves to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handover {
     Leaderships,

@@ -31,7 +31,7 @@ pub(crate) struct Segment {
     end: AtomicU64,
     /// The largest record timestamp.
     max_timestamp: AtomicI64,
-    /// What lookups by time have read, while no batch has a max timestamp.
+    /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<Searched>>,
     /// The append time of the first frame; the earliest time if that is not known.
     first_append_time: AtomicI64,

@@ -13,7 +13,7 @@ use crate::error::Error;
 /// The pause before brokers that still read their logs are asked again.
 const PLAN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What an unclean election of one partition would do.
+/// The outcome that an unclean election of one partition would have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionPlan {
@@ -29,7 +29,7 @@ pub struct ElectionPlan {
     pub replicas: Vec<ElectionCandidate>,
 }
 
-/// What one replica holds.
+/// The intact records of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionCandidate {

@@ -47,7 +47,7 @@ pub struct Finding {
 pub struct InSyncCheck {
     /// Why no broker may stop yet; `None` if any one may.
     pub waiting_for: Option<String>,
-    /// What a stop interrupts in any case, such as topics with one replica.
+    /// Warnings about the service that a stop interrupts in any case, such as topics with one replica.
     pub warnings: Vec<String>,
 }
 

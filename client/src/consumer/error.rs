@@ -81,7 +81,7 @@ pub enum ConsumeError {
         base_offset: Offset,
         /// The batch's last offset.
         last_offset: Offset,
-        /// What is wrong.
+        /// The reason why the batch cannot be read.
         why: String,
     },
     /// More partitions than one client can consume.

@@ -321,7 +321,7 @@ pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
     seal(batch);
 }
 
-/// What compaction or a repair changes of a header.
+/// The header fields that compaction or a repair changes.
 pub(super) struct Rewritten {
     pub is_compressed: bool,
     pub delete_horizon: Option<Timestamp>,

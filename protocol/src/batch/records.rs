@@ -82,9 +82,9 @@ pub enum RecordsError {
 #[derive(Debug)]
 pub struct Records {
     header: BatchHeader,
-    /// What is decompressed and not yet read; slices of it are handed out.
+    /// The bytes that are decompressed and not yet read; slices of them are handed out.
     rest: Bytes,
-    /// What follows `rest`, if anything may.
+    /// The source of the bytes after `rest`, if there may be any.
     decoder: Option<Decoder<Bytes>>,
     /// Records read.
     next: u32,

@@ -14,7 +14,7 @@ use crate::limits;
 use super::header::{self, BatchHeader, HEADER_LEN, Rewritten};
 use super::{Compression, CompressionError, RecordsError, decoder, raw};
 
-/// What a batch must satisfy beside being well-formed.
+/// The rules that a batch must satisfy besides being well-formed.
 #[derive(Debug, Clone, Copy)]
 pub struct RecordRules {
     /// Whether every record needs a key.

@@ -67,7 +67,7 @@ pub fn obstacle(image: &Image, voters: &Voters) -> Option<Obstacle> {
     missing_voter(image, voters).map(Obstacle::Learner)
 }
 
-/// What a stop interrupts even though every replica is in sync, a sentence each.
+/// Warnings about the service that a stop interrupts even though every replica is in sync.
 pub fn warnings(image: &Image, voters: &Voters) -> Vec<String> {
     let is_fragile = |topic: &Topic| topic.partitions.iter().any(|it| it.target().count() <= needed(topic));
     let mut fragile: Vec<_> = image.topics().filter(|topic| is_fragile(topic)).map(|it| &*it.name).collect();

@@ -119,11 +119,11 @@ pub struct OffsetToCommit {
     pub leader_epoch: Option<LeaderEpoch>,
     /// A text that is stored with it.
     pub metadata: Arc<str>,
-    /// What the commit does with the committed offset. Resets ignore it.
+    /// The change to the committed offset. Resets ignore it.
     pub change: OffsetChange,
 }
 
-/// What a commit does with the committed offset of a partition.
+/// The change that a commit makes to a partition's committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetChange {
     /// Sets it.

@@ -51,7 +51,7 @@ const ROOM_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps a snapshot unless a newer one is kept already: one that was long in the making must not take the place of one
 /// that came from the leader meanwhile. Blocks on the disk.
 fn keep(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
-    let mut newest = newest.lock().expect("nobody panics while holding it");
+    let mut newest = newest.lock().expect("the lock is not poisoned");
     if newest.as_ref().is_some_and(|kept| kept.meta.last_log_id >= snapshot.meta.last_log_id) {
         return Ok(());
     }
@@ -77,7 +77,7 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogIdOf<Types>>, StoredMembership), io::Error> {
-        let (last, membership, ..) = self.driver.lock().expect("nobody panics while holding it").state();
+        let (last, membership, ..) = self.driver.lock().expect("the lock is not poisoned").state();
         Ok((last, membership))
     }
 
@@ -88,7 +88,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut chunks = entries.ready_chunks(limits::METADATA_QUEUE_REQUESTS);
         while let Some(chunk) = chunks.next().await {
             let (entries, responders): (Vec<_>, Vec<_>) = chunk.into_iter().collect::<Result<_, _>>()?;
-            let mut driver = self.driver.lock().expect("nobody panics while holding it");
+            let mut driver = self.driver.lock().expect("the lock is not poisoned");
             for entry in entries {
                 let decision = match entry.payload {
                     EntryPayload::Normal(Decision(decision)) => Some(Arc::unwrap_or_clone(decision)),
@@ -113,7 +113,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let (last, membership, position, image) =
-            self.driver.lock().expect("nobody panics while holding it").state();
+            self.driver.lock().expect("the lock is not poisoned").state();
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership };
         let (files, newest) = (self.files.clone(), Arc::clone(&self.newest));
         Builder { meta, position, image, files, newest }
@@ -127,13 +127,13 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         let stored = Snapshot { meta: captured.meta, snapshot };
         keep_blocking(&self.files, &self.newest, stored).await?;
-        let mut driver = self.driver.lock().expect("nobody panics while holding it");
+        let mut driver = self.driver.lock().expect("the lock is not poisoned");
         driver.install(meta.last_log_id, meta.last_membership.clone(), captured.position, Arc::new(image));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.newest.lock().expect("nobody panics while holding it").clone())
+        Ok(self.newest.lock().expect("the lock is not poisoned").clone())
     }
 }
 

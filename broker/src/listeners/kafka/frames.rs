@@ -1,8 +1,8 @@
 //! Requests as they come: length, header, body.
 //!
 //! The first eight bytes say how long a request is and what it asks for. Only then is memory taken for the rest: for records
-//! from the memory for batches, for all else from the listener's own memory, so that nobody's heartbeat waits for
-//! somebody's disk. A request takes memory only when it can start, so that it holds none while it waits behind another.
+//! from the memory for batches, for all else from the listener's own memory, so that no heartbeat waits for
+//! the disk. A request takes memory only when it can start, so that it holds none while it waits behind another.
 
 use std::future::Future;
 

@@ -154,7 +154,7 @@ struct Checker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
-    /// What the request occupies. Its batches share it.
+    /// The request's memory permit. Its batches share it.
     memory: Permit,
     first_batches: &'b mut FirstBatches,
     passed: Vec<(Appender<'a>, Unvalidated)>,

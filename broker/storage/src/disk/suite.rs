@@ -1,4 +1,4 @@
-//! What every disk must do: each test runs on the machine's own, with its own calls and with the portable ones, and on the simulated one.
+//! The contract of a disk: each test runs on the machine's disk, with its own calls and with the portable ones, and on the simulated one.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What a producer sent is never damage. Earlier releases stored any batch with a right checksum, and their logs stay usable.
+//! A producer's records never count as damage. Earlier releases stored any batch with a right checksum, and their logs stay usable.
 
 use std::path::Path;
 

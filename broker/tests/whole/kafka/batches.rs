@@ -1,4 +1,4 @@
-//! What is inside a batch is checked before it is acknowledged.
+//! The broker checks a batch's records before it acknowledges the batch.
 
 use anyhow::Result;
 use kafka_protocol::messages::produce_request::PartitionProduceData;

@@ -1,4 +1,4 @@
-//! What clients of both protocols share: a client that holds much of it keeps no other waiting. All clients here are one user.
+//! Resources that clients of both protocols share: a client that holds much of one keeps no other waiting. All clients here are one user.
 
 use std::net::SocketAddr;
 use std::time::Duration;
