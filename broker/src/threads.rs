@@ -65,31 +65,35 @@ mod tests {
 
     const SIGABRT: i32 = 6;
 
-    /// Runs one of the ignored tests below in a process of its own; the signal that ended it.
-    fn signal_of(test: &str) -> Option<i32> {
+    const IS_CHILD: &str = "QUIRE_TEST_CHILD";
+
+    /// Runs `test` again in a child process, which calls `doomed` and must abort.
+    fn assert_aborts(test: &str, doomed: fn()) {
+        if std::env::var_os(IS_CHILD).is_some() {
+            return doomed();
+        }
         let mut child = Command::new(std::env::current_exe().expect("this test is a program"));
-        let name = format!("threads::tests::{test}");
-        let status = child.args([&name, "--exact", "--ignored"]).stdout(Stdio::null()).stderr(Stdio::null());
-        status.status().expect("it runs").signal()
+        child.args([&format!("threads::tests::{test}"), "--exact"]).env(IS_CHILD, "1");
+        let status = child.stdout(Stdio::null()).stderr(Stdio::null()).status().expect("it runs");
+        assert_eq!(status.signal(), Some(SIGABRT), "{status}");
     }
 
     #[test]
-    fn a_panic_ends_the_process() {
-        assert_eq!(signal_of("a_thread_panics"), Some(SIGABRT));
-        assert_eq!(signal_of("a_task_panics"), Some(SIGABRT));
+    fn a_panic_in_a_thread_ends_the_process() {
+        assert_aborts("a_panic_in_a_thread_ends_the_process", || {
+            let thread = spawn("doomed".to_owned(), || panic!("on purpose")).expect("threads can be had");
+            let _ = thread.join();
+        });
     }
 
     #[test]
-    #[ignore = "ends the process: run by another test"]
-    fn a_thread_panics() {
-        let thread = spawn("doomed".to_owned(), || panic!("on purpose")).expect("threads can be had");
-        let _ = thread.join();
-    }
-
-    #[tokio::test]
-    #[ignore = "ends the process: run by another test"]
-    async fn a_task_panics() {
-        let _ = spawn_task("doomed", async { panic!("on purpose") }).await;
+    fn a_panic_in_a_task_ends_the_process() {
+        assert_aborts("a_panic_in_a_task_ends_the_process", || {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+            runtime.block_on(async {
+                let _ = spawn_task("doomed", async { panic!("on purpose") }).await;
+            });
+        });
     }
 
     #[test]

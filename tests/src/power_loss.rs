@@ -6,7 +6,7 @@
 //!                      │                               └ full: write-back fails, and a sync tells (once)
 //!                      └ shut down without its journal: what was not synced is gone after the next mount
 //! ```
-//! Only root may mount: [`unavailable`] says why a test has to be skipped.
+//! Only root may mount, so the tests that use them are marked `#[ignore]`.
 #![allow(unsafe_code)]
 
 use std::fs::{self, File};
@@ -24,26 +24,6 @@ const UNMOUNT_TIME_MAX: Duration = Duration::from_secs(20);
 const FS_IOC_SHUTDOWN: ioctl::Opcode = 0x8004_587d;
 /// `FS_SHUTDOWN_FLAGS_NOLOGFLUSH`: not even the journal's last transaction is written.
 const NO_LOG_FLUSH: u32 = 2;
-
-/// Why such file systems can not be made here, if they can not.
-pub fn unavailable() -> Option<String> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("only root may mount file systems".to_owned());
-    }
-    let is_missing = |tool: &&&str| {
-        let folders = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-        !folders.iter().any(|folder| Path::new(folder).join(tool).exists())
-    };
-    if let Some(tool) = ["mkfs.ext4", "mount", "umount"].iter().find(is_missing) {
-        return Some(format!("{tool} is not installed"));
-    }
-    let probe = tempfile_folder().and_then(|folder| {
-        let mounted = Mount::tmpfs(&folder, 1 << 20);
-        let _ = fs::remove_dir(&folder);
-        mounted.map(drop)
-    });
-    probe.err().map(|error| format!("{error:#}"))
-}
 
 /// An ext4 file system whose power can be cut.
 #[derive(Debug)]
@@ -148,7 +128,7 @@ impl LossyDisk {
         let mut mount = Command::new("mount");
         // An error of the device is to be seen by who syncs, and not to stop the machine.
         mount.args(["-t", "ext4", "-o", "loop,errors=continue"]).arg(&self.image).arg(&self.point);
-        run(&mut mount)?;
+        run(&mut mount).context("mounting ext4 on a loop device")?;
         self.mount = Some(Mount(self.point.clone()));
         Ok(())
     }
@@ -209,7 +189,8 @@ struct Mount(PathBuf);
 impl Mount {
     fn tmpfs(point: &Path, bytes: u64) -> Result<Mount> {
         let size = format!("size={bytes}");
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(point))?;
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(point))
+            .context("this test needs root and tmpfs mounts")?;
         Ok(Mount(point.to_owned()))
     }
 
@@ -234,16 +215,6 @@ impl Drop for Mount {
         // It goes as soon as nobody uses it; a test that failed may have left a process.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).output();
     }
-}
-
-fn tempfile_folder() -> Result<PathBuf> {
-    let folder = std::env::temp_dir().join(format!(
-        "quire-mount-{}-{:?}",
-        std::process::id(),
-        std::thread::current().id()
-    ));
-    fs::create_dir(&folder)?;
-    Ok(folder)
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{FirstStart, Node, NodeSetup};
 use quire_client::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
@@ -32,11 +32,15 @@ pub fn free_address() -> Result<SocketAddr> {
     Ok(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
-/// Whether `strace` is there and may trace.
-pub fn can_trace() -> bool {
-    let mut command = Command::new("strace");
-    command.args(["-o", "/dev/null", "true"]).stdout(Stdio::null()).stderr(Stdio::null());
-    command.status().is_ok_and(|status| status.success())
+/// Checks that `strace` works here.
+///
+/// # Errors
+/// If it is not installed, or the kernel does not let it trace.
+pub fn require_strace() -> Result<()> {
+    let traced = Command::new("strace").args(["-o", "/dev/null", "true"]).output();
+    let traced = traced.context("this test needs strace on the PATH")?;
+    ensure!(traced.status.success(), "strace cannot trace here: {}", String::from_utf8_lossy(&traced.stderr));
+    Ok(())
 }
 
 /// Something is wrong with each `fdatasync` of a process, while this is held.
@@ -92,17 +96,17 @@ pub struct FakeClock {
 }
 
 impl FakeClock {
-    /// One that is right, kept in `folder`; `None` if libfaketime is not installed.
+    /// One that is right, kept in `folder`.
     ///
     /// # Errors
-    /// If its file can not be written.
-    pub fn new(folder: &Path) -> Result<Option<FakeClock>> {
+    /// If libfaketime is not installed, or the file cannot be written.
+    pub fn new(folder: &Path) -> Result<FakeClock> {
         let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
         let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
-        let Some(library) = libraries.find(|library| library.exists()) else { return Ok(None) };
+        let library = libraries.find(|library| library.exists()).context("this test needs libfaketime")?;
         let clock = FakeClock { library, file: folder.join("clock") };
         clock.set(0)?;
-        Ok(Some(clock))
+        Ok(clock)
     }
 
     /// Command words in front of a program that is to go by it.

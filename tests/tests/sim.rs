@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quire_engine::mutant::Mutant;
-use quire_tests::chaos::{is_left_out, rounds};
+use quire_tests::chaos::{quick_or_usual, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
@@ -22,10 +22,8 @@ fn run(seed: u64) -> Coverage {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost_whatever_fails() {
-    if is_left_out("nothing_acknowledged_is_lost_whatever_fails") {
-        return;
-    }
     let mut sum = Coverage::default();
     let mut with_election_under_way = 0;
     let seeds = 200;
@@ -76,10 +74,8 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
 
 /// As many more seeds as fit into a time. `QUIRE_SIM_FROM` says where they begin, and `QUIRE_SIM_SECONDS` how long it lasts.
 #[test]
+#[ignore = "slow"]
 fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
-    if std::env::var_os("QUIRE_SIM_SECONDS").is_none() && is_left_out("as many seeds as there is time for") {
-        return;
-    }
     let number = |name: &str, default: u64| match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} = {text}: expected a number")),
         Err(_) => default,
@@ -98,10 +94,8 @@ fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
 /// Seeds that failed once, each with its story. Their runs change with the world; the causes have tests of their own where the
 /// product was wrong.
 #[test]
+#[ignore = "slow"]
 fn seeds_that_failed_once_are_clean() {
-    if is_left_out("seeds_that_failed_once_are_clean") {
-        return;
-    }
     let seeds = [
         // A follower copied at a pace, and was taken for one that never gets in sync.
         0xf_45e9,
@@ -158,7 +152,7 @@ fn seeds_that_failed_once_are_clean() {
 
 #[test]
 fn a_seed_repeats_its_run() {
-    let seeds = if is_left_out("a_seed_repeats_its_run with more than one seed") { 1 } else { 5 };
+    let seeds = u64::from(quick_or_usual(1, 5));
     let digests: BTreeMap<u64, _> =
         (0..seeds).map(|seed| (seed, World::new(Options::of(seed)).run().expect("clean").1)).collect();
     for (seed, digest) in digests {
@@ -168,10 +162,8 @@ fn a_seed_repeats_its_run() {
 
 /// Seven of the rules; `sweep mutants` goes through all of them.
 #[test]
+#[ignore = "slow"]
 fn a_rule_left_out_is_noticed() {
-    if is_left_out("a_rule_left_out_is_noticed") {
-        return;
-    }
     let rules = [
         Mutant::MaximalIsr,
         Mutant::DedupeWindow,
@@ -188,7 +180,7 @@ fn a_rule_left_out_is_noticed() {
 
 #[test]
 fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
-    let seeds = if is_left_out("membership changes with more than one seed") { 1 } else { rounds(5, 200) };
+    let seeds = quick_or_usual(1, rounds(5, 200));
     for change in [Change::ControllerIsReplaced, Change::ShrinksToOne, Change::VotersDieInTurn] {
         let mut longest = Duration::ZERO;
         for seed in 0..seeds.into() {
@@ -219,10 +211,8 @@ fn voters_are_not_replaced_without_a_majority() {
 /// A leader came back from an older copy of its disk. An empty replica copied it before an intact one could object, and the two
 /// committed other records at acknowledged offsets.
 #[test]
+#[ignore = "slow"]
 fn a_leader_that_was_put_back_needs_a_witness() {
-    if is_left_out("a_leader_that_was_put_back_needs_a_witness") {
-        return;
-    }
     run(mutants::kill(Mutant::WitnessFirst, 500).expect("without witnesses some run loses records").seed);
 }
 
@@ -243,15 +233,12 @@ const KEPT_MAX: [(&str, u64); 11] = [
 /// A compacted log keeps the first frame of each leadership, without its records (bytes).
 const EMPTY_FRAME_BYTES: u64 = 200;
 
-#[test]
-fn a_cluster_lives_for_ten_years() {
-    const YEAR: usize = 365;
-    let days =
-        if is_left_out("all but the first days of a_cluster_lives_for_ten_years") { 9 } else { 10 * YEAR };
+/// Lets the days pass, and checks that brokers keep no more than their bounds.
+fn live_within_bounds(days: usize) -> years::Chronicle {
     let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
-    let years::Chronicle { kept, failovers, coverage, replaced, removals_retried } = chronicle;
+    let years::Chronicle { ref kept, ref coverage, replaced, removals_retried, .. } = chronicle;
     assert!(coverage.unknown == 0 && coverage.ended_offline == 0 && removals_retried > 0, "{coverage:?}");
-    for (day, kept) in &kept {
+    for (day, kept) in kept {
         // Three things grow with what happens to brokers. These have at most two events a week.
         let growing = [
             ("ids of removed brokers", replaced),
@@ -263,9 +250,20 @@ fn a_cluster_lives_for_ten_years() {
             assert!(*count <= bounds[what], "day {day}: {count} {what}, of at most {}", bounds[what]);
         }
     }
-    if days < 2 * YEAR {
-        return;
-    }
+    chronicle
+}
+
+#[test]
+fn a_cluster_lives_for_nine_days() {
+    live_within_bounds(9);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_lives_for_ten_years() {
+    const YEAR: usize = 365;
+    let days = 10 * YEAR;
+    let years::Chronicle { kept, failovers, coverage, replaced, .. } = live_within_bounds(days);
     assert!(replaced > 60 && coverage.tombstone_releases > 100, "{replaced} replaced, {coverage:?}");
     let epochs = kept[kept.len() - 1].1["leader epochs of a compacted log"];
     let compare = |what: &str, cost: fn(&years::Failover) -> u64, allowance: u64| {

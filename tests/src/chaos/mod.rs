@@ -30,8 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::process::quire_binary;
 
-/// What chooses how much is done: `few` rounds of each trial, as `.ci/run` does, or `full` for what the acceptance tests ask for.
-/// Without it most trials are left out, so that whoever changes something soon knows whether it works.
+/// Scales the rounds of a test: `few`, as `.ci/run` sets it, or `full`. It never decides whether a test runs.
 const VARIABLE: &str = "QUIRE_CHAOS";
 /// How long something that has to happen may take.
 const TIME_MAX: Duration = Duration::from_secs(30);
@@ -45,13 +44,9 @@ pub async fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().await
 }
 
-/// Whether a trial that takes long is left out of this run of the tests, which says so.
-pub fn is_left_out(trial: &str) -> bool {
-    let is_left_out = std::env::var_os(VARIABLE).is_none();
-    if is_left_out {
-        println!("skipped: {trial} ({VARIABLE} is not set)");
-    }
-    is_left_out
+/// The rounds of a test that plain `cargo test` runs: `quick` unless `QUIRE_CHAOS` is set.
+pub fn quick_or_usual(quick: u32, usual: u32) -> u32 {
+    if std::env::var_os(VARIABLE).is_none() { quick } else { usual }
 }
 
 /// So many rounds: all of them with `QUIRE_CHAOS=full`.
@@ -62,7 +57,7 @@ pub fn rounds(few: u32, all: u32) -> u32 {
     }
 }
 
-/// The standard load of the acceptance tests, on a cluster of three: 8 partitions, 3 replicas, 2 in sync at least, 4 producers,
+/// The standard load of a trial, on a cluster of three: 8 partitions, 3 replicas, 2 in sync at least, 4 producers,
 /// 2 consumers with a fixed assignment and a group of 3, segments of 1 MiB.
 pub fn standard_load(seed: u64) -> Load {
     Load {

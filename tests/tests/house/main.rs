@@ -2,6 +2,7 @@
 
 mod circles;
 mod dependencies;
+mod early_returns;
 mod floors;
 mod reference;
 mod tidy;

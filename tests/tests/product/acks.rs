@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quire_client::{NewTopic, PartitionIndex, Record};
-use quire_tests::process::{can_trace, standalone};
+use quire_tests::process::{require_strace, standalone};
 
 const RECORDS: usize = 40;
 
@@ -72,13 +72,9 @@ async fn finished_trace(path: &Path) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn no_acknowledgement_arrives_before_fdatasync_covered_the_batch() -> Result<()> {
-    if !can_trace() {
-        println!(
-            "skipped: no_acknowledgement_arrives_before_fdatasync_covered_the_batch (strace can not trace here)"
-        );
-        return Ok(());
-    }
+    require_strace()?;
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let trace = folder.path().join("trace");

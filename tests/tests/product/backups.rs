@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node, NodeSetup};
 use quire_client::{BrokerId, BrokerState, Client, NewTopic, PartitionIndex, Position, Record};
-use quire_tests::chaos::{alone, is_left_out};
+use quire_tests::chaos::alone;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::time::{Instant, sleep};
@@ -130,10 +130,8 @@ async fn committed(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
-    if is_left_out("directories_copied_from_running_brokers_are_a_backup") {
-        return Ok(());
-    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let (original, copies): (PathBuf, PathBuf) =

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::BrokerId;
-use quire_tests::chaos::is_left_out;
 use quire_tests::process::{FakeClock, quire_binary};
 use serde_json::Value;
 
@@ -22,15 +21,8 @@ struct World<'a> {
 }
 
 impl World<'_> {
-    /// `None` if the trial is skipped.
-    async fn start<'a>(test: &str, home: &'a Path, brokers: u32) -> Result<Option<World<'a>>> {
-        if is_left_out(test) {
-            return Ok(None);
-        }
-        let Some(clock) = FakeClock::new(home)? else {
-            println!("skipped: {test} (libfaketime is not installed)");
-            return Ok(None);
-        };
+    async fn start(home: &Path, brokers: u32) -> Result<World<'_>> {
+        let clock = FakeClock::new(home)?;
         let mut setup = ClusterSetup::new(&quire_binary()?, home, brokers);
         setup.wrappers.extend((1..=brokers).map(|id| (BrokerId(id), clock.wrapper())));
         let world = World { cluster: Cluster::start(setup).await?, clock, home };
@@ -40,7 +32,7 @@ impl World<'_> {
         for file in ["service.toml", "copy.toml", "forgotten.toml"] {
             fs::write(home.join(file), &service)?;
         }
-        Ok(Some(world))
+        Ok(world)
     }
 
     fn quire(&self, profile: &str, line: &str) -> Result<String> {
@@ -62,7 +54,7 @@ impl World<'_> {
     /// Restarts one broker with a clock of its own, until it has renewed its certificate by that clock.
     async fn start_one_ahead(&mut self, days: i64) -> Result<()> {
         let folder = tempfile::tempdir()?;
-        let ahead = FakeClock::new(folder.path())?.expect("libfaketime was found before");
+        let ahead = FakeClock::new(folder.path())?;
         ahead.set(days * DAY)?;
         let node = &mut self.cluster.nodes_mut()[1];
         let certificate = node.data().join("tls/broker.pem");
@@ -101,10 +93,10 @@ impl World<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs libfaketime"]
 async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let test = "a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority";
-    let Some(mut world) = World::start(test, home.path(), 3).await? else { return Ok(()) };
+    let mut world = World::start(home.path(), 3).await?;
     let first = world.authority()?["name"].clone();
     world.start_one_ahead(400).await?;
     let tls = world.cluster.nodes()[2].data().join("tls");
@@ -128,10 +120,10 @@ async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs libfaketime"]
 async fn a_standalone_broker_outlives_wrong_clocks_and_eleven_years_on_a_shelf() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let test = "a_standalone_broker_outlives_wrong_clocks_and_eleven_years_on_a_shelf";
-    let Some(mut world) = World::start(test, home.path(), 1).await? else { return Ok(()) };
+    let mut world = World::start(home.path(), 1).await?;
     for day in [400, 0, 740] {
         world.restart_on(day).await?;
         world.work()?;

@@ -1,7 +1,5 @@
-//! Acceptance tests by their row in the list of faults: real processes on loopback, killed, paused, cut off, slowed down
-//! and restarted under load, and the verdict over everything that clients saw and replicas hold.
-//!
-//! The gate does a part of it; `QUIRE_CHAOS=full cargo test -p quire-tests --test product chaos::` does all.
+//! Clusters of real processes on loopback are killed, paused, cut off, slowed down and restarted under load. Each test then
+//! checks everything that clients saw and replicas hold. `QUIRE_CHAOS=full` runs all rounds.
 
 use std::time::Duration;
 
@@ -10,9 +8,9 @@ use quire::drill::availability::percentile;
 use quire::drill::cluster::Node;
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, ErrorCode, NewTopic, PartitionDescription, PartitionIndex, Record};
-use quire_tests::chaos::{Trial, is_left_out, rounds};
-use quire_tests::power_loss::{LossyDisk, SmallDisk, unavailable};
-use quire_tests::process::{FailingSyncs, can_trace};
+use quire_tests::chaos::{Trial, rounds};
+use quire_tests::power_loss::{LossyDisk, SmallDisk};
+use quire_tests::process::{FailingSyncs, require_strace};
 use tokio::time::{Instant, sleep};
 
 const MIB: u64 = 1024 * 1024;
@@ -22,15 +20,6 @@ const BEYOND_THE_SESSION: Duration = Duration::from_millis(2500);
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
-}
-
-/// Whether file systems can be made here; says why the test is skipped if not.
-fn has_file_systems(test: &str) -> bool {
-    let why = unavailable();
-    if let Some(why) = &why {
-        println!("skipped: {test} ({why})");
-    }
-    why.is_none()
 }
 
 /// Cuts everything that one broker sends to the others, or lets it through again.
@@ -45,12 +34,10 @@ fn set_inwards(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     others.for_each(|other| trial.cluster.set_link(other, broker, conditions));
 }
 
-/// Row 5: kill -9 of random brokers, also of all at once, again and again.
+/// kill -9 of random brokers, also of all at once, again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_05_kill_random_brokers() -> Result<()> {
-    if is_left_out("row_05_kill_random_brokers") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn kill_random_brokers() -> Result<()> {
     let mut trial = Trial::start("kill -9", 5, |_, _| {}).await?;
     let (kills, mut killed, mut round) = (rounds(75, 300), 0, 0);
     let mut restarts = Vec::new();
@@ -92,12 +79,10 @@ async fn row_05_kill_random_brokers() -> Result<()> {
     Ok(())
 }
 
-/// Row 5, by itself: how long writes stand still when a leader is killed and everything else is well.
+/// How long writes stand still when a leader is killed and everything else is well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_05_failover_time() -> Result<()> {
-    if is_left_out("row_05_failover_time") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn failover_time_after_a_leader_is_killed() -> Result<()> {
     let mut trial = Trial::start("failover", 0x50, |_, _| {}).await?;
     for _ in 0..rounds(1, 50) {
         let partition = trial.draw(8) as usize;
@@ -115,13 +100,11 @@ async fn row_05_failover_time() -> Result<()> {
     Ok(())
 }
 
-/// Row 6: the leader is out, a second broker loses power, the third stops, the first two come back: the second one has all
+/// The leader is out, a second broker loses power, the third stops, the first two come back: the second one has all
 /// that was acknowledged, and leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_06_power_loss_of_one() -> Result<()> {
-    if is_left_out("row_06_power_loss_of_one") || !has_file_systems("row_06_power_loss_of_one") {
-        return Ok(());
-    }
+#[ignore = "slow; needs root and loop devices"]
+async fn power_loss_of_one() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
     let [first, second, third] = BROKERS;
@@ -149,12 +132,10 @@ async fn row_06_power_loss_of_one() -> Result<()> {
     Ok(())
 }
 
-/// Row 7: all lose power at one instant, and start again in a random order.
+/// All lose power at one instant, and start again in a random order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_07_power_loss_of_all() -> Result<()> {
-    if is_left_out("row_07_power_loss_of_all") || !has_file_systems("row_07_power_loss_of_all") {
-        return Ok(());
-    }
+#[ignore = "slow; needs root and loop devices"]
+async fn power_loss_of_all() -> Result<()> {
     let folders = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
     let mut disks = Vec::new();
     for folder in &folders {
@@ -193,17 +174,12 @@ async fn row_07_power_loss_of_all() -> Result<()> {
     Ok(())
 }
 
-/// Row 8: syncs of one broker fail while it leads. Nothing is acknowledged on them, others lead what failed, and it is fetched
+/// Syncs of one broker fail while it leads. Nothing is acknowledged on them, others lead what failed, and it is fetched
 /// again; then the broker is killed, started, and loses power.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_08_failed_syncs() -> Result<()> {
-    if is_left_out("row_08_failed_syncs") || !has_file_systems("row_08_failed_syncs") {
-        return Ok(());
-    }
-    if !can_trace() {
-        println!("skipped: row_08_failed_syncs (strace can not trace here)");
-        return Ok(());
-    }
+#[ignore = "slow; needs root, loop devices and strace"]
+async fn failed_syncs() -> Result<()> {
+    require_strace()?;
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
     let failing = BROKERS[1];
@@ -248,12 +224,10 @@ async fn row_08_failed_syncs() -> Result<()> {
     Ok(())
 }
 
-/// Row 11: the followers are gone until the leader alone is in sync; it refuses, and then it is killed.
+/// The followers are gone until the leader alone is in sync; it refuses, and then it is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_11_shrink_then_lose_the_leader() -> Result<()> {
-    if is_left_out("row_11_shrink_then_lose_the_leader") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn shrink_then_lose_the_leader() -> Result<()> {
     // Brokers 1 and 2 hold nothing and, with 3, decide about the metadata.
     let [leader, one, other] = [BrokerId(3), BrokerId(4), BrokerId(5)];
     let mut trial = Trial::start("shrink, then lose the leader", 11, |setup, load| {
@@ -300,12 +274,10 @@ async fn row_11_shrink_then_lose_the_leader() -> Result<()> {
     Ok(())
 }
 
-/// Row 12: two replicas go, the last one writes on alone and dies; the two come back first, and do not lead.
+/// Two replicas go, the last one writes on alone and dies; the two come back first, and do not lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_12_the_last_replica_standing() -> Result<()> {
-    if is_left_out("row_12_the_last_replica_standing") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn the_last_replica_standing() -> Result<()> {
     let replicas = [BrokerId(3), BrokerId(4), BrokerId(5)];
     let [first, second, last] = replicas;
     let mut trial = Trial::start("last replica standing", 12, |setup, load| {
@@ -354,12 +326,10 @@ async fn row_12_the_last_replica_standing() -> Result<()> {
     Ok(())
 }
 
-/// Row 13: a leader that stood still, or is not heard, believes that it leads.
+/// A leader that stood still, or is not heard, believes that it leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_13_zombie_leader() -> Result<()> {
-    if is_left_out("row_13_zombie_leader") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn zombie_leader() -> Result<()> {
     let mut trial = Trial::start("zombie leader", 13, |setup, _| setup.peer_relays = Some(13)).await?;
     for _ in 0..rounds(1, 10) {
         let leader = trial.leader(0).await?;
@@ -392,12 +362,10 @@ async fn row_13_zombie_leader() -> Result<()> {
     Ok(())
 }
 
-/// Row 14: leaders change every 50 to 300 ms, of partitions that are written to and of one that is not.
+/// Leaders change every 50 to 300 ms, of partitions that are written to and of one that is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_14_failover_storm() -> Result<()> {
-    if is_left_out("row_14_failover_storm") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn failover_storm() -> Result<()> {
     const UNWRITTEN: &str = "unwritten";
     let mut trial = Trial::start("failover storm", 14, |_, _| {}).await?;
     let topic = NewTopic::new(UNWRITTEN).partitions(2).replicas(3).config("min.insync.replicas", "2");
@@ -431,12 +399,10 @@ async fn row_14_failover_storm() -> Result<()> {
     Ok(())
 }
 
-/// Row 15: shapes of partitions between three brokers.
+/// Shapes of partitions between three brokers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_15_partition_shapes() -> Result<()> {
-    if is_left_out("row_15_partition_shapes") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn partition_shapes() -> Result<()> {
     let mut trial = Trial::start("partition shapes", 15, |setup, _| setup.peer_relays = Some(15)).await?;
     for round in 0..rounds(1, 10) {
         let alone = BROKERS[(round % 3) as usize];
@@ -484,12 +450,10 @@ async fn row_15_partition_shapes() -> Result<()> {
     Ok(())
 }
 
-/// Row 17: one broker's disk is full; it stays up, and goes on by itself.
+/// One broker's disk is full; it stays up, and goes on by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_17_disk_full_on_one_broker() -> Result<()> {
-    if is_left_out("row_17_disk_full_on_one_broker") || !has_file_systems("row_17_disk_full_on_one_broker") {
-        return Ok(());
-    }
+#[ignore = "slow; needs root and tmpfs mounts"]
+async fn disk_full_on_one_broker() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 192 * MIB)?;
     let full = BROKERS[1];
@@ -515,13 +479,11 @@ async fn row_17_disk_full_on_one_broker() -> Result<()> {
     Ok(())
 }
 
-/// Row 22: every broker is stopped in order and started again, one after the other: no write is given up, and nothing has
+/// Every broker is stopped in order and started again, one after the other: no write is given up, and nothing has
 /// to be recovered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_22_rolling_restart() -> Result<()> {
-    if is_left_out("row_22_rolling_restart") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn rolling_restart() -> Result<()> {
     let mut trial = Trial::start("rolling restart", 22, |_, _| {}).await?;
     for _ in 0..rounds(1, 10) {
         for broker in BROKERS {
@@ -540,7 +502,7 @@ async fn row_22_rolling_restart() -> Result<()> {
     Ok(())
 }
 
-/// A topic that the slow broker of row 23 has no replica of.
+/// A topic that the slow broker has no replica of.
 const ELSEWHERE: &str = "elsewhere";
 
 /// The 99th percentile of the time until a record of [`ELSEWHERE`] is acknowledged, one in flight, over 5 s.
@@ -573,16 +535,11 @@ async fn slowest_answer(node: &Node) -> Result<Duration> {
     Ok(slowest)
 }
 
-/// Row 23: one broker's syncs take long; it leaves the in-sync replicas, and the others go on as before.
+/// One broker's syncs take long; it leaves the in-sync replicas, and the others go on as before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_23_slow_disk() -> Result<()> {
-    if is_left_out("row_23_slow_disk") {
-        return Ok(());
-    }
-    if !can_trace() {
-        println!("skipped: row_23_slow_disk (strace can not trace here)");
-        return Ok(());
-    }
+#[ignore = "slow; needs strace"]
+async fn slow_disk() -> Result<()> {
+    require_strace()?;
     let slow = BROKERS[2];
     let mut trial = Trial::start("slow disk", 23, |_, load| load.partitions = 2).await?;
     trial.client.admin().drain_broker(slow).await?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionDescription, PartitionIndex, Record};
-use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::process::{FakeClock, quire_binary, standalone};
 use tokio::time::{Instant, sleep, timeout};
@@ -62,15 +61,10 @@ async fn lone_start(client: &Client) -> Result<Offset> {
 
 /// It deletes nothing for that, hands its leaderships over, and leads again once the clock is right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs libfaketime"]
 async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
-    if is_left_out("a_clock_ten_days_ahead_costs_no_record") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
-    let Some(clock) = FakeClock::new(folder.path())? else {
-        println!("skipped: a_clock_ten_days_ahead_costs_no_record (libfaketime is not installed)");
-        return Ok(());
-    };
+    let clock = FakeClock::new(folder.path())?;
     let mut setup = ClusterSetup::new(&quire_binary()?, folder.path(), 3);
     setup.wrappers.insert(WRONG, clock.wrapper());
     let mut cluster = Cluster::start(setup).await?;
@@ -183,14 +177,10 @@ async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
 
 /// Its certificates were not valid for twenty years, so that no client could connect, and append times stayed ahead for as long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_next() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let Some(clock) = FakeClock::new(folder.path())? else {
-        println!(
-            "skipped: a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_next (libfaketime is not installed)"
-        );
-        return Ok(());
-    };
+    let clock = FakeClock::new(folder.path())?;
     clock.set(20 * 365 * 24 * 3600)?;
     let mut broker = standalone(&folder.path().join("data"), clock.wrapper()).await?;
     let client = broker.client().await?;

@@ -10,7 +10,6 @@ use quire_client::{
     BrokerId, Client, NewTopic, PartitionDescription, PartitionIndex, Position, Record, TopicDescription,
 };
 use quire_engine::{Random, SplitMix64};
-use quire_tests::chaos::is_left_out;
 use quire_tests::process::quire_binary;
 use tokio::time::{Instant, sleep};
 
@@ -92,10 +91,8 @@ async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Result<()> {
-    if is_left_out("a_compacted_log_is_read_from_every_replica_whoever_compacted_it") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
@@ -152,10 +149,8 @@ async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Re
 
 /// The replica that was away had the values, and never hears of the tombstones if these go while it is away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() -> Result<()> {
-    if is_left_out("what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
     let client = Client::connect_with(cluster.profile()?).await?;

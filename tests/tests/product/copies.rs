@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, FirstStart, Node, NodeSetup};
 use quire_client::{BrokerId, Client, NewTopic, TopicDescription};
-use quire_tests::chaos::{alone, is_left_out};
+use quire_tests::chaos::alone;
 use quire_tests::load::{self, Account, Load, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
@@ -122,10 +122,8 @@ fn copy_all(from: &Path, to: &Path) -> Result<()> {
 /// All machines stop at once, and one comes back from a snapshot that was made while it ran: it led, and the others cut what had
 /// been acknowledged since. The second time the broker was started again between the snapshot and the stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record() -> Result<()> {
-    if is_left_out("a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record") {
-        return Ok(());
-    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;
@@ -158,10 +156,8 @@ async fn a_broker_that_is_put_back_to_an_older_copy_costs_no_acknowledged_record
 /// One broker alone was put back to an older copy while the others ran. The controller knew that it had had more of the metadata
 /// log, and sent it nothing: it was fenced until the controller was started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself() -> Result<()> {
-    if is_left_out("a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself") {
-        return Ok(());
-    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;
@@ -191,10 +187,8 @@ async fn a_broker_that_is_put_back_while_the_others_run_catches_up_by_itself() -
 /// A restore is tried out beside the cluster that it was made from. The copy took the leaderships of the broker that served, and
 /// lost them again, in turn every few seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_copy_that_is_started_beside_its_original_is_refused() -> Result<()> {
-    if is_left_out("a_copy_that_is_started_beside_its_original_is_refused") {
-        return Ok(());
-    }
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut numbered = Numbered::start(folder.path()).await?;

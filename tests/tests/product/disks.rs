@@ -11,9 +11,8 @@ use anyhow::{Context, Result, ensure};
 use quire_client::{Client, NewTopic, Offset, PartitionIndex, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
-use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Load, TOPIC};
-use quire_tests::power_loss::{LossyDisk, SmallDisk, unavailable};
+use quire_tests::power_loss::{LossyDisk, SmallDisk};
 use quire_tests::process::standalone;
 
 const MIB: u64 = 1024 * 1024;
@@ -24,15 +23,6 @@ const POWER_LOSSES: u32 = 8;
 const ACKNOWLEDGED_MAX: u64 = 6_000;
 /// How long something that has to happen may take.
 const TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Whether the test can run here; says why if not.
-fn can_run(test: &str) -> bool {
-    let why = unavailable();
-    if let Some(why) = &why {
-        println!("skipped: {test} ({why})");
-    }
-    why.is_none()
-}
 
 fn record(counter: u64, bytes: usize) -> Record {
     let value = format!("{counter}:{}", "y".repeat(bytes));
@@ -75,15 +65,9 @@ fn ensure_all_there(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64
     Ok(())
 }
 
-/// Row 7 of the acceptance tests, on one broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and loop devices"]
 async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
-    if is_left_out("no_power_loss_under_load_loses_what_was_acknowledged") {
-        return Ok(());
-    }
-    if !can_run("no_power_loss_under_load_loses_what_was_acknowledged") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
     let data = disk.path().to_owned();
@@ -131,13 +115,8 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
 
 /// The harness loses what was not synced, and keeps what was: a test on a disk that loses nothing shows nothing.
 #[test]
+#[ignore = "slow; needs root and loop devices"]
 fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
-    if is_left_out("what_was_not_synced_is_gone_after_a_power_loss") {
-        return Ok(());
-    }
-    if !can_run("what_was_not_synced_is_gone_after_a_power_loss") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 64 * MIB)?;
     std::fs::write(disk.path().join("synced"), b"kept")?;
@@ -152,17 +131,12 @@ fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
     Ok(())
 }
 
-/// Row 8, on one broker: after a sync that found no space the log goes on by itself once there is some; killed, started, and after
+/// After a sync that found no space the log goes on by itself once there is some; killed, started, and after
 /// a power loss it holds what it had acknowledged, before and after. In the file of the failed sync it would not: this file system
 /// loses what is written there later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and loop devices"]
 async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() -> Result<()> {
-    if is_left_out("after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept") {
-        return Ok(());
-    }
-    if !can_run("after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
     let data = disk.path().to_owned();
@@ -216,15 +190,10 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
     Ok(broker.kill()?)
 }
 
-/// Row 17: the broker stays up, refuses with an error that may be retried, serves reads, and resumes by itself.
+/// The broker stays up, refuses with an error that may be retried, serves reads, and resumes by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and tmpfs mounts"]
 async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<()> {
-    if is_left_out("a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself") {
-        return Ok(());
-    }
-    if !can_run("a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 64 * MIB)?;
     let data = disk.path().to_owned();
@@ -270,16 +239,9 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
 /// Of files that came back from a backup as another user's the kernel says that every page is in memory: reads of them would
 /// have stalled whoever is not to wait for a disk.
 #[test]
+#[ignore = "needs root"]
 fn files_of_another_user_are_not_taken_to_be_in_memory() -> Result<()> {
-    if is_left_out("files_of_another_user_are_not_taken_to_be_in_memory") {
-        return Ok(());
-    }
-    if !rustix::process::geteuid().is_root() {
-        println!(
-            "skipped: files_of_another_user_are_not_taken_to_be_in_memory (only root may become another user)"
-        );
-        return Ok(());
-    }
+    ensure!(rustix::process::geteuid().is_root(), "this test needs root to become another user");
     let folder = tempfile::tempdir()?;
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755))?;
     let path = folder.path().join("segment");

@@ -1,5 +1,5 @@
-//! Groups of real processes on a cluster of real processes: members and brokers are killed, stopped and paused while a year
-//! of departures comes in, and each group has processed exactly that year in the end.
+//! Groups of real processes on a cluster of real processes. Members and brokers are killed, stopped and paused while
+//! departures are produced. In the end each group must have processed exactly those departures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,6 +18,7 @@ use quire_engine::{Random, SplitMix64};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 use quire_tests::chaos::rounds;
 use quire_tests::process::quire_binary;
+use quire_tests::repository::root;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -25,15 +26,12 @@ use tokio::time::{Instant, sleep};
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 8;
 const GROUPS: [&str; 2] = ["billing", "audit"];
-/// How many records of the year come in a second: there is time for faults meanwhile.
-const RATE: u64 = 15_000;
+/// The departures are produced in this many pieces, ten a second, which leaves time for faults.
+const PIECES: usize = 220;
 /// How long a member that was killed keeps its partitions.
 const SESSION: &str = "3s";
 /// How long the groups may take to process what is left.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(90);
-/// What the year comes to.
-const EVENTS: u64 = 328_521;
-const MINUTES: i64 = 4_152_200;
 
 #[derive(Deserialize)]
 struct Departure {
@@ -116,13 +114,8 @@ impl Group {
     }
 }
 
-fn year() -> Option<PathBuf> {
-    let folder = std::env::var_os("QUIRE_TEST_DATA")?;
-    Some(Path::new(&folder).join("flights.ndjson.gz"))
-}
-
-/// The year as it stands in its file, and each carrier's totals.
-fn read_year(file: &Path) -> Result<(Vec<Record>, Totals)> {
+/// The departures of a file, and each carrier's totals.
+fn read_departures(file: &Path) -> Result<(Vec<Record>, Totals)> {
     let (mut records, mut totals) = (Vec::new(), Totals::new());
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
         let departure: Departure = serde_json::from_str(&line?)?;
@@ -144,11 +137,10 @@ fn add(totals: &mut Totals, value: &Value) {
     *minutes += value.delay_min;
 }
 
-/// Produces the year, a tenth of a second's worth at a time.
 async fn produce(client: Client, records: Vec<Record>, produced: Arc<AtomicU64>) -> Result<()> {
     let producer = client.producer().build();
     let start = Instant::now();
-    for (number, piece) in records.chunks((RATE / 10) as usize).enumerate() {
+    for (number, piece) in records.chunks(records.len().div_ceil(PIECES)).enumerate() {
         tokio::time::sleep_until(start + Duration::from_millis(100) * number as u32).await;
         for record in piece {
             drop(producer.enqueue(TOPIC, record.clone()).await?);
@@ -193,7 +185,7 @@ async fn move_coordinators(client: &Client, to: BrokerId) -> Result<()> {
 }
 
 /// Waits until both groups have committed everything.
-async fn caught_up(client: &Client) -> Result<()> {
+async fn caught_up(client: &Client, events: u64) -> Result<()> {
     let end = Instant::now() + CATCH_UP_TIME_MAX;
     let mut left = String::new();
     while Instant::now() < end {
@@ -209,7 +201,7 @@ async fn caught_up(client: &Client) -> Result<()> {
                 committed += partition.committed.unwrap_or_default().0;
                 lag += partition.log.as_ref().map_or(1, |log| log.lag);
             }
-            if committed != EVENTS || lag != 0 {
+            if committed != events || lag != 0 {
                 left.push_str(&format!("{group}: {committed} committed, {lag} left: {described:?}; "));
             }
         }
@@ -242,17 +234,26 @@ fn tally(outputs: &[PathBuf]) -> Result<(Totals, u64)> {
     Ok((totals, again))
 }
 
-/// Row 21 of the acceptance tests: members and coordinators are killed and paused, offsets never go back, no partition has two
-/// owners, and what the groups processed, counted once, is exact for every carrier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_groups_process_the_whole_year_whoever_is_killed() -> Result<()> {
-    let Some(file) = year() else {
-        println!("skipped: two_groups_process_the_whole_year_whoever_is_killed (QUIRE_TEST_DATA is not set)");
-        return Ok(());
-    };
-    let (records, expected) = read_year(&file)?;
+#[ignore = "slow"]
+async fn two_groups_process_the_sample_while_members_and_brokers_are_killed() -> Result<()> {
+    process_under_faults(&root().join("config/samples/flights.ndjson.gz"), 11_045, 72_532).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs QUIRE_TEST_DATA"]
+async fn two_groups_process_the_whole_year_while_members_and_brokers_are_killed() -> Result<()> {
+    let folder = std::env::var_os("QUIRE_TEST_DATA");
+    let folder = folder.context("set QUIRE_TEST_DATA to the folder with the year's flights.ndjson.gz")?;
+    process_under_faults(&Path::new(&folder).join("flights.ndjson.gz"), 328_521, 4_152_200).await
+}
+
+/// Members and coordinators are killed and paused. Offsets must never go back, no partition may have two owners, and each
+/// carrier's totals must be exact. The file holds `events` departures with `minutes` of delay.
+async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<()> {
+    let (records, expected) = read_departures(file)?;
     let sum = expected.values().fold((0, 0), |(events, minutes), (e, m)| (events + e, minutes + m));
-    ensure!(sum == (EVENTS, MINUTES), "the year is another one: {sum:?}");
+    ensure!(sum == (events, minutes), "{} holds other departures: {sum:?}", file.display());
 
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
@@ -333,8 +334,8 @@ async fn two_groups_process_the_whole_year_whoever_is_killed() -> Result<()> {
     }
     producing.await??;
     cluster.heal().await?;
-    ensure!(produced.load(Ordering::Relaxed) == EVENTS);
-    let caught_up = caught_up(&client).await;
+    ensure!(produced.load(Ordering::Relaxed) == events);
+    let caught_up = caught_up(&client, events).await;
     ensure!(!watching.is_finished(), "{:?}", watching.await);
     watching.abort();
     let kept = match caught_up {
@@ -353,7 +354,7 @@ async fn two_groups_process_the_whole_year_whoever_is_killed() -> Result<()> {
         let (totals, again) = tally(&outputs)?;
         ensure!(totals == expected, "{name} processed {totals:?} and not {expected:?}");
         println!(
-            "{name}: {EVENTS} events, {MINUTES} minutes exact, {again} records came again, {started} members"
+            "{name}: {events} events, {minutes} minutes exact, {again} records came again, {started} members"
         );
     }
     println!("faults: {faults:?}");

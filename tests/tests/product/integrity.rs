@@ -14,7 +14,6 @@ use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Profile, Record};
 use quire_engine::{Random, SplitMix64};
-use quire_tests::chaos::is_left_out;
 use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -288,10 +287,8 @@ fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn bits_flipped_in_one_brokers_files_are_found_and_mended_and_never_served() -> Result<()> {
-    if is_left_out("bits_flipped_in_one_brokers_files_are_found_and_mended_and_never_served") {
-        return Ok(());
-    }
     let mut three = Three::filled().await?;
     let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let reading = tokio::spawn(read_on(three.client.clone(), Arc::clone(&stop), Arc::clone(&reads)));
@@ -352,10 +349,8 @@ fn harm(dir: &Path, harm: Harm, is_meant: impl Fn(&str) -> bool) -> Result<bool>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn small_files_of_one_broker_that_are_damaged_or_gone_cost_nothing() -> Result<()> {
-    if is_left_out("small_files_of_one_broker_that_are_damaged_or_gone_cost_nothing") {
-        return Ok(());
-    }
     let mut three = Three::filled().await?;
     let mut records = RECORDS;
     let kinds = ["manifest", "checkpoint", "epochs", "producers", "clean", ".index", ".timeindex"];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_client::NewTopic;
 use quire_engine::{Random, SplitMix64};
-use quire_tests::chaos::is_left_out;
+use quire_tests::chaos::quick_or_usual;
 use quire_tests::load::{Load, TOPIC, check, produce, read};
 use quire_tests::process::standalone;
 
@@ -18,7 +18,7 @@ const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
 const RESUME_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<()> {
+async fn kills_under_load_lose_nothing_that_was_acknowledged() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let mut broker = standalone(&data, Vec::new()).await?;
@@ -32,7 +32,7 @@ async fn fifty_kills_under_load_lose_nothing_that_was_acknowledged() -> Result<(
         (0..PARTITIONS).map(|p| tokio::spawn(produce(client.clone(), p, Arc::clone(&load)))).collect();
     let mut random = SplitMix64::new(0x5eed);
     let mut acknowledged = load.acknowledged.subscribe();
-    let kills = if is_left_out("all but the first five of fifty kills") { 5 } else { 50 };
+    let kills = quick_or_usual(5, 50);
     for kill in 0..kills {
         // Every process that is killed has acknowledged something of its own first: between one record and many.
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;

@@ -9,8 +9,8 @@ use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
-use quire_tests::chaos::{alone, is_left_out};
-use quire_tests::process::{FailingSyncs, can_trace};
+use quire_tests::chaos::alone;
+use quire_tests::process::{FailingSyncs, require_strace};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::{Instant, sleep, timeout};
@@ -35,10 +35,8 @@ async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
-    if is_left_out("the_controller_leaves_twice_under_load_and_nothing_is_lost") {
-        return Ok(());
-    }
     let _alone = alone().await;
     // A busy machine lengthens a pause now and then; a slow handover does so each time.
     let mut pauses = Vec::new();
@@ -141,10 +139,8 @@ async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Result<()> {
-    if is_left_out("a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them") {
-        return Ok(());
-    }
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
     write_orders(&operator, 3).await?;
     // At this pace a record takes 15 s, which is a stall.
@@ -190,10 +186,8 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()> {
-    if is_left_out("a_cluster_stops_at_once_and_meets_again_on_new_addresses") {
-        return Ok(());
-    }
     // A broker that waited for another to take over would outlast the patience of `terminate`.
     let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
     write_orders(&operator, 3).await?;
@@ -237,10 +231,8 @@ async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Result<()> {
-    if is_left_out("round_trips_of_150_ms_are_reported_and_work_with_the_setting") {
-        return Ok(());
-    }
     let mut operator = Operator::of_three(&[], Some(1)).await?;
     let slow = Conditions { delay: Duration::from_millis(75), ..Conditions::default() };
     for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
@@ -261,13 +253,9 @@ async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> Result<()> {
-    if !can_trace() {
-        println!(
-            "skipped: a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again (strace cannot trace here)"
-        );
-        return Ok(());
-    }
+    require_strace()?;
     let mut operator = Operator::of_three(&[], None).await?;
     let syncs = FailingSyncs::of(operator.node(2).process().context("it runs")?)?;
     let status = eventually(async || {
@@ -285,10 +273,8 @@ async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn each_outage_is_one_error_and_its_end_one_info() -> Result<()> {
-    if is_left_out("each_outage_is_one_error_and_its_end_one_info") {
-        return Ok(());
-    }
     // Long sessions, so that a busy machine causes no outage of its own.
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
     write_orders(&operator, 1).await?;

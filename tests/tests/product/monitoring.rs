@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::chaos::is_left_out;
 use quire_tests::repository::root;
 use serde_json::{Value, json};
 
@@ -17,13 +16,12 @@ fn shipped(name: &str) -> PathBuf {
     root().join("config/monitoring").join(name)
 }
 
-fn has_prometheus(test: &str) -> bool {
-    let is_there =
-        ["prometheus", "promtool"].iter().all(|it| Command::new(it).arg("--version").output().is_ok());
-    if !is_there {
-        println!("skipped: {test} (Prometheus is not installed)");
+fn require_prometheus() -> Result<()> {
+    for program in ["prometheus", "promtool"] {
+        let found = Command::new(program).arg("--version").output();
+        found.with_context(|| format!("this test needs {program} on the PATH"))?;
     }
-    is_there
+    Ok(())
 }
 
 fn passes(command: &mut Command) -> Result<()> {
@@ -33,7 +31,7 @@ fn passes(command: &mut Command) -> Result<()> {
 }
 
 #[test]
-fn every_alert_has_instructions_and_fires_only_in_trouble() -> Result<()> {
+fn every_alert_has_instructions_and_a_test() -> Result<()> {
     let read = |name| fs::read_to_string(shipped(name));
     let rules = read("rules.yml")?;
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
@@ -41,10 +39,14 @@ fn every_alert_has_instructions_and_fires_only_in_trouble() -> Result<()> {
         containing(fs::read_to_string(root().join("docs/monitoring.md"))?, &format!("\n### {alert}\n"))?;
         containing(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
     }
-    if has_prometheus("every_alert_has_instructions_and_fires_only_in_trouble") {
-        passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))?;
-    }
     Ok(())
+}
+
+#[test]
+#[ignore = "needs Prometheus"]
+fn every_alert_fires_only_in_trouble() -> Result<()> {
+    require_prometheus()?;
+    passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))
 }
 
 /// Scrapes of a real cluster, as a test of `promtool`. Each is held for half an hour, because alerts wait for up to 15 minutes.
@@ -131,13 +133,9 @@ impl Prometheus {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs Prometheus"]
 async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
-    if is_left_out("prometheus_sees_a_cluster_in_trouble") {
-        return Ok(());
-    }
-    if !has_prometheus("prometheus_sees_a_cluster_in_trouble") {
-        return Ok(());
-    }
+    require_prometheus()?;
     let mut operator = Operator::of_three(&[], None).await?;
     let prometheus = Prometheus::scraping(&operator)?;
     fs::write(operator.folder.path().join("records"), "record\n".repeat(10))?;

@@ -256,11 +256,8 @@ fn every_command_of_the_readme_works() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: the page runs benchmarks"]
 fn every_command_of_the_tour_works() -> Result<()> {
-    // It runs benchmarks.
-    if quire_tests::chaos::is_left_out("every_command_of_the_tour_works") {
-        return Ok(());
-    }
     every_command_works("docs/command-line.md")
 }
 

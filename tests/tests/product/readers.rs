@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, Consumer, GroupConsumer, NewTopic, Offset, PartitionIndex, Position};
-use quire_tests::chaos::{Trial, is_left_out};
+use quire_tests::chaos::Trial;
 use tokio::time::timeout;
 
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
@@ -46,10 +46,8 @@ async fn goes_on(trial: &mut Trial, consumer: &mut Consumer, topic: &str, lost: 
 /// says nothing at all. Consumers waited for either: for the first until the end of the fault, for the second until
 /// its connection was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_consumer_leaves_a_leader_that_leads_no_more() -> Result<()> {
-    if is_left_out("a_consumer_leaves_a_leader_that_leads_no_more") {
-        return Ok(());
-    }
     let mut topic = String::new();
     let mut trial = Trial::start("readers of a lost leader", 0x131, |setup, load| {
         setup.peer_relays = Some(0x131);
@@ -101,10 +99,8 @@ async fn read_in_group(mut member: GroupConsumer, offset: Offset) -> Result<Offs
 /// A member that asked a leader which did not know yet that it was deposed for what its group had committed since was told
 /// that the log ends before that: it began again where that log ends, and its group was given records a second time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_group_is_not_sent_back_by_a_leader_that_leads_no_more() -> Result<()> {
-    if is_left_out("a_group_is_not_sent_back_by_a_leader_that_leads_no_more") {
-        return Ok(());
-    }
     let mut topic = String::new();
     let mut trial = Trial::start("a group of a lost leader", 0x133, |setup, load| {
         setup.peer_relays = Some(0x133);
@@ -148,10 +144,8 @@ async fn a_group_is_not_sent_back_by_a_leader_that_leads_no_more() -> Result<()>
 
 /// A consumer that was built while its partition had no leader failed at once, though it was told to retry for a minute.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Result<()> {
-    if is_left_out("a_consumer_that_is_built_during_a_failover_waits_for_the_leader") {
-        return Ok(());
-    }
     let mut trial = Trial::start("a consumer built without a leader", 0x132, |_, _| {}).await?;
     let alone = BROKERS[2];
     trial.client.admin().create_topic(NewTopic::new("alone").partitions(1).replicas(1)).await?;

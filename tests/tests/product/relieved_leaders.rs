@@ -8,10 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
-use quire_tests::chaos::is_left_out;
 use quire_tests::load::{self, Account, Load, TOPIC};
-use quire_tests::power_loss::{SmallDisk, unavailable};
-use quire_tests::process::{FailingSyncs, can_trace, quire_binary};
+use quire_tests::power_loss::SmallDisk;
+use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -150,14 +149,8 @@ impl Setting {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and tmpfs mounts"]
 async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
-    if is_left_out("a_leader_with_a_full_disk_hands_over") {
-        return Ok(());
-    }
-    if let Some(why) = unavailable() {
-        println!("skipped: a_leader_with_a_full_disk_hands_over ({why})");
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 128 * MIB)?;
     let data = disk.path().join("broker");
@@ -171,14 +164,9 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs strace"]
 async fn a_leader_whose_disk_does_not_answer_hands_over() -> Result<()> {
-    if is_left_out("a_leader_whose_disk_does_not_answer_hands_over") {
-        return Ok(());
-    }
-    if !can_trace() {
-        println!("skipped: a_leader_whose_disk_does_not_answer_hands_over (strace can not trace here)");
-        return Ok(());
-    }
+    require_strace()?;
     let folder = tempfile::tempdir()?;
     let mut setting = Setting::new(folder.path(), |_| {}).await?;
     let process = setting.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
@@ -192,12 +180,10 @@ async fn a_leader_whose_disk_does_not_answer_hands_over() -> Result<()> {
 /// A process that may open no more files was said to have a full disk, and its replicas stayed suspect until a restart.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<()> {
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-    if is_left_out("a_leader_without_file_descriptors_hands_over_and_recovers") {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     let mut setting = Setting::new(folder.path(), |_| {}).await?;
     let process = setting.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;

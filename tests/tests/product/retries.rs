@@ -1,4 +1,4 @@
-//! Row 16: a record whose answer was lost is sent again, and stands once, in its place, at the offset that its answer tells.
+//! A record whose answer was lost is sent again, and stands once, in its place, at the offset that its answer tells.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quire::drill::relay::{Conditions, Direction};
 use quire_client::BrokerId;
-use quire_tests::chaos::{Trial, is_left_out, rounds};
+use quire_tests::chaos::{Trial, rounds};
 use tokio::time::sleep;
 
 /// The share of a broker's datagrams that is lost on its way to clients.
@@ -41,10 +41,8 @@ fn set_answers(trial: &Trial, broker: Option<BrokerId>, conditions: Conditions) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_16_answers_are_lost_and_leaders_killed_with_batches_in_flight() -> Result<()> {
-    if is_left_out("row_16_answers_are_lost_and_leaders_killed_with_batches_in_flight") {
-        return Ok(());
-    }
+#[ignore = "slow"]
+async fn answers_are_lost_and_leaders_killed_with_batches_in_flight() -> Result<()> {
     let mut trial = Trial::start("retries", 16, |setup, load| {
         setup.relays = Some(16);
         load.rate = 1000.0;

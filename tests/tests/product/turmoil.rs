@@ -24,7 +24,6 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Broker, Builder};
 use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Profile, Record};
 use quire_storage::disk::{CrashOptions, SimDisk};
-use quire_tests::chaos::is_left_out;
 use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -414,10 +413,8 @@ async fn run(seed: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn acknowledged_records_survive_a_bad_network_and_a_power_loss() -> Result<()> {
-    if is_left_out("acknowledged_records_survive_a_bad_network_and_a_power_loss") {
-        return Ok(());
-    }
     for seed in [1, 2] {
         run(seed).await.with_context(|| format!("seed {seed}"))?;
     }

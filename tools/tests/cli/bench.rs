@@ -5,7 +5,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Dev, Home, is_left_out, path, text};
+use crate::support::{Dev, Home, path, text};
 
 /// Short enough for a test.
 const TINY: &[&str] =
@@ -144,10 +144,8 @@ fn several_producers_keys_sizes_and_a_compression_are_all_checked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_matrix_is_a_report_for_each_combination_and_one_table() {
-    if is_left_out() {
-        return;
-    }
     let flags = ["bench", "produce", "--matrix", "--sync", "always,interval", "--record-size", "100,1KiB"];
     let tiny = ["--count", "200", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up"];
     let home = Home::new();
@@ -191,10 +189,8 @@ fn a_combination_that_fails_takes_no_other_along() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_replicas_are_measured_on_a_cluster_of_three_brokers() {
-    if is_left_out() {
-        return;
-    }
     let home = Home::new();
     let report = bench(&home, &["produce", "--replicas", "3", "--partitions", "3", "--verify"]);
     let run = &report["runs"][0];

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
 
-use crate::support::{Dev, Home, is_left_out, path, text};
+use crate::support::{Dev, Home, path, text};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -37,10 +37,8 @@ fn folders(home: &Home) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_that_is_killed_loses_nothing_that_it_acknowledged() {
-    if is_left_out() {
-        return;
-    }
     let home = Home::new();
     let kept = home.path().join("kept");
     let args = ["drill", "--duration", "6s", "--rate", "500", "--seed", "7", "--json", "--keep", path(&kept)];
@@ -77,10 +75,8 @@ fn a_broker_alone_is_drilled_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_cluster_is_put_under_load_and_left_alone() {
-    if is_left_out() {
-        return;
-    }
     let dev = Dev::start();
     let args = ["drill", "--cluster", "--duration", "4s", "--rate", "200", "--json"];
     let report = dev.home.json(&args).remove(0);

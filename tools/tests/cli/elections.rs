@@ -11,7 +11,7 @@ use quire_storage::{Log, LogOptions, Want};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Dev, Home, is_left_out, path, text};
+use crate::support::{Dev, Home, path, text};
 use crate::three::Three;
 
 const VALUES: [&str; 5] = ["first", "second", "DAMAGED", "fourth", "fifth"];
@@ -87,10 +87,8 @@ fn check_repaired(three: &Three) {
 
 /// An empty replica was elected, and the damaged one deleted its log to follow it.
 #[test]
+#[ignore = "slow"]
 fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     let leader = lose_two_and_damage_one(&mut three, &[]);
     three.wait_for_status(1, "all serve, and the partition is offline", |status| {
@@ -113,10 +111,8 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     let leader = lose_two_and_damage_one(&mut three, &["-c", "unclean.leader.election.enable=true"]);
     three.wait_for_status(leader, "all have started again", |status| {
@@ -126,10 +122,8 @@ fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_plan_names_the_brokers_that_may_hold_what_would_be_lost() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     fill(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Dev, Home, Running, is_left_out, path};
+use crate::support::{Dev, Home, Running, path};
 
 const METADATA: u8 = 3;
 const API_VERSIONS: u8 = 18;
@@ -67,11 +67,8 @@ fn busy_ms(dev: &Dev) -> u64 {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+#[ignore = "slow; reads /proc"]
 fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
-    if is_left_out() {
-        return;
-    }
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("it may be raised");
     let dev = Dev::start();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::{Dev, Home, is_left_out, path};
+use crate::support::{Dev, Home, path};
 use crate::three::Three;
 
 #[test]
@@ -111,10 +111,8 @@ fn numbers(value: &Value) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whoever_is_asked_names_the_controller_and_what_a_dead_broker_leaves() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     let records: String = (0..600).map(|number| format!("{number}\n")).collect();
@@ -170,10 +168,8 @@ fn leads(status: &Value) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_that_came_back_leads_again_by_itself() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start_with(&["QUIRE_CLUSTER_LEADER_RETURN_MS=500"]);
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     three.wait_for_status(1, "leaderships are even", |status| leads(status) == [2, 2, 2]);
@@ -244,10 +240,8 @@ fn a_topic_gets_more_replicas_and_fewer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_consumer_reads_in_its_rack_and_elsewhere_once_the_broker_there_is_dead() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);

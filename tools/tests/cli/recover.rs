@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Home, is_left_out, path, text};
+use crate::support::{Home, path, text};
 use crate::three::Three;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -12,10 +12,8 @@ fn lines(count: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_machine_of_three_is_left_and_becomes_the_cluster() {
-    if is_left_out() {
-        return;
-    }
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, ignores_interrupts, path, text};
+use crate::support::{Dev, Home, path, text};
 
 #[test]
 fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
@@ -79,14 +79,9 @@ fn ctrl_c_ends_a_produce_with_what_was_acknowledged() {
 
 #[test]
 fn ctrl_c_ends_a_produce_that_waits_for_its_first_line() {
-    // As under nohup: such a signal ends nothing by itself, here and in what is started from here.
-    if ignores_interrupts() {
-        println!("skipped: ctrl_c_ends_a_produce_that_waits_for_its_first_line (SIGINT is ignored here)");
-        return;
-    }
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
-    let produce = dev.home.spawn(&["produce", "t"]);
+    let produce = dev.home.spawn_interruptible(&["produce", "t"]);
     // Long enough that it usually waits for input by now; if it does not yet, the signal ends it just the same.
     std::thread::sleep(Duration::from_millis(500));
     produce.signal(Signal::INT);

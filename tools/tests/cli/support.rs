@@ -70,6 +70,16 @@ impl Home {
         Home::run(self.command("sh").args(["-c", &script, "sh", env!("CARGO_BIN_EXE_quire")]).args(args))
     }
 
+    /// As [`Home::spawn`], with the default action for SIGINT. A shell's background job ignores it, and children inherit that.
+    pub fn spawn_interruptible(&self, args: &[&str]) -> Running {
+        let mut env = self.command("env");
+        // Only GNU's `env` has this option.
+        if cfg!(target_os = "linux") && ignores(Signal::INT) {
+            env.arg("--default-signal=INT");
+        }
+        Home::run(env.arg(env!("CARGO_BIN_EXE_quire")).args(args))
+    }
+
     fn run(command: &mut Command) -> Running {
         let mut child = command
             .stdin(Stdio::piped())
@@ -125,12 +135,7 @@ pub fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the command line writes text")
 }
 
-/// Whether SIGINT is ignored here, which processes inherit until they listen to it.
-pub fn ignores_interrupts() -> bool {
-    ignores(Signal::INT)
-}
-
-/// The same of any signal. Only Linux reports it; elsewhere a test must expect it.
+/// Whether this process ignores a signal, which its children inherit. Only Linux reports it; elsewhere a test must expect it.
 pub fn ignores(signal: Signal) -> bool {
     if !cfg!(target_os = "linux") {
         return true;
@@ -264,13 +269,4 @@ pub fn sample() -> PathBuf {
 
 pub fn path(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
-}
-
-/// Whether a trial that loads or kills a cluster is left to the gate, which sets `QUIRE_CHAOS`.
-pub fn is_left_out() -> bool {
-    let is_left_out = std::env::var_os("QUIRE_CHAOS").is_none();
-    if is_left_out {
-        println!("skipped: QUIRE_CHAOS is not set");
-    }
-    is_left_out
 }

@@ -1,4 +1,4 @@
-//! The whole year of departures, where `QUIRE_TEST_DATA` names the folder that holds it.
+//! Real departures: the sample, and the whole year from the folder that `QUIRE_TEST_DATA` names.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flate2::read::GzDecoder;
 use serde::Deserialize;
 
-use crate::support::{Dev, path, text};
+use crate::support::{Dev, path, sample, text};
 
 #[derive(Deserialize)]
 struct Produced {
@@ -62,43 +62,49 @@ fn flight(value: &serde_json::Value) -> u64 {
     value["flight"].as_u64().expect("a flight has a number")
 }
 
-/// The year, if it is there; says so if `test` is skipped for lack of it.
-fn file(test: &str) -> Option<PathBuf> {
-    let file = std::env::var_os("QUIRE_TEST_DATA").map(|dir| PathBuf::from(dir).join("flights.ndjson.gz"));
-    if file.is_none() {
-        println!("skipped: {test} (QUIRE_TEST_DATA is not set)");
-    }
-    file
+const YEAR_RECORDS: u64 = 328_521;
+
+fn year() -> PathBuf {
+    let folder = std::env::var_os("QUIRE_TEST_DATA");
+    let folder = folder.expect("set QUIRE_TEST_DATA to the folder with the year's flights.ndjson.gz");
+    PathBuf::from(folder).join("flights.ndjson.gz")
 }
 
-/// A broker with the year in the topic `flights`.
-fn with_the_year(file: &Path) -> Dev {
+/// A broker with the `records` of a file in the topic `flights`.
+fn with_departures(file: &Path, records: u64) -> Dev {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "flights", "--partitions", "8"]);
     let acknowledged =
         dev.home.json(&["produce", "flights", "--file", path(file), "--input", "ndjson", "--json"]);
     let produced: u64 = acknowledged.iter().filter_map(|partition| partition["records"].as_u64()).sum();
-    assert_eq!(produced, 328_521);
+    assert_eq!(produced, records);
     dev
 }
 
 #[test]
+#[ignore = "slow; needs QUIRE_TEST_DATA"]
 fn the_year_goes_in_and_comes_out_whole_and_in_order() {
-    let Some(file) = file("the_year_goes_in_and_comes_out_whole_and_in_order") else { return };
-    let dev = with_the_year(&file);
+    let file = year();
+    let dev = with_departures(&file, YEAR_RECORDS);
     let consumed =
         dev.home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end", "--json"]);
     let tally = tally(consumed.lines());
-    assert_eq!((tally.events, tally.delay_min), (328_521, 4_152_200));
+    assert_eq!((tally.events, tally.delay_min), (YEAR_RECORDS, 4_152_200));
     assert!(tally.keys == keys(&file), "every aircraft's departures, in the order they were produced");
 }
 
-/// Midnight before the day that is replayed (ms since 1970).
-const JUNE_13: i64 = 1_371_081_600_000;
+/// A day with departures at 00:00 and at 23:59.
+struct Day {
+    date: &'static str,
+    next_date: &'static str,
+    /// Its start (ms since 1970).
+    midnight: i64,
+    departures: usize,
+}
 
 /// Times and flights of that day, in the order of time and then of flights.
-fn departures_of_june_13(file: &Path) -> Events {
-    let day = JUNE_13..JUNE_13 + 86_400_000;
+fn departures_of(day: &Day, file: &Path) -> Events {
+    let day = day.midnight..day.midnight + 86_400_000;
     let mut departures: Events = keys(file).into_values().flatten().collect();
     departures.retain(|(at, _)| day.contains(at));
     departures.sort_unstable();
@@ -106,14 +112,29 @@ fn departures_of_june_13(file: &Path) -> Events {
 }
 
 #[test]
-fn a_day_replays_in_24_seconds_with_every_departure_in_its_time() {
-    let Some(file) = file("a_day_replays_in_24_seconds_with_every_departure_in_its_time") else { return };
-    let dev = with_the_year(&file);
-    let day = ["replay", "flights", "--from", "2013-06-13", "--until", "2013-06-14", "--speed", "3600"];
-    let rehearsed = dev.home.stdout(&[&day[..], &["--dry-run"]].concat());
-    assert!(rehearsed.contains("at most 851 records") && rehearsed.contains("about 24.0 s"), "{rehearsed}");
+#[ignore = "slow"]
+fn a_day_of_the_sample_replays_in_24_seconds_with_every_departure_in_its_time() {
+    let day =
+        Day { date: "2013-01-09", next_date: "2013-01-10", midnight: 1_357_689_600_000, departures: 901 };
+    check_replay(&sample(), 11_045, &day);
+}
 
-    let mut replay = dev.home.spawn(&[&day[..], &["--json"]].concat());
+#[test]
+#[ignore = "slow; needs QUIRE_TEST_DATA"]
+fn a_day_of_the_year_replays_in_24_seconds_with_every_departure_in_its_time() {
+    let day =
+        Day { date: "2013-06-13", next_date: "2013-06-14", midnight: 1_371_081_600_000, departures: 851 };
+    check_replay(&year(), YEAR_RECORDS, &day);
+}
+
+fn check_replay(file: &Path, records: u64, day: &Day) {
+    let dev = with_departures(file, records);
+    let args = ["replay", "flights", "--from", day.date, "--until", day.next_date, "--speed", "3600"];
+    let rehearsed = dev.home.stdout(&[&args[..], &["--dry-run"]].concat());
+    let at_most = format!("at most {} records", day.departures);
+    assert!(rehearsed.contains(&at_most) && rehearsed.contains("about 24.0 s"), "{rehearsed}");
+
+    let mut replay = dev.home.spawn(&[&args[..], &["--json"]].concat());
     let (mut departures, mut errors) = (Events::new(), Vec::new());
     let mut start = None;
     loop {
@@ -127,7 +148,7 @@ fn a_day_replays_in_24_seconds_with_every_departure_in_its_time() {
         departures.push((record.timestamp, flight(&value)));
         let start = *start.get_or_insert(now);
         // The day's first departure is at midnight, on the minute as all of them are.
-        let due = start + Duration::from_millis((record.timestamp - JUNE_13) as u64) / 3600;
+        let due = start + Duration::from_millis((record.timestamp - day.midnight) as u64) / 3600;
         errors.push(now.max(due) - now.min(due));
     }
     let took = start.expect("there are departures").elapsed();
@@ -137,8 +158,8 @@ fn a_day_replays_in_24_seconds_with_every_departure_in_its_time() {
     println!("{} departures in {took:?}, p99 of the pace {p99:?}; {told}", departures.len());
     assert!(departures.is_sorted_by_key(|(at, _)| *at), "in the order of time, over all partitions");
     departures.sort_unstable();
-    assert_eq!(departures.len(), 851);
-    assert_eq!(departures, departures_of_june_13(&file));
+    assert_eq!(departures.len(), day.departures);
+    assert_eq!(departures, departures_of(day, file));
     // 23 h 59 min at 3600 times the pace; what the machine may be late by is only the last record's.
     assert!(took >= Duration::from_millis(23_900) && took < Duration::from_millis(25_000), "{took:?}");
     assert!(p99 < Duration::from_millis(250), "{p99:?}");

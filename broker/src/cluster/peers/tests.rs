@@ -288,11 +288,10 @@ async fn a_length_beyond_the_limit_is_refused_before_it_is_believed() {
 }
 
 #[tokio::test]
+#[ignore = "needs IPv6"]
 async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
     let listen: SocketAddr = "[::ffff:127.0.0.1]:0".parse().expect("an address");
-    if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return println!("skipped: an_ipv6_socket_reaches_a_broker_on_ipv4 (no IPv6 here)");
-    }
+    std::net::UdpSocket::bind("[::1]:0").expect("this test needs IPv6 on loopback");
     let cluster = Cluster::new();
     let (called, ..) = cluster.pair();
     let identity = cluster.identity(&broker_subject(BrokerId(3), &[]));
@@ -303,6 +302,7 @@ async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "needs IPv6"]
 async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
     // The wildcard of the loopback device alone.
     let sockets = crate::net::sockets::Sockets::new(|address| {
@@ -313,7 +313,7 @@ async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
         quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket.into())
     });
     if let Some(Err(error)) = sockets.bind("[::1]:0".parse().expect("an address")) {
-        return println!("skipped: a_broker_on_the_ipv6_wildcard_reaches_both_families ({error})");
+        panic!("this test needs IPv6 on loopback: {error}");
     }
     let cluster = Cluster::new();
     let open = |broker, listen: &str, sockets| {

@@ -156,9 +156,7 @@ mod native {
 
         #[test]
         fn memory_is_reserved_only_when_it_is_short() {
-            let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
-                return println!("skipped: memory_is_reserved_only_when_it_is_short (there is no /dev/shm)");
-            };
+            let dir = tempfile::tempdir_in("/dev/shm").expect("this test needs /dev/shm");
             let path = dir.path().join("f");
             let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > MEMORY_PLENTY_BYTES + MIB;
             let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
