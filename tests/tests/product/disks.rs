@@ -131,9 +131,8 @@ fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
     Ok(())
 }
 
-/// After a sync that found no space the log goes on by itself once there is some; killed, started, and after
-/// a power loss it holds what it had acknowledged, before and after. In the file of the failed sync it would not: this file system
-/// loses what is written there later.
+/// After a sync that found no space, the log resumes by itself once there is space. After a kill and after a power loss it holds
+/// every acknowledged record. That needs a new file: this file system loses later writes to the file whose sync failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
 async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() -> Result<()> {
