@@ -8,7 +8,6 @@
 
 pub mod args;
 pub mod broker;
-mod cgroup;
 pub mod compare;
 pub mod figure;
 pub mod html;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Config, HostPort, KafkaSecurity};
+use super::{Budgets, Config, HostPort, KafkaSecurity};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -33,6 +33,8 @@ pub struct Additions {
     pub round_trip_max: Duration,
     /// The replicas of a broker that is fenced for so long are rebuilt on other brokers; `None`: never.
     pub rebuild_after: Option<Duration>,
+    /// The option `memory.limit_bytes`, or else the cgroup's limit. It sizes the buffers that have no option of their own.
+    pub memory_limit_bytes: Option<usize>,
 }
 
 /// How clients that speak Kafka's protocol are served.
@@ -81,6 +83,7 @@ impl Default for Additions {
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,
             rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
+            memory_limit_bytes: None,
         }
     }
 }
@@ -89,6 +92,11 @@ impl Config {
     /// The settings that are no fields of the configuration.
     pub fn additions(&self) -> &Additions {
         &self.network.sockets
+    }
+
+    /// The sizes that follow from the memory limit.
+    pub(crate) fn budgets(&self) -> Budgets {
+        Budgets::within(self.additions().memory_limit_bytes)
     }
 
     /// The session of brokers. Over slow links it is at least the default one, grown in proportion.
@@ -148,6 +156,6 @@ mod tests {
             leader_return: _,
             passphrase: _,
         } = cluster;
-        assert_eq!(sockets, Additions::default());
+        assert_eq!(Additions { memory_limit_bytes: None, ..sockets }, Additions::default());
     }
 }

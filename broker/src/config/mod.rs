@@ -1,6 +1,10 @@
 //! What an operator may set: given (`raw.rs`), then checked ([`Config`]). Nothing later reads raw input.
 
+#[doc(hidden)]
+pub mod cgroup;
+
 mod additions;
+mod budgets;
 mod external;
 mod kafka;
 mod load;
@@ -19,6 +23,7 @@ use quire_protocol::limits;
 pub use crate::tls::external::{ExternalTls, PrincipalRule};
 use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
+pub(crate) use budgets::Budgets;
 pub use load::ConfigError;
 pub use places::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;

@@ -8,6 +8,8 @@ use quire_protocol::{BrokerId, limits};
 use rustls_pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
+use super::budgets::{BATCHES_BYTES_MIN, Budgets};
+use super::cgroup::Cgroup;
 use super::kafka::Kafka;
 use super::load::ConfigError;
 use super::{
@@ -71,9 +73,10 @@ pub(super) struct Admin {
     pub(super) listen: String,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Memory {
+    pub(super) limit_bytes: usize,
     pub(super) produce_bytes: usize,
     pub(super) cold_read_bytes: usize,
 }
@@ -139,15 +142,9 @@ impl Default for Admin {
     }
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        let MemoryConfig { produce_bytes, cold_read_bytes } = MemoryConfig::default();
-        Memory { produce_bytes, cold_read_bytes }
-    }
-}
-
 const SHARDS_MAX: usize = 256;
 const CONNECTIONS_MAX: usize = 1_000_000;
+const MEMORY_LIMIT_BYTES_MIN: usize = 1 << 20;
 const MEMORY_BYTES_MAX: usize = 1 << 40;
 const SESSION_MS_MIN: u64 = 300;
 const SESSION_MS_MAX: u64 = 600_000;
@@ -197,7 +194,13 @@ impl Config {
         )?;
         let rebuild_after_ms =
             in_range("cluster.rebuild_after_ms", cluster.rebuild_after_ms, 0, REBUILD_AFTER_MS_MAX)?;
+        let memory_limit_bytes = match memory.limit_bytes {
+            0 => Cgroup::lowest_limit_bytes().and_then(|limit| limit.try_into().ok()),
+            limit => Some(in_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
+        };
+        let budgets = Budgets::within(memory_limit_bytes);
         let additions = Additions {
+            memory_limit_bytes,
             peers: peers(&network.peers)?,
             round_trip_max: Duration::from_millis(round_trip_ms),
             rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),
@@ -217,7 +220,7 @@ impl Config {
         Ok(super::Config {
             data_dir: broker.data_dir,
             shards: match in_range("broker.shards", broker.shards, 0, SHARDS_MAX)? {
-                0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().min(SHARDS_MAX)),
+                0 => budgets.threads.min(SHARDS_MAX),
                 shards => shards,
             },
             rack: broker.rack,
@@ -256,8 +259,16 @@ impl Config {
             tls: TlsConfig { names: names(tls.names)?, anonymous: tls.anonymous },
             admin_listen: admin.enabled.then_some(admin_listen),
             memory: MemoryConfig {
-                produce_bytes: memory_bytes("memory.produce_bytes", memory.produce_bytes)?,
-                cold_read_bytes: memory_bytes("memory.cold_read_bytes", memory.cold_read_bytes)?,
+                produce_bytes: memory_bytes(
+                    "memory.produce_bytes",
+                    memory.produce_bytes,
+                    budgets.produce_bytes,
+                )?,
+                cold_read_bytes: memory_bytes(
+                    "memory.cold_read_bytes",
+                    memory.cold_read_bytes,
+                    budgets.cold_read_bytes,
+                )?,
             },
             cluster: ClusterConfig {
                 is_expected: network.peer_listen != PEER_LISTEN_DEFAULT || !network.peer_advertise.is_empty(),
@@ -326,9 +337,11 @@ fn is_certifiable(name: &str) -> bool {
     ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }
 
-/// Room for the largest batch, or it could never be received or read.
-fn memory_bytes(option: &'static str, value: usize) -> Result<usize, ConfigError> {
-    in_range(option, value, 2 * limits::BATCH_BYTES_MAX, MEMORY_BYTES_MAX)
+fn memory_bytes(option: &'static str, value: usize, default: usize) -> Result<usize, ConfigError> {
+    match value {
+        0 => Ok(default),
+        value => in_range(option, value, BATCHES_BYTES_MIN, MEMORY_BYTES_MAX),
+    }
 }
 
 pub(super) fn in_range<T: PartialOrd + std::fmt::Display>(

@@ -14,7 +14,7 @@ use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::Gate;
-use crate::config::Config;
+use crate::config::{Budgets, Config};
 use crate::coordinator::Coordinators;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, Throttle};
@@ -58,6 +58,8 @@ pub(crate) struct Context {
 
 /// The broker's memory budgets, counted in bytes.
 pub(crate) struct Memory {
+    /// The sizes that follow from the memory limit.
+    pub(crate) budgets: Budgets,
     /// Batches that are being received, or are not on this broker's disk yet.
     pub(crate) produce: Arc<Budget>,
     /// What reads brought from the disk and no client has taken yet: pages of the page cache, which must stay until it is
@@ -78,13 +80,15 @@ impl Memory {
         let (produce, cold_read) = (config.memory.produce_bytes, config.memory.cold_read_bytes);
         // The largest batch must fit, or it could never be received.
         let produce_share = (produce / limits::PRODUCE_MEMORY_SHARES).max(limits::BATCH_BYTES_MAX);
+        let budgets = config.budgets();
         Memory {
+            budgets,
             produce: Budget::new(produce, produce_share),
             cold_read: Budget::new(cold_read, cold_read / 4),
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
-            validation: ValidationPool::new(),
-            rpc: Budget::new(limits::RPC_MEMORY_BYTES, limits::RPC_CONNECTION_BYTES),
+            validation: ValidationPool::new(budgets.threads),
+            rpc: Budget::new(budgets.rpc_bytes, limits::RPC_CONNECTION_BYTES),
         }
     }
 }

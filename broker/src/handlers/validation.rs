@@ -7,7 +7,6 @@
 //! budget, so ordinary batches never wait for it. The caller awaits the result, which keeps its batches in order.
 
 use std::collections::VecDeque;
-use std::num::NonZero;
 use std::sync::Arc;
 
 use quire_protocol::batch::{self, Compression, RecordRules, ValidationError};
@@ -50,9 +49,8 @@ struct Work {
 }
 
 impl ValidationPool {
-    pub(crate) fn new() -> ValidationPool {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let threads = cores.clamp(limits::VALIDATION_THREADS_MIN, limits::VALIDATION_THREADS_MAX);
+    pub(crate) fn new(threads: usize) -> ValidationPool {
+        let threads = threads.clamp(limits::VALIDATION_THREADS_MIN, limits::VALIDATION_THREADS_MAX);
         let large = Budget::new(limits::LARGE_VALIDATIONS_MEMORY_BYTES, limits::LARGE_VALIDATION_BYTES);
         ValidationPool { threads: Budget::new(threads, 1), large }
     }
@@ -186,7 +184,7 @@ mod tests {
     async fn results_are_in_the_order_of_the_batches() {
         let keyless = Unvalidated { needs_keys: true, ..batch(Compression::Gzip, 2, 1) };
         let batches = vec![batch(Compression::Lz4, 17, MIB), keyless, batch(Compression::None, 3, 1)];
-        let done = ValidationPool::new().validator("a").validate(batches).await.expect("it runs");
+        let done = ValidationPool::new(2).validator("a").validate(batches).await.expect("it runs");
         let counts: Vec<_> =
             done.into_iter().map(|done| done.ok().map(|batch| batch.header.record_count)).collect();
         assert_eq!(counts, [Some(17), None, Some(3)]);
@@ -194,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_few_uncompressed_batches_are_checked_without_a_turn() {
-        let validator = ValidationPool::new().validator("a");
+        let validator = ValidationPool::new(2).validator("a");
         let _turn = validator.turn(false).await;
         assert!(is_ready(validator.validate(vec![batch(Compression::None, 1, MIB)])));
         assert!(!is_ready(validator.validate(vec![batch(Compression::None, 3, MIB)])));
@@ -203,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_batch_delays_only_the_large_batches_of_its_user() {
-        let pool = ValidationPool::new();
+        let pool = ValidationPool::new(2);
         let [first, second, other, third] = ["a", "a", "b", "c"].map(|user| pool.validator(user));
         let _turn = first.turn(true).await;
         assert!(!is_ready(second.turn(true)));
@@ -214,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn another_user_finds_a_thread_however_many_connections_wait() {
-        let pool = ValidationPool::new();
+        let pool = ValidationPool::new(2);
         let many: Vec<_> = (0..2 * limits::VALIDATION_THREADS_MAX).map(|_| pool.validator("a")).collect();
         let mut turns: Vec<_> = many.iter().map(|one| Box::pin(one.turn(false))).collect();
         let running: Vec<_> = turns.iter_mut().filter_map(FutureExt::now_or_never).collect();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::KafkaAddress;
 use quire_engine::controller::{Level, RegisterBroker};
-use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
 
@@ -128,7 +127,7 @@ impl Opening<'_> {
             retention_interval: ShardsOptions::RETENTION_INTERVAL,
             deletion_grace: self.config.deletion_grace,
             replica_lag: self.config.cluster.replica_lag,
-            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            fetch_bytes: self.config.budgets().replica_bytes,
             scrub: ScrubOptions {
                 bytes_per_second: self.config.scrub.bytes_per_second,
                 interval: self.config.scrub.interval,

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::thread::available_parallelism;
 
-use super::cgroup::Cgroup;
+use quire_broker::config::cgroup::Cgroup;
+
 use super::report::Machine;
 
 /// This machine, with the file system under `data` if the broker keeps its data here.
@@ -14,7 +15,7 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     Machine {
         cpu: cpu(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: available_parallelism().map_or(1, |cores| cores.get() as u32),
-        memory_bytes: Cgroup::limiting().iter().map(|cgroup| cgroup.limit_bytes).fold(installed, u64::min),
+        memory_bytes: Cgroup::lowest_limit_bytes().map_or(installed, |limit| limit.min(installed)),
         os: operating_system(),
         file_system: data.and_then(|data| {
             let data = data.canonicalize().ok()?;

@@ -15,11 +15,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quire_broker::config::cgroup::Cgroup;
 use quire_storage::HeldMemory;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
-use super::cgroup::Cgroup;
 use super::machine;
 use crate::failure::{Exit, Failure, describe_io};
 use crate::output;

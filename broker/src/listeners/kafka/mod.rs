@@ -120,7 +120,7 @@ pub(crate) fn serve(
     let (own, plain_checks) = (&context.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
     let connections_max =
         descriptors::connections_max(context.config.additions().kafka.connections_max, listeners.len());
-    let memory = || Budget::new(limits::RPC_MEMORY_BYTES, limits::RPC_BYTES_MAX);
+    let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
         let is_mutual = listen.security == KafkaSecurity::Mtls;

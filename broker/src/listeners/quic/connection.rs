@@ -152,7 +152,11 @@ async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'st
 
 async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Context) -> Option<Connection> {
     let address = incoming.remote_address();
-    let connecting = endpoint::accept(incoming, server, endpoint::transport(address))?;
+    let (mut transport, budgets) = (endpoint::transport(address), context.memory.budgets);
+    transport
+        .receive_window(budgets.connection_window_bytes.into())
+        .stream_receive_window(budgets.stream_window_bytes.into());
+    let connecting = endpoint::accept(incoming, server, transport)?;
     let why = match timeout(limits::HELLO_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
         // Clients try several addresses side by side, and give up the slower ones.

@@ -34,19 +34,24 @@ static LAYOUTS: [Layout; 2] = [
 
 /// A cgroup with a memory limit.
 #[derive(Debug)]
-pub(super) struct Cgroup {
+pub struct Cgroup {
     dir: PathBuf,
     layout: &'static Layout,
-    pub(super) limit_bytes: u64,
+    limit_bytes: u64,
 }
 
 impl Cgroup {
     /// All that limit this process; none on systems without cgroups.
-    pub(super) fn limiting() -> Vec<Cgroup> {
+    pub fn limiting() -> Vec<Cgroup> {
         Cgroup::find(
             Path::new("/sys/fs/cgroup"),
             &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
         )
+    }
+
+    /// The memory that this process may use, if a cgroup limits it (bytes).
+    pub fn lowest_limit_bytes() -> Option<u64> {
+        Cgroup::limiting().iter().map(|cgroup| cgroup.limit_bytes).min()
     }
 
     /// A container may see its own cgroup at the mount point and the host's path in `membership`. The ancestors cover that too.
@@ -67,12 +72,12 @@ impl Cgroup {
     }
 
     /// Bytes that can be taken before the kernel has to reclaim any.
-    pub(super) fn free_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         self.limit_bytes.saturating_sub(number(&self.dir.join(self.layout.usage)).unwrap_or(0))
     }
 
     /// Bytes that can be taken before the kernel kills a process.
-    pub(super) fn available_bytes(&self) -> u64 {
+    pub fn available_bytes(&self) -> u64 {
         let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
         let lines = stat.lines().filter_map(|line| line.split_once(' '));
         let cache = lines.filter(|(name, _)| self.layout.cache.contains(name));

@@ -1,0 +1,95 @@
+//! Sizes a broker's buffers and threads by its memory limit.
+//!
+//! From [`AMPLE_BYTES`] on every budget has its full size. Below that all shrink in proportion, each to a floor at which its largest
+//! message still fits. Most of the limit stays free, because the page cache, the sockets and the partitions count against it too.
+
+use std::num::NonZero;
+
+use quire_protocol::limits;
+
+/// The smallest limit at which all budgets have their full size (bytes).
+const AMPLE_BYTES: usize = 2 * 1024 * 1024 * 1024;
+/// The memory that justifies one shard or one checking thread: each may hold a compaction's keys or decompressed records (bytes).
+const THREAD_BYTES: usize = 64 * 1024 * 1024;
+/// The smallest budget for batches. No single amount may exceed half of a budget (bytes).
+pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
+
+/// The sizes that follow from a memory limit. Options override `produce_bytes`, `cold_read_bytes` and the number of shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Budgets {
+    pub(super) produce_bytes: usize,
+    pub(super) cold_read_bytes: usize,
+    /// Frames from leaders that are not appended yet.
+    pub(crate) replica_bytes: usize,
+    /// Each budget for requests and answers without records.
+    pub(crate) rpc_bytes: usize,
+    /// Bytes that a native client may send ahead on one connection.
+    pub(crate) connection_window_bytes: u32,
+    /// Bytes that a native client may send ahead on one stream.
+    pub(crate) stream_window_bytes: u32,
+    /// Threads for work that keeps a processor busy.
+    pub(crate) threads: usize,
+}
+
+impl Budgets {
+    /// For this process. The standard library's count of processors follows the cgroup's quota and its set of processors.
+    pub(crate) fn within(limit_bytes: Option<usize>) -> Budgets {
+        Budgets::new(limit_bytes, std::thread::available_parallelism().map_or(1, NonZero::get))
+    }
+
+    fn new(limit_bytes: Option<usize>, processors: usize) -> Budgets {
+        let limit_bytes = limit_bytes.unwrap_or(usize::MAX);
+        let scaled = |full: usize, floor: usize| (limit_bytes / (AMPLE_BYTES / full)).clamp(floor, full);
+        let window = |full: u32| scaled(full as usize, full as usize / 16) as u32;
+        Budgets {
+            produce_bytes: scaled(limits::PRODUCE_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
+            cold_read_bytes: scaled(limits::COLD_READ_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
+            replica_bytes: scaled(limits::REPLICA_MEMORY_BYTES, limits::FETCH_CREDIT_BYTES_MAX),
+            rpc_bytes: scaled(limits::RPC_MEMORY_BYTES, 2 * limits::RPC_CONNECTION_BYTES),
+            connection_window_bytes: window(limits::CONNECTION_WINDOW_BYTES),
+            stream_window_bytes: window(limits::STREAM_WINDOW_BYTES),
+            threads: (limit_bytes / THREAD_BYTES).clamp(1, processors),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Config;
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    #[test]
+    fn budgets_shrink_with_the_limit_down_to_their_floors() {
+        let sizes = |limit_mib: Option<usize>| {
+            let it = Budgets::new(limit_mib.map(|limit| limit * MIB), 64);
+            let window = it.connection_window_bytes as usize;
+            let bytes = [it.produce_bytes, it.cold_read_bytes, it.replica_bytes, it.rpc_bytes, window];
+            (bytes.map(|bytes| bytes / MIB), it.threads)
+        };
+        assert_eq!(sizes(None), ([256, 64, 128, 64, 16], 64));
+        assert_eq!(sizes(Some(2048)), ([256, 64, 128, 64, 16], 32));
+        assert_eq!(sizes(Some(512)), ([64, 32, 32, 16, 4], 8));
+        assert_eq!(sizes(Some(256)), ([32, 32, 16, 16, 2], 4));
+        assert_eq!(sizes(Some(1)), ([32, 32, 4, 16, 1], 1));
+    }
+
+    #[test]
+    fn explicit_options_override_the_limit() {
+        let parse = |text: &str| {
+            let config = Config::parse(&format!("[memory]\nlimit_bytes = '64MiB'\n{text}"), "quire.toml", []);
+            config.map(|it| (it.memory.produce_bytes / MIB, it.memory.cold_read_bytes / MIB, it.shards))
+        };
+        assert_eq!(parse("").expect("valid"), (32, 32, 1));
+        let explicit = "produce_bytes = '1GiB'\ncold_read_bytes = '100MiB'\n[broker]\nshards = 5";
+        assert_eq!(parse(explicit).expect("valid"), (1024, 100, 5));
+    }
+
+    /// A number without a unit is bytes, and is usually meant as MiB.
+    #[test]
+    fn a_limit_below_one_mebibyte_is_refused() {
+        let error = Config::parse("[memory]\nlimit_bytes = 512", "quire.toml", []).expect_err("too small");
+        assert!(error.to_string().starts_with("memory.limit_bytes = \"512\""), "{error}");
+    }
+}
