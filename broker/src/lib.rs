@@ -163,8 +163,7 @@ pub struct Builder {
     data_dir: Option<PathBuf>,
     listen: Option<SocketAddr>,
     admin: Option<SocketAddr>,
-    kafka: Option<SocketAddr>,
-    is_kafka_optional: bool,
+    kafka: Vec<KafkaListen>,
     shards: Option<usize>,
     names: Vec<String>,
     anonymous: bool,
@@ -316,13 +315,23 @@ impl Builder {
     /// The TCP address that Kafka's clients connect to, without encryption; port 0 takes a free one. Whoever reaches it is an
     /// administrator, so it has to be on loopback. Default: none.
     pub fn kafka(mut self, address: Option<SocketAddr>) -> Builder {
-        (self.kafka, self.is_kafka_optional) = (address, false);
+        self.kafka =
+            Vec::from_iter(address.map(|address| KafkaListen::new("kafka", address, Acl::ADMINISTRATOR)));
         self
     }
 
     /// As [`Builder::kafka`], but the broker starts without it where another program has the address.
     pub fn kafka_if_free(mut self, address: SocketAddr) -> Builder {
-        (self.kafka, self.is_kafka_optional) = (Some(address), true);
+        self.kafka =
+            vec![KafkaListen { is_optional: true, ..KafkaListen::new("kafka", address, Acl::ADMINISTRATOR) }];
+        self
+    }
+
+    /// Adds a listener for Kafka's clients, or replaces the one with this name. It has no encryption, and everybody who reaches it is
+    /// an administrator. Its clients are sent to `advertise`, and to the listeners of the same name on other brokers.
+    pub fn kafka_listener(mut self, name: &str, address: SocketAddr, advertise: Option<HostPort>) -> Builder {
+        self.kafka.retain(|listener| listener.name != name);
+        self.kafka.push(KafkaListen { advertise, ..KafkaListen::new(name, address, Acl::ADMINISTRATOR) });
         self
     }
 
@@ -402,11 +411,7 @@ impl Builder {
         config.network.listen = self.listen.unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
         config.additions_mut().sockets = self.sockets;
         config.admin_listen = self.admin;
-        let kafka = self.kafka.map(|address| KafkaListen {
-            is_optional: self.is_kafka_optional,
-            ..KafkaListen::new("kafka", address, Acl::ADMINISTRATOR)
-        });
-        config.additions_mut().kafka.listen = kafka.into_iter().collect();
+        config.additions_mut().kafka.listen = self.kafka;
         config.shards = self.shards.unwrap_or(config.shards).max(1);
         config.tls.names = self.names;
         config.tls.anonymous = self.anonymous;

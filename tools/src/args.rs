@@ -65,6 +65,8 @@ pub enum Command {
     Profile(profile::ProfileCommand),
     /// ask every broker for an answer
     Ping(ping::PingArgs),
+    /// check that the broker on this machine is ready
+    Health(crate::health::HealthArgs),
     /// who may log in
     #[command(subcommand)]
     User(crate::user::UserCommand),
@@ -90,7 +92,7 @@ pub fn command() -> clap::Command {
 }
 
 /// Commands that connect to no broker by a profile, and write none.
-const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "log", "completions"];
+const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions"];
 
 /// Reads the process's arguments; ends the process on a usage error, `--help` or `--version`.
 pub fn parse() -> Cli {

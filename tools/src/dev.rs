@@ -1,37 +1,32 @@
 //! `quire dev`: a broker on this machine with everything made for it, so that the next command needs no flags.
 
+mod addresses;
 mod cluster;
 mod environment;
 mod occupied;
 mod profile;
 mod written;
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quire_broker::Builder;
-use quire_broker::config::listen_address;
-use quire_client::DEFAULT_PORT;
+use clap::builder::BoolishValueParser;
+use quire_broker::config::{HostPort, listen_address};
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
-use crate::embedded::{self, ADMIN_PORT, CLIENT_PROFILE};
+use crate::embedded::{self, CLIENT_PROFILE};
 use crate::failure::{Exit, Failure};
 use crate::flags::{JsonArg, path};
 use crate::output::{self, Palette};
 use crate::signals::{self, StopSignals};
 use crate::time;
-use cluster::{Addresses, BrokerJson, Cluster};
+use addresses::{Addresses, KAFKA};
+use cluster::{BrokerJson, Cluster};
+use environment::Environment;
 use written::WrittenProfile;
 
-/// Where Kafka's clients look by default.
-const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
-/// Ports that others of ours have by default: peers, and Kafka's clients.
-const PORTS_SPOKEN_FOR: &[u16] = &[9441, KAFKA.port()];
-/// How far the next free port is looked for.
-const PORTS_TRIED: u16 = 100;
 /// The profile that is written unless another is named, and the folder that data is kept in.
 const NAME: &str = "dev";
 
@@ -51,6 +46,9 @@ folder, which cause a warning.
 With --brokers, the other brokers take the next free ports and keep their data in subdirectories. Existing data grows to a
 higher number; a lower one is refused.
 
+--expose is meant for containers, and the image sets it. Kafka's clients on the host then use the published port 9092, and those
+in other containers use port 19092. Everybody who reaches one of these ports is an administrator.
+
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
     /// Run a cluster of N brokers [default: as many as the data directory holds, or 1]
@@ -68,12 +66,21 @@ pub struct DevArgs {
     /// Serve metrics and health here; port 0 takes any free one [default: 127.0.0.1:9644 or the next free port]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     admin: Option<SocketAddr>,
-    /// Listen for Kafka's clients here, on this machine alone; port 0 takes any free one [default: 127.0.0.1:9092 if it is free]
+    /// Listen for Kafka's clients here, on loopback unless --expose is given; port 0 takes any free one [default: 127.0.0.1:9092 if it is free]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     kafka: Option<SocketAddr>,
     /// Do not listen for Kafka's clients
     #[arg(long, conflicts_with = "kafka")]
     no_kafka: bool,
+    /// Listen on all addresses; everybody who reaches a port for Kafka's clients is an administrator
+    #[arg(long, env = "QUIRE_DEV_EXPOSE", value_parser = BoolishValueParser::new())]
+    expose: bool,
+    /// Send Kafka's clients here, if they reach --kafka through another host or port
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "no_kafka")]
+    kafka_advertise: Option<HostPort>,
+    /// Wait for this file, and read the value of --kafka-advertise from it
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_kafka", "kafka_advertise"], value_parser = path())]
+    kafka_advertise_file: Option<PathBuf>,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -85,18 +92,22 @@ pub struct DevArgs {
 pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
-    let builder = environment::builder(args)?;
+    let environment = Environment::read(args)?;
+    let advertised = tokio::select! {
+        advertised = addresses::advertised(args) => advertised?,
+        () = stop.stop() => return Ok(Exit::Done),
+    };
     let data = DataFolder::of(args)?;
     occupied::check(data.path()).await?;
-    let listen = args.listen.map_or_else(|| next_free(DEFAULT_PORT, is_free_udp), Ok)?;
-    let admin = args.admin.map_or_else(|| next_free(ADMIN_PORT, is_free_tcp), Ok)?;
-    let builder = builder.data_dir(data.path()).listen(listen).admin(Some(admin));
-    let builder = with_kafka(args, builder)?;
     let is_new = embedded::is_new(data.path());
-    let addresses = Addresses::first(args, listen, admin);
-    let started = Cluster::start(args, builder, addresses, data.path(), &mut stop).await?;
+    let addresses = Addresses::first(args, advertised)?;
+    let started = Cluster::start(args, &environment, addresses, data.path(), &mut stop).await?;
     let Some(cluster) = started else { return Ok(Exit::Done) };
-    embedded::keep_profile(&cluster.profile(), &data.path().join(CLIENT_PROFILE));
+    let in_data = data.path().join(CLIENT_PROFILE);
+    // If --profile names this file, it is checked and written below.
+    if name.map(Path::new) != Some(in_data.as_path()) {
+        embedded::keep_profile(&cluster.profile(), &in_data);
+    }
     let announced = WrittenProfile::of(name, &cluster, args.ephemeral)
         .and_then(|profile| announce(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
     let profile = match announced {
@@ -114,19 +125,6 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let report = cluster.shutdown().await;
     output::note(&embedded::stopping(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
-}
-
-/// Has Kafka's clients served. They are not told apart, so it has to be on this machine.
-fn with_kafka(args: &DevArgs, builder: Builder) -> Result<Builder, Failure> {
-    match args.kafka {
-        Some(address) if !address.ip().is_loopback() => Err(Failure::usage(format!(
-            "other machines can connect to {address}, and everybody who does is an administrator"
-        ))
-        .hint("use --kafka 127.0.0.1:PORT")),
-        Some(address) => Ok(builder.kafka(Some(address))),
-        None if args.no_kafka => Ok(builder),
-        None => Ok(builder.kafka_if_free(KAFKA)),
-    }
 }
 
 /// Where data is kept; a temporary folder goes with it.
@@ -161,24 +159,6 @@ impl DataFolder {
     }
 }
 
-/// The first free port from `first` on, on loopback. Somebody may take it before the broker does, which then says so.
-fn next_free(first: u16, is_free: fn(SocketAddr) -> io::Result<()>) -> Result<SocketAddr, Failure> {
-    let ports = (first..first.saturating_add(PORTS_TRIED)).filter(|port| !PORTS_SPOKEN_FOR.contains(port));
-    let mut addresses = ports.map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port));
-    addresses.find(|address| is_free(*address).is_ok()).ok_or_else(|| {
-        Failure::failed(format!("no free port from {first} on"))
-            .hint("choose one with --listen or --admin ADDRESS:PORT")
-    })
-}
-
-fn is_free_udp(address: SocketAddr) -> io::Result<()> {
-    UdpSocket::bind(address).map(drop)
-}
-
-fn is_free_tcp(address: SocketAddr) -> io::Result<()> {
-    TcpListener::bind(address).map(drop)
-}
-
 #[derive(Serialize)]
 struct ReadyJson {
     address: String,
@@ -201,9 +181,13 @@ fn announce(
 ) -> Result<(), Failure> {
     let broker = cluster.first();
     let address = format!("quire://{}", embedded::from_here(broker.address()));
-    let admin = broker.admin_address().map(|address| format!("http://{address}"));
-    let kafka = broker.kafka_address().map(|address| address.to_string());
+    let admin = broker.admin_address().map(|address| format!("http://{}", embedded::from_here(address)));
+    let kafka =
+        cluster::advertised_kafka(broker, cluster.first_addresses()).map(|address| address.to_string());
     if args.output.json {
+        if args.expose {
+            note_kafka(args, cluster, kafka.as_deref());
+        }
         let data = data.to_owned();
         let ready_ms = cluster.ready_in().as_millis() as u64;
         return output::print_json(&ReadyJson {
@@ -222,16 +206,7 @@ fn announce(
     let admin = admin.map(|admin| format!("   admin {admin}")).unwrap_or_default();
     let ready = palette.good(&format!("ready in {}", time::show_took(cluster.ready_in()))).into_owned();
     output::note(&format!("{ready}   {} (TLS 1.3){admin}", palette.bold(&address)));
-    match kafka {
-        Some(kafka) => output::note(&format!(
-            "Kafka's clients: {} (not encrypted; everybody on this machine is an administrator there)",
-            palette.bold(&kafka)
-        )),
-        None if args.no_kafka => {}
-        None => output::note(&format!(
-            "Kafka's clients are not served: another program has {KAFKA}; choose another address with --kafka"
-        )),
-    }
+    note_kafka(args, cluster, kafka.as_deref());
     cluster.note_brokers();
     let kept = match (args.ephemeral, is_new) {
         (true, _) => " (removed at the end)",
@@ -240,9 +215,30 @@ fn announce(
     };
     let (how_to_use, path) = (profile.how_to_use(), short(&profile.path));
     output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", short(data)));
-    let named = if profile.is_default { String::new() } else { format!(" --profile {}", profile.name) };
+    let named = if profile.is_in_use() { String::new() } else { format!(" --profile {}", profile.name) };
     output::note(&format!("next: quire topic create flights --partitions 8{named}     Ctrl-C stops"));
     Ok(())
+}
+
+/// Prints where Kafka's clients connect, and which permissions they have.
+fn note_kafka(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
+    let who = if args.expose { "who reaches this port" } else { "on this machine" };
+    let note = |clients: &str, address: &str| {
+        let address = Palette::stderr().bold(address).into_owned();
+        output::note(&format!(
+            "{clients}: {address} (not encrypted; everybody {who} is an administrator there)"
+        ));
+    };
+    match kafka {
+        Some(kafka) => note("Kafka's clients", kafka),
+        None if args.no_kafka => {}
+        None => output::note(&format!(
+            "Kafka's clients are not served: another program has {KAFKA}; choose another address with --kafka"
+        )),
+    }
+    if let Some(listener) = cluster.first_addresses().network_kafka {
+        note("in other containers", &format!("{}:{}", addresses::host_name(), listener.port()));
+    }
 }
 
 /// A path with the user's home as `~`.
@@ -251,25 +247,5 @@ fn short(path: &Path) -> String {
     match home.and_then(|home| path.strip_prefix(home).ok().map(Path::to_owned)) {
         Some(rest) => format!("~/{}", rest.display()),
         None => path.display().to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_taken_port_is_passed_over() {
-        let taken = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-        let address = taken.local_addr().expect("it is bound");
-        let next = next_free(address.port(), is_free_udp).expect("one of a hundred is free");
-        assert!(next.port() > address.port());
-    }
-
-    #[test]
-    fn ports_of_others_are_left_to_them() {
-        let free = |_| Ok(());
-        assert_eq!(next_free(9441, free).map(|address| address.port()), Ok(9442));
-        assert!(next_free(9440, |_| Err(io::ErrorKind::AddrInUse.into())).is_err());
     }
 }

@@ -15,7 +15,10 @@ const INDENT: usize = 15;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev"]),
     ("Events", &["produce", "consume", "replay", "topic", "group"]),
-    ("Operations", &["broker", "cluster", "profile", "ping", "user", "acl", "kafka", "completions"]),
+    (
+        "Operations",
+        &["broker", "cluster", "profile", "ping", "health", "user", "acl", "kafka", "completions"],
+    ),
     ("Proof", &["drill", "bench", "log"]),
 ];
 

@@ -34,6 +34,7 @@ pub mod demo;
 pub mod dev;
 pub mod drill;
 pub mod group;
+pub mod health;
 pub mod kafka;
 pub mod log;
 pub mod ping;
@@ -80,6 +81,7 @@ async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
         Command::Cluster(command) => cluster::run(choice, &command).await,
         Command::Profile(command) => profile::run(choice, &command),
         Command::Ping(args) => ping::run(choice, &args).await,
+        Command::Health(args) => health::run(&args).await,
         Command::User(command) => user::run(choice, &command).await,
         Command::Kafka(command) => kafka::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,

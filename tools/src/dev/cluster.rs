@@ -3,8 +3,6 @@
 //! The first broker keeps its data in the data directory itself, and the others in its subdirectories `broker-2`, `broker-3`
 //! and so on. A standalone broker therefore grows into a cluster without moving a file.
 
-use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +16,9 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{DevArgs, KAFKA, PORTS_SPOKEN_FOR, PORTS_TRIED, is_free_tcp, is_free_udp, short};
+use super::addresses::{Addresses, host_port};
+use super::environment::Environment;
+use super::{DevArgs, short};
 use crate::embedded::{self, from_here};
 use crate::failure::Failure;
 use crate::output::{self, counted};
@@ -34,17 +34,11 @@ const VOTERS: usize = 3;
 const HEALTHY_TIME_MAX: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The addresses of one broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Addresses {
-    listen: SocketAddr,
-    admin: SocketAddr,
-    kafka: Option<SocketAddr>,
-}
-
 /// Running brokers with their data directories. The founder is first, and is always there.
 pub(super) struct Cluster {
     members: Vec<(Broker, PathBuf)>,
+    /// In the order of `members`.
+    addresses: Vec<Addresses>,
     /// How many brokers this start added to existing data.
     added: usize,
     ready_in: Duration,
@@ -60,37 +54,15 @@ pub(super) struct BrokerJson {
     data: PathBuf,
 }
 
-impl Addresses {
-    /// The addresses of the first broker.
-    pub(super) fn first(args: &DevArgs, listen: SocketAddr, admin: SocketAddr) -> Addresses {
-        let default = || (!args.no_kafka && is_free_tcp(KAFKA).is_ok()).then_some(KAFKA);
-        Addresses { listen, admin, kafka: args.kafka.or_else(default) }
-    }
-
-    /// The addresses of `count` more brokers: the next free ports after these.
-    fn following(self, count: usize) -> Result<Vec<Addresses>, Failure> {
-        let mut taken = [PORTS_SPOKEN_FOR, &[self.listen.port(), self.admin.port()]].concat();
-        taken.extend(self.kafka.map(|kafka| kafka.port()));
-        let next = |_| {
-            Ok(Addresses {
-                listen: take_next(self.listen, &mut taken, is_free_udp)?,
-                admin: take_next(self.admin, &mut taken, is_free_tcp)?,
-                kafka: self.kafka.map(|kafka| take_next(kafka, &mut taken, is_free_tcp)).transpose()?,
-            })
-        };
-        (0..count).map(next).collect()
-    }
-}
-
 impl Cluster {
     /// Starts the brokers that `data` holds, adds those that `--brokers` asks for, and waits until the cluster is healthy.
-    /// `first` configures the first broker, at `addresses`. Returns `None` if a signal stops the start.
+    /// `addresses` are those of the first broker. Returns `None` if a signal stops the start.
     ///
     /// # Errors
     /// If `data` holds more brokers than `--brokers`, or a broker does not start.
     pub(super) async fn start(
         args: &DevArgs,
-        first: Builder,
+        environment: &Environment,
         addresses: Addresses,
         data: &Path,
         stop: &mut StopSignals,
@@ -108,11 +80,13 @@ impl Cluster {
         }
         new.truncate(brokers_to_add(args.brokers, 1 + existing.len(), data)?);
         let added = if embedded::is_new(data) { 0 } else { new.len() };
-        let following = addresses.following(existing.len() + new.len())?;
-        let mut others: Vec<_> = (existing.into_iter().chain(new.iter().cloned()).zip(following))
-            .map(|(dir, Addresses { listen, admin, kafka })| {
-                (first.clone().data_dir(&dir).listen(listen).admin(Some(admin)).kafka(kafka), dir)
-            })
+        let addresses = addresses.and_following(existing.len() + new.len())?;
+        let shared = environment.builder(addresses.len())?;
+        let builder =
+            |at: &Addresses, dir: &Path| at.apply(shared.clone().data_dir(dir), addresses.len() > 1);
+        let first = builder(&addresses[0], data);
+        let mut others: Vec<_> = (existing.into_iter().chain(new.iter().cloned()).zip(&addresses[1..]))
+            .map(|(dir, at)| (builder(at, &dir), dir))
             .collect();
         let joining = others.split_off(others.len() - new.len());
         let members = if args.ephemeral {
@@ -124,7 +98,7 @@ impl Cluster {
                 () = stop.stop() => return Ok(stopped_early()),
             }
         };
-        let mut cluster = Cluster { members, added, ready_in: Duration::ZERO };
+        let mut cluster = Cluster { members, addresses, added, ready_in: Duration::ZERO };
         match cluster.complete(joining, stop).await {
             Ok(true) => cluster.ready_in = began.elapsed(),
             outcome => {
@@ -139,6 +113,10 @@ impl Cluster {
         &self.members[0].0
     }
 
+    pub(super) fn first_addresses(&self) -> &Addresses {
+        &self.addresses[0]
+    }
+
     pub(super) fn ready_in(&self) -> Duration {
         self.ready_in
     }
@@ -150,14 +128,14 @@ impl Cluster {
     }
 
     pub(super) fn json(&self) -> Vec<BrokerJson> {
-        let json = |(broker, data): &(Broker, PathBuf)| BrokerJson {
+        let json = |((broker, data), at): (&(Broker, PathBuf), &Addresses)| BrokerJson {
             id: broker.id().0,
             address: format!("quire://{}", from_here(broker.address())),
-            admin: broker.admin_address().map(|address| format!("http://{address}")),
-            kafka: broker.kafka_address().map(|address| address.to_string()),
+            admin: broker.admin_address().map(|address| format!("http://{}", from_here(address))),
+            kafka: advertised_kafka(broker, at).map(|address| address.to_string()),
             data: data.clone(),
         };
-        self.members.iter().map(json).collect()
+        self.members.iter().zip(&self.addresses).map(json).collect()
     }
 
     /// Prints a line for each broker, if there are several.
@@ -246,13 +224,13 @@ impl Cluster {
         }
         client.close().await;
         // Brokers advertise their Kafka listeners after they have registered, and the ports may differ from the last run.
-        let listeners = self.brokers().filter_map(Broker::kafka_address);
-        let listeners: Vec<_> = listeners.map(host_port).collect();
-        for listener in &listeners {
+        let advertised = self.brokers().zip(&self.addresses);
+        let advertised: Vec<_> = advertised.filter_map(|(broker, at)| advertised_kafka(broker, at)).collect();
+        for listener in self.brokers().filter_map(Broker::kafka_address).map(host_port) {
             loop {
-                let listed = KafkaProbe::default().look(listener).await.map(|view| view.brokers);
+                let listed = KafkaProbe::default().look(&listener).await.map(|view| view.brokers);
                 let listed = listed.unwrap_or_default();
-                if listeners.iter().all(|ours| listed.iter().any(|(_, at)| at.port == ours.port)) {
+                if advertised.iter().all(|ours| listed.iter().any(|(_, at)| at.port == ours.port)) {
                     break;
                 }
                 sleep(CHECK_INTERVAL).await;
@@ -269,6 +247,12 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Where a broker sends Kafka's clients, if it serves them.
+pub(super) fn advertised_kafka(broker: &Broker, addresses: &Addresses) -> Option<HostPort> {
+    let bound = broker.kafka_address()?;
+    Some(addresses.advertised.clone().unwrap_or_else(|| host_port(bound)))
 }
 
 /// How many brokers must join a data directory that holds `held`. Brokers are never removed: that could lose records.
@@ -323,48 +307,4 @@ fn is_healthy(status: &ClusterStatus, brokers: usize) -> bool {
     let has_quorum = status.controller.is_some() && (brokers < VOTERS || status.voters.len() >= VOTERS);
     let partitions_behind = status.offline + status.recovering + status.under_replicated;
     serving >= brokers && has_quorum && partitions_behind == 0
-}
-
-/// The first free port after that of `first` that is not in `taken`, to which it is added. Port 0 stays 0.
-fn take_next(
-    first: SocketAddr,
-    taken: &mut Vec<u16>,
-    is_free: fn(SocketAddr) -> io::Result<()>,
-) -> Result<SocketAddr, Failure> {
-    if first.port() == 0 {
-        return Ok(first);
-    }
-    let ports =
-        (first.port()..=first.port().saturating_add(PORTS_TRIED)).filter(|port| !taken.contains(port));
-    let free = ports.map(|port| SocketAddr::new(first.ip(), port)).find(|next| is_free(*next).is_ok());
-    let free = free.ok_or_else(|| {
-        Failure::failed(format!("no free port after {first} for the next broker"))
-            .hint("choose another address with --listen, --admin or --kafka; port 0 takes any free ports")
-    })?;
-    taken.push(free.port());
-    Ok(free)
-}
-
-fn host_port(address: SocketAddr) -> HostPort {
-    let address = from_here(address);
-    HostPort { host: address.ip().to_string(), port: address.port() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn further_brokers_take_the_next_ports_that_are_free_and_not_taken() {
-        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let is_free = |address: SocketAddr| match address.port() {
-            9443 => Err(io::ErrorKind::AddrInUse.into()),
-            _ => Ok(()),
-        };
-        let mut taken = vec![9440, 9441, u16::MAX];
-        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9442)));
-        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9444)));
-        assert_eq!(take_next(at(0), &mut taken, is_free), Ok(at(0)));
-        assert!(take_next(at(u16::MAX), &mut taken, is_free).is_err());
-    }
 }

@@ -1,7 +1,8 @@
 //! The environment variables that configure the broker of `quire dev`.
 
-use std::time::Duration;
+use std::num::NonZero;
 
+use quire_broker::config::cgroup::Cgroup;
 use quire_broker::{Broker, Builder, Config};
 
 use super::DevArgs;
@@ -18,7 +19,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("QUIRE_ADMIN_LISTEN", "use --admin"),
     ("QUIRE_KAFKA_LISTEN", "use --kafka"),
     ("QUIRE_ADMIN_ENABLED", USE_BROKER),
-    ("QUIRE_KAFKA_ADVERTISE", USE_BROKER),
+    ("QUIRE_KAFKA_ADVERTISE", "use --kafka-advertise"),
     ("QUIRE_KAFKA_SECURITY", USE_BROKER),
     ("QUIRE_NETWORK_ADVERTISE", USE_BROKER),
     ("QUIRE_NETWORK_PEER_LISTEN", USE_BROKER),
@@ -32,27 +33,58 @@ const IGNORED: &[(&str, &str)] = &[
     ("QUIRE_CA_PASSPHRASE", USE_BROKER),
 ];
 
-/// A builder with the settings from the environment. Warns of each variable that it ignores.
-///
-/// # Errors
-/// If a variable names no option, or its value is invalid.
-pub(super) fn builder(args: &DevArgs) -> Result<Builder, Failure> {
-    let mut applied = Vec::new();
-    for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
-        let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned());
-        match IGNORED.iter().find(|(ignored, _)| *ignored == name) {
-            None => applied.push((name, value)),
-            Some(_) if is_overridden(args, &name) => {}
-            Some((_, instead)) => output::note(&format!("warning: 'quire dev' ignores {name}: {instead}")),
+/// The variables that apply, and the limits of this process.
+pub(super) struct Environment {
+    variables: Vec<(String, String)>,
+    memory_limit_bytes: Option<u64>,
+    processors: usize,
+}
+
+impl Environment {
+    /// Warns of each variable that it ignores.
+    ///
+    /// # Errors
+    /// If a variable names no option, or its value is invalid.
+    pub(super) fn read(args: &DevArgs) -> Result<Environment, Failure> {
+        let mut variables = vec![("QUIRE_KAFKA_GROUP_DELAY_MS".to_owned(), "0".to_owned())];
+        if args.expose {
+            // Native clients come through a published port. Without a name the broker warns that other machines cannot connect.
+            variables.push(("QUIRE_TLS_NAMES".to_owned(), "localhost".to_owned()));
         }
+        for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
+            let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned());
+            match IGNORED.iter().find(|(ignored, _)| *ignored == name) {
+                None => variables.push((name, value)),
+                Some(_) if is_overridden(args, &name) => {}
+                Some((_, instead)) => {
+                    output::note(&format!("warning: 'quire dev' ignores {name}: {instead}"))
+                }
+            }
+        }
+        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let environment =
+            Environment { variables, memory_limit_bytes: Cgroup::lowest_limit_bytes(), processors };
+        environment.config(1)?;
+        Ok(environment)
     }
-    let has_group_delay = applied.iter().any(|(name, _)| name == "QUIRE_KAFKA_GROUP_DELAY_MS");
-    let mut config =
-        Config::parse("", "the environment", applied).map_err(|error| Failure::usage(error.to_string()))?;
-    if !has_group_delay {
-        config.additions_mut().kafka.group_delay = Duration::ZERO;
+
+    /// A builder for each of so many brokers in this process.
+    pub(super) fn builder(&self, brokers: usize) -> Result<Builder, Failure> {
+        Ok(Broker::builder().config(self.config(brokers)?))
     }
-    Ok(Broker::builder().config(config))
+
+    /// The brokers divide the memory limit and the processors. A variable overrides that, and applies to each broker.
+    fn config(&self, brokers: usize) -> Result<Config, Failure> {
+        let share = self.memory_limit_bytes.map(|limit| (limit / brokers as u64).to_string());
+        let share = share.map(|share| ("QUIRE_MEMORY_LIMIT_BYTES".to_owned(), share));
+        let variables = share.into_iter().chain(self.variables.iter().cloned());
+        let mut config = Config::parse("", "the environment", variables)
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        if !self.variables.iter().any(|(name, _)| name == "QUIRE_BROKER_SHARDS") {
+            config.shards = config.shards.min(self.processors.div_ceil(brokers));
+        }
+        Ok(config)
+    }
 }
 
 /// Whether a flag overrides the variable, as it would for `quire broker`.
@@ -62,6 +94,25 @@ fn is_overridden(args: &DevArgs, variable: &str) -> bool {
         "QUIRE_NETWORK_LISTEN" => args.listen.is_some(),
         "QUIRE_ADMIN_LISTEN" => args.admin.is_some(),
         "QUIRE_KAFKA_LISTEN" => args.kafka.is_some() || args.no_kafka,
+        "QUIRE_KAFKA_ADVERTISE" => args.kafka_advertise.is_some() || args.kafka_advertise_file.is_some(),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_divide_the_limits_unless_a_variable_sets_a_size() {
+        let sizes = |variables: &[(&str, &str)]| {
+            let variables =
+                variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+            let environment = Environment { variables, memory_limit_bytes: Some(1536 << 20), processors: 3 };
+            let config = environment.config(3).expect("valid");
+            (config.memory.produce_bytes >> 20, config.shards)
+        };
+        assert_eq!(sizes(&[]), (64, 1));
+        assert_eq!(sizes(&[("QUIRE_MEMORY_LIMIT_BYTES", "1GiB"), ("QUIRE_BROKER_SHARDS", "5")]), (128, 5));
     }
 }

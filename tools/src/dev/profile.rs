@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use quire_client::{Profile, ProfileError};
 
-use super::{NAME, is_free_udp};
+use super::NAME;
+use super::addresses::is_free_udp;
 use crate::choice;
 use crate::failure::Failure;
 
@@ -56,8 +57,10 @@ pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(format!("{given} exists and is not a profile"))
             .hint("choose another file with --profile ./FILE.toml"));
     };
-    // The variable is usually set for other commands.
-    if choice::from_environment().is_some_and(|file| file == given) {
+    // The variable is usually set for other commands. A profile with this broker's address is from an earlier start, as in a container.
+    let is_ours =
+        profile.address().split(',').any(|at| at.trim_start_matches("quire://") == ours.to_string());
+    if !is_ours && choice::from_environment().is_some_and(|file| file == given) {
         return Err(Failure::usage(format!("QUIRE_PROFILE names {given}, which would be replaced"))
             .hint("unset QUIRE_PROFILE for this command"));
     }

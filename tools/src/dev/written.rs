@@ -9,7 +9,7 @@ use quire_client::Profile;
 use super::cluster::Cluster;
 use super::profile;
 use crate::failure::Failure;
-use crate::{embedded, output};
+use crate::{choice, embedded, output};
 
 /// How clients reach the broker. Dropping that of an ephemeral broker undoes the changes.
 pub(super) struct WrittenProfile {
@@ -58,8 +58,13 @@ impl WrittenProfile {
         Ok(written)
     }
 
+    /// Whether commands use it without `--profile`.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_default || choice::from_environment().is_some_and(|name| name == self.name)
+    }
+
     pub(super) fn how_to_use(&self) -> String {
-        match self.is_default {
+        match self.is_in_use() {
             true => "used by default".to_owned(),
             false => format!("use it with --profile {}; the default stays what it is", self.name),
         }

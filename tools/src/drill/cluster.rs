@@ -17,12 +17,11 @@ use std::time::{Duration, Instant};
 use quire_client::{Client, Error, Profile};
 use quire_protocol::{BrokerId, limits};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::relay::{Conditions, Direction, UdpRelay};
 use crate::embedded::CLIENT_PROFILE;
+use crate::health::get;
 
 /// How long a broker may take until it serves.
 pub const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -655,14 +654,4 @@ fn free_tcp_address() -> io::Result<SocketAddr> {
 async fn is_ready(admin: SocketAddr) -> bool {
     let answer = timeout(ANSWER_TIME_MAX, get(admin, "/readyz")).await;
     answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.starts_with("HTTP/1.1 200")))
-}
-
-/// Gets a page of an admin server, with what comes before it.
-async fn get(admin: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(admin).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
 }

@@ -85,3 +85,26 @@ fn variables_are_applied_refused_or_named_in_a_warning() {
     assert!(log.contains("ignores QUIRE_BROKER_DATA_DIR: use --data") && !real.exists(), "{log}");
     assert!(!log.contains("QUIRE_NETWORK_LISTEN"), "a flag overrides it: {log}");
 }
+
+#[test]
+fn kafkas_clients_are_sent_to_the_address_in_a_file_that_arrives_later() {
+    let home = Home::new();
+    let file = home.path().join("advertise");
+    let flags = ["--kafka", "127.0.0.1:0", "--kafka-advertise-file", path(&file)];
+    let mut broker = home.spawn(&[&DEV[..6], &flags].concat());
+    assert!(broker.error_line().starts_with("waiting for HOST:PORT"));
+    home.file("advertise", "127.0.0.1:1\n");
+    assert!(broker.line().contains(r#""kafka":"127.0.0.1:1""#));
+
+    home.file("advertise", "no port");
+    assert!(home.failure(&[&DEV[..6], &flags].concat(), 2).contains("advertise: expected HOST:PORT"));
+}
+
+#[test]
+fn the_health_check_passes_only_while_the_broker_runs() {
+    let dev = Dev::start();
+    let admin = dev.ready["admin"].as_str().expect("an address").replace("http://", "");
+    dev.home.quire(&["health"]).env("QUIRE_ADMIN_LISTEN", &admin).assert().success().stdout("ready\n");
+    let (home, _) = dev.stop();
+    assert!(home.failure(&["health", "--admin", &admin], 1).contains(&admin));
+}

@@ -23,6 +23,7 @@ Operations
   cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
   profile      list, use, show, remove
   ping         ask every broker for an answer
+  health       check that the broker on this machine is ready
   user         who may log in
   acl          who may do what
   kafka        client-config, check: connect Kafka's clients
