@@ -469,6 +469,7 @@ fn settings(topic: &TopicDescription, palette: Palette) -> String {
 }
 
 fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
+    let of_log = |cell: String| if has_figures(partition) { cell } else { "-".to_owned() };
     let mut cells = vec![
         partition.partition.to_string(),
         partition.leader.map_or_else(|| "-".to_owned(), |leader| leader.to_string()),
@@ -476,9 +477,9 @@ fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
         output::list(&partition.eligible_leader_replicas),
         partition.leader_epoch.to_string(),
         partition.partition_epoch.to_string(),
-        thousands(partition.log_start.0),
-        thousands(partition.high_watermark.0),
-        output::bytes(partition.size_bytes),
+        of_log(thousands(partition.log_start.0)),
+        of_log(thousands(partition.high_watermark.0)),
+        of_log(output::bytes(partition.size_bytes)),
     ];
     let out_of_sync = partition.replicas.iter().filter(|id| !partition.in_sync_replicas.contains(id));
     let behind = out_of_sync.map(|id| behind(partition, *id)).collect::<Vec<_>>().join(", ");
@@ -510,12 +511,19 @@ fn behind(partition: &PartitionDescription, broker: BrokerId) -> String {
 }
 
 fn records(topic: &TopicDescription) -> u64 {
-    topic.partitions.iter().map(|partition| partition.high_watermark.since(partition.log_start)).sum()
+    let known = topic.partitions.iter().filter(|partition| has_figures(partition));
+    known.map(|partition| partition.high_watermark.since(partition.log_start)).sum()
 }
 
-/// Whether every partition has a leader, which alone can count its records.
+/// Whether the partition's offsets and size are known. Only its leader reports them.
+fn has_figures(partition: &PartitionDescription) -> bool {
+    let has_answered = |leader| partition.logs.iter().any(|log| log.broker == leader);
+    partition.leader.is_some_and(|leader| partition.error.is_none() || has_answered(leader))
+}
+
+/// Whether the records of every partition are known.
 fn is_counted(topic: &TopicDescription) -> bool {
-    topic.partitions.iter().all(|partition| partition.leader.is_some())
+    topic.partitions.iter().all(has_figures)
 }
 
 /// `78,504 records`, or that there are at most or at least so many.
@@ -698,8 +706,8 @@ pub(crate) mod tests {
             "flights   2 partitions   3 replicas   min.insync.replicas 1   sync always   retention 7d   segment.bytes 65536\n \
              PART  LEADER  ISR    ELR  EPOCH  PART EPOCH  LOG START  HIGH WATERMARK     SIZE\n    \
              0       1  1,2,3  -        4           5         10          39,262  8.1 MiB\n    \
-             1       -  -      -        4           5         10          39,262  8.1 MiB  ! no leader\n \
-             at least 78,504 records   1 under-replicated   1 offline\n"
+             1       -  -      -        4           5          -               -        -  ! no leader\n \
+             at least 39,252 records   1 under-replicated   1 offline\n"
         );
         let brief = page(&topic(), false, Palette::PLAIN);
         let headings = brief.lines().nth(1);
@@ -710,8 +718,19 @@ pub(crate) mod tests {
     #[test]
     fn records_of_partitions_without_a_leader_are_not_counted_as_none() {
         let mut topic = topic();
-        assert_eq!(told_records_short(&topic), "78,504+");
+        assert_eq!(told_records_short(&topic), "39,252+");
         topic.partitions = vec![PartitionDescription { high_watermark: Offset(10), ..partition(0, None) }];
+        assert_eq!(told_records(&topic), "unknown number of records");
+    }
+
+    /// Without a quorum the metadata still name a dead broker as leader.
+    #[test]
+    fn the_records_of_a_leader_that_does_not_answer_are_unknown() {
+        let after = Duration::from_secs(1);
+        let error = Some(Error::TimedOut { address: "broker 1".into(), what: "describe topics", after });
+        let silent = PartitionDescription { error, ..partition(0, Some(1)) };
+        assert_eq!(row(&silent, Palette::PLAIN)[6..9], ["-"; 3]);
+        let topic = TopicDescription { partitions: vec![silent], ..topic() };
         assert_eq!(told_records(&topic), "unknown number of records");
     }
 

@@ -161,7 +161,9 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
     operator.run("topic alter orders --config catch.up.bytes.per.second=-1").await?;
     operator.status_says("broker 2 is lost and holds no replicas").await?;
     operator.run("cluster remove 2").await?;
-    let status = operator.status_where(|status| status["verdict"] == "all well").await?;
+    let status = operator
+        .status_where(|status| status["verdict"].as_str().is_some_and(|it| it.starts_with("all well")))
+        .await?;
     let new = &status["brokers"][2];
     ensure!(status["voters"][2] == 4 && new["in_sync"] == 3, "{status}");
     ensure!(

@@ -129,7 +129,7 @@ async fn a_silent_collector_costs_spans_and_no_records() -> Result<()> {
         format!("~ENDPOINT=http://{} ~TIMEOUT=200 OTEL_BSP_MAX_QUEUE_SIZE=4", silent.local_addr()?);
     let (mut operator, kafka) = broker(&variables.replace('~', "OTEL_EXPORTER_OTLP_")).await?;
     produce_as_kafka(kafka, "orders", &[(); 10].map(|()| TraceParent::root().to_string())).await?;
-    containing(operator.status_says("does not answer in time").await?, "all well")?;
+    containing(operator.status_says("does not answer in time").await?, "all well, but ")?;
     assert_eq!(operator.node(1).metric("quire_spans_dropped_total").await?, 10.0);
     assert_eq!(operator.node(1).metric("quire_log_appended_records_total").await?, 11.0);
     Ok(())

@@ -32,7 +32,16 @@ pub(super) fn verdict(report: &ClusterReport) -> Verdict {
             format!("all brokers serve, and {} {} up", partitions(behind), verb(behind, "catches", "catch"))
         }
     };
-    Verdict { text, is_well: true }
+    let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
+    Verdict { text: with_warnings(text, warnings), is_well: true }
+}
+
+/// Appends findings that need no action yet, so that the first line does not contradict the warnings below it.
+fn with_warnings<'a>(text: String, warnings: impl IntoIterator<Item = &'a str>) -> String {
+    match Vec::from_iter(warnings).as_slice() {
+        [] => text,
+        warnings => format!("{text}, but {}", warnings.join(", and ")),
+    }
 }
 
 /// How many of the brokers that elect the controller answer, if those are too few to elect one.
@@ -133,6 +142,15 @@ mod tests {
         assert!(told(|report| report.status.brokers[1].state = BrokerState::Draining).1);
         let alone = told(|report| report.status.voters = Vec::new());
         assert_eq!(alone, ("all well".to_owned(), true), "a broker that is its own controller");
+    }
+
+    #[test]
+    fn warnings_follow_the_verdict() {
+        let warnings = ["the disk of broker 1 is more than 90% full", "broker 2 cannot export traces"];
+        assert_eq!(
+            with_warnings("all well".to_owned(), warnings),
+            "all well, but the disk of broker 1 is more than 90% full, and broker 2 cannot export traces"
+        );
     }
 
     /// Two of three brokers were dead, and the one that answered did not know it yet.

@@ -15,7 +15,7 @@ fn an_operator_sees_the_cluster_and_who_may_do_what() {
 
     let status = home.stdout(&["cluster", "status"]);
     assert!(
-        status.starts_with("all well\n")
+        status.starts_with("all well")
             && status.contains("1 broker   controller 1 (term ")
             && status.contains("serving"),
         "{status}"
