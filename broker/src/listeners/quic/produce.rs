@@ -44,8 +44,12 @@ pub(super) async fn serve(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
-    let context = &caller.context;
-    let (appender, permission, opened) = produce::open(caller, &header)?;
+    let metrics = &caller.context.metrics;
+    let count = |error: &RequestError| {
+        metrics.produce_refused.increment(1);
+        metrics.produce_errors.of(&error.code.name()).increment(1);
+    };
+    let (appender, permission, opened) = produce::open(caller, &header).inspect_err(count)?;
     let served = match open(opened, send).await {
         Ok(()) => exchange(caller, &appender, permission, &header, send, recv).await,
         Err(end) => Err(end),
@@ -53,8 +57,7 @@ pub(super) async fn serve(
     match served {
         Ok(()) | Err(End::Gone) => Ok(()),
         Err(End::Refused(error)) => {
-            context.metrics.produce_refused.increment(1);
-            context.metrics.produce_errors.of(&error.code.name()).increment(1);
+            count(&error);
             Err(error)
         }
     }
