@@ -22,8 +22,11 @@ struct Description {
     help: &'static str,
 }
 
-const CONNECTIONS: Description =
-    Description { name: "quire_connections", unit: Unit::Count, help: "Client connections that are open." };
+const CONNECTIONS: Description = Description {
+    name: "quire_connections",
+    unit: Unit::Count,
+    help: "Open connections of native and Kafka clients.",
+};
 const CONNECTIONS_REFUSED: Description = Description {
     name: "quire_connections_refused_total",
     unit: Unit::Count,
@@ -34,29 +37,32 @@ const HANDSHAKES_FAILED: Description = Description {
     unit: Unit::Count,
     help: "Handshakes that failed, mostly because of a missing or invalid certificate.",
 };
-const STREAMS: Description =
-    Description { name: "quire_streams", unit: Unit::Count, help: "Streams that are open." };
+const STREAMS: Description = Description {
+    name: "quire_streams",
+    unit: Unit::Count,
+    help: "Open native streams. Each Kafka connection counts as one.",
+};
 const PRODUCE_BATCHES: Description =
     Description { name: "quire_produce_batches_total", unit: Unit::Count, help: "Batches acknowledged." };
 const PRODUCE_RECORDS: Description = Description {
     name: "quire_produce_records_total",
     unit: Unit::Count,
-    help: "Records received in batches that were well-formed.",
+    help: "Records received in well-formed batches.",
 };
 const PRODUCE_BYTES: Description = Description {
     name: "quire_produce_bytes_total",
     unit: Unit::Bytes,
-    help: "Bytes of batches received that were well-formed.",
+    help: "Bytes of well-formed batches received.",
 };
 const PRODUCE_SECONDS: Description = Description {
     name: "quire_produce_seconds",
     unit: Unit::Seconds,
-    help: "From a whole batch received to its acknowledgement handed to the network.",
+    help: "Time from the arrival of a batch, or of a Kafka Produce request, to its answer.",
 };
 const PRODUCE_REFUSED: Description = Description {
     name: "quire_produce_refused_total",
     unit: Unit::Count,
-    help: "Produce streams ended with an error.",
+    help: "Native produce streams that were refused or ended with an error, and Kafka batches that were refused before their append.",
 };
 const PRODUCE_MEMORY_FREE: Description = Description {
     name: "quire_produce_memory_free_bytes",
@@ -66,17 +72,17 @@ const PRODUCE_MEMORY_FREE: Description = Description {
 const REPLICA_FETCHED_BYTES: Description = Description {
     name: "quire_replica_fetched_bytes_total",
     unit: Unit::Bytes,
-    help: "Bytes of frames appended that leaders sent.",
+    help: "Bytes of frames that this broker copied from leaders.",
 };
 const COMMITTED_TRUNCATED: Description = Description {
     name: "quire_committed_truncated_total",
     unit: Unit::Count,
-    help: "Offsets below the high watermark that were cut because the leader does not have them: lost by an unclean election.",
+    help: "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
 };
 const LACKING_LEADERS: Description = Description {
     name: "quire_lacking_leaders_total",
     unit: Unit::Count,
-    help: "Leaders that were not followed because they lack records that were committed.",
+    help: "Times that a follower refused a leader that lacks committed records.",
 };
 const CHAINS_COMPARED: Description = Description {
     name: "quire_replica_chains_compared_total",
@@ -86,39 +92,39 @@ const CHAINS_COMPARED: Description = Description {
 const CHAINS_DIFFERENT: Description = Description {
     name: "quire_replica_chains_different_total",
     unit: Unit::Count,
-    help: "Times that a follower's history was not its leader's, so that it was refetched.",
+    help: "Times that a follower's history differed from its leader's, so that the replica was fetched again.",
 };
-const CONSUME_BYTES: Description = Description {
-    name: "quire_consume_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of frames sent to consumers.",
-};
+const CONSUME_BYTES: Description =
+    Description { name: "quire_consume_bytes_total", unit: Unit::Bytes, help: "Bytes sent to consumers." };
 const CONSUME_COLD_READS: Description = Description {
     name: "quire_consume_cold_reads_total",
     unit: Unit::Count,
     help: "Reads for consumers that had to go to the disk.",
 };
-const REQUESTS: Description =
-    Description { name: "quire_requests_total", unit: Unit::Count, help: "Control requests answered." };
+const REQUESTS: Description = Description {
+    name: "quire_requests_total",
+    unit: Unit::Count,
+    help: "Native control requests answered.",
+};
 const REQUESTS_FAILED: Description = Description {
     name: "quire_requests_failed_total",
     unit: Unit::Count,
-    help: "Control requests answered with an error.",
+    help: "Native control requests answered with an error.",
 };
 const PARTITIONS: Description =
-    Description { name: "quire_partitions", unit: Unit::Count, help: "Partitions on this broker." };
+    Description { name: "quire_partitions", unit: Unit::Count, help: "Replicas on this broker." };
 const PARTITIONS_IMPAIRED: Description = Description {
     name: "quire_partitions_impaired",
     unit: Unit::Count,
-    help: "Partitions that do not serve everything: damaged, failed, or out of disk space.",
+    help: "Replicas on this broker that are damaged, failed, or out of disk space.",
 };
 const PARTITIONS_CORRUPT: Description = Description {
     name: "quire_partitions_corrupt",
     unit: Unit::Count,
-    help: "Partitions whose log is damaged or gone: they take no records until it is restored.",
+    help: "Replicas on this broker whose log is damaged or missing. They take no records until it is repaired.",
 };
 const LOG_BYTES: Description =
-    Description { name: "quire_log_bytes", unit: Unit::Bytes, help: "Bytes kept in all partitions." };
+    Description { name: "quire_log_bytes", unit: Unit::Bytes, help: "Size of all replicas on this broker." };
 const LOG_APPENDED_RECORDS: Description = Description {
     name: "quire_log_appended_records_total",
     unit: Unit::Count,
@@ -132,7 +138,7 @@ const LOG_APPENDED_BYTES: Description = Description {
 const PRODUCE_DUPLICATES: Description = Description {
     name: "quire_produce_duplicates_total",
     unit: Unit::Count,
-    help: "Batches that were in the log already and were answered as they were then.",
+    help: "Batches that a producer sent again, and that were acknowledged without a second append.",
 };
 const LOG_SYNCS: Description =
     Description { name: "quire_log_syncs_total", unit: Unit::Count, help: "Syncs of partitions." };
@@ -144,12 +150,12 @@ const LOG_SYNC_SECONDS: Description = Description {
 const SCRUBBED_BYTES: Description = Description {
     name: "quire_scrubbed_bytes_total",
     unit: Unit::Bytes,
-    help: "Bytes of partitions read again to find damage, and found intact.",
+    help: "Bytes that the background check of logs has read and found intact.",
 };
 const SCRUB_DAMAGE: Description = Description {
     name: "quire_scrub_damage_total",
     unit: Unit::Count,
-    help: "Times that a partition read again was found damaged.",
+    help: "Times that the background check of logs found damage.",
 };
 const SHARD_QUEUE_EVENTS: Description = Description {
     name: "quire_shard_queue_events",
@@ -179,7 +185,7 @@ const CLOCK_WRONG_BY_SECONDS: Description = Description {
 const CANNOT_WRITE: Description = Description {
     name: "quire_cannot_write",
     unit: Unit::Count,
-    help: "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left; 0 else.",
+    help: "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left. Otherwise 0.",
 };
 const START_TIME: Description = Description {
     name: "quire_start_time_seconds",
@@ -189,7 +195,7 @@ const START_TIME: Description = Description {
 const READY_SECONDS: Description = Description {
     name: "quire_ready_seconds",
     unit: Unit::Seconds,
-    help: "From the start of the broker until it served.",
+    help: "Time from the start of the broker until it served.",
 };
 
 const SPANS_EXPORTED: Description = Description {
@@ -205,13 +211,13 @@ const SPANS_DROPPED: Description = Description {
 const TRACE_BATCHES_SKIPPED: Description = Description {
     name: "quire_trace_batches_skipped_total",
     unit: Unit::Count,
-    help: "Batches that were not searched for traces, because too many waited for that.",
+    help: "Batches that were not searched for trace headers, because their queue was full.",
 };
 
 const KAFKA_REQUEST_SECONDS: Description = Description {
     name: "quire_kafka_request_seconds",
     unit: Unit::Seconds,
-    help: "From the start of a Kafka client's request to its answer, waiting included.",
+    help: "Time from the start of a Kafka request to its answer, waiting included.",
 };
 const KAFKA_RECEIVED_BYTES: Description = Description {
     name: "quire_kafka_received_bytes_total",
@@ -474,7 +480,7 @@ mod tests {
         let text = metrics.render();
         assert!(text.contains("quire_produce_batches_total 3"), "{text}");
         assert!(text.contains("quire_connections 1"), "{text}");
-        assert!(text.contains("# HELP quire_produce_seconds From a whole batch"), "{text}");
+        assert!(text.contains("# HELP quire_produce_seconds Time from the arrival"), "{text}");
         assert!(text.contains("quire_produce_seconds_bucket{le=\"0.004\"} 1"), "{text}");
     }
 

@@ -14,6 +14,8 @@ use crate::quantity::{self, Unit};
 const MILLION: u32 = 1_000_000;
 const MESSAGE_BYTES_MIN: u64 = 1024;
 const SEGMENT_MS_MIN: u64 = 1000;
+/// The upper bound of settings that have none of their own: the largest number that Kafka's clients can read.
+const LONG_MAX: u64 = i64::MAX as u64;
 
 /// When an acknowledgement may leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -178,7 +180,7 @@ pub enum TopicConfigError {
 pub struct Key {
     /// As users write it.
     pub name: &'static str,
-    /// What it does and costs, one sentence.
+    /// What it does and costs.
     pub doc: &'static str,
     set: fn(&mut TopicConfig, &str) -> Result<(), String>,
     show: fn(&TopicConfig) -> String,
@@ -188,19 +190,18 @@ pub struct Key {
 pub const KEYS: &[Key] = &[
     Key {
         name: "catch.up.bytes.per.second",
-        doc: "A replica that is not in sync, since it is new or was away, fetches a partition no faster than this, so that \
-              copying leaves disks and networks to others; one that is slower than producers never gets in sync. -1 is \
-              no limit.",
+        doc: "The highest rate at which a replica that is not in sync copies a partition; -1 is no limit. At a rate below \
+              that of the producers, the replica never gets in sync.",
         set: |c, v| {
-            unlimited(v, limits::CATCH_UP_BYTES_PER_SECOND_MIN, u64::MAX >> 1)
+            unlimited(v, limits::CATCH_UP_BYTES_PER_SECOND_MIN, LONG_MAX)
                 .map(|n| c.catch_up_bytes_per_second = n)
         },
         show: |c| c.catch_up_bytes_per_second.map_or("-1".into(), |n| n.to_string()),
     },
     Key {
         name: "cleanup.policy",
-        doc: "delete: segments go by age and size. compact: of each key only the last record stays, and records without \
-              one. compact,delete: both. Compaction reads and writes each partition again now and then.",
+        doc: "delete: retention deletes segments by age and size. compact: only the last record of each key is kept, and \
+              records without a key. compact,delete: both. Compaction rewrites segments.",
         set: |c, v| {
             c.cleanup = CleanupPolicy::parse(v).ok_or("delete, compact or compact,delete")?;
             Ok(())
@@ -213,22 +214,20 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "delete.retention.ms",
-        doc: "A tombstone (a record without a value) stays so long after compaction first came past it: who reads a \
-              compacted topic from its start must get through it within this time to learn of every deletion.",
-        set: |c, v| number(v, 0, u64::MAX >> 1).map(|n| c.delete_retention = Duration::from_millis(n)),
+        doc: "How long a tombstone (a record without a value) is kept after its first compaction. A consumer that starts at \
+              the beginning must reach the end within this time, or it can miss deletions.",
+        set: |c, v| number(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
         show: |c| c.delete_retention.as_millis().to_string(),
     },
     Key {
         name: "max.compaction.lag.ms",
-        doc: "A record is compacted once it was appended longer ago than this, however little there is; -1 is no limit.",
-        set: |c, v| {
-            unlimited(v, 1, u64::MAX >> 1).map(|n| c.compaction_lag_max = n.map(Duration::from_millis))
-        },
+        doc: "A record is due for compaction this long after its append, whatever the dirty ratio; -1 is no limit.",
+        set: |c, v| unlimited(v, 1, LONG_MAX).map(|n| c.compaction_lag_max = n.map(Duration::from_millis)),
         show: |c| c.compaction_lag_max.map_or("-1".into(), |d| d.as_millis().to_string()),
     },
     Key {
         name: "max.message.bytes",
-        doc: "Largest batch the topic accepts; larger costs memory in every client.",
+        doc: "The largest batch that the topic accepts, after compression. Larger batches cost memory in every client.",
         set: |c, v| {
             number(v, MESSAGE_BYTES_MIN, limits::BATCH_BYTES_MAX as u64)
                 .map(|n| c.message_bytes_max = n as usize)
@@ -237,7 +236,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "message.timestamp.type",
-        doc: "CreateTime keeps the producer's timestamps; LogAppendTime stamps batches at append.",
+        doc: "CreateTime keeps the producer's timestamps. LogAppendTime replaces them with the time of the append.",
         set: |c, v| {
             c.timestamp_type = match v {
                 "CreateTime" => MessageTimestampType::CreateTime,
@@ -250,37 +249,37 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "min.cleanable.dirty.ratio",
-        doc: "A partition is compacted once this part of it was not compacted yet; smaller costs more reading and writing.",
+        doc: "A partition is compacted once this fraction of it has not been compacted yet. Lower values cost more I/O.",
         set: |c, v| ratio(v).map(|millionths| c.dirty_millionths_min = millionths),
         show: |c| (f64::from(c.dirty_millionths_min) / f64::from(MILLION)).to_string(),
     },
     Key {
         name: "min.compaction.lag.ms",
-        doc: "A record is not compacted before it was appended so long ago: until then readers see all of its key's.",
-        set: |c, v| number(v, 0, u64::MAX >> 1).map(|n| c.compaction_lag_min = Duration::from_millis(n)),
+        doc: "A record is not compacted until this long after its append.",
+        set: |c, v| number(v, 0, LONG_MAX).map(|n| c.compaction_lag_min = Duration::from_millis(n)),
         show: |c| c.compaction_lag_min.as_millis().to_string(),
     },
     Key {
         name: "min.insync.replicas",
-        doc: "Replicas that must hold a batch before acks=all is answered.",
+        doc: "With fewer in-sync replicas than this, a partition refuses records with acks=all, and commits none.",
         set: |c, v| number(v, 1, limits::REPLICAS_MAX as u64).map(|n| c.min_insync_replicas = n as u32),
         show: |c| c.min_insync_replicas.to_string(),
     },
     Key {
         name: "retention.bytes",
-        doc: "Oldest segments of a partition go when it exceeds this; -1 is no limit.",
-        set: |c, v| unlimited(v, 0, u64::MAX >> 1).map(|n| c.retention_bytes = n),
+        doc: "The oldest segments of a partition are deleted when it exceeds this size; -1 is no limit.",
+        set: |c, v| unlimited(v, 0, LONG_MAX).map(|n| c.retention_bytes = n),
         show: |c| c.retention_bytes.map_or("-1".into(), |n| n.to_string()),
     },
     Key {
         name: "retention.ms",
-        doc: "Segments go when their newest record was appended longer ago than this; -1 keeps them forever.",
-        set: |c, v| unlimited(v, 0, u64::MAX >> 1).map(|n| c.retention = n.map(Duration::from_millis)),
+        doc: "A segment is deleted this long after the append of its newest record; -1 keeps it forever.",
+        set: |c, v| unlimited(v, 0, LONG_MAX).map(|n| c.retention = n.map(Duration::from_millis)),
         show: |c| c.retention.map_or("-1".into(), |d| d.as_millis().to_string()),
     },
     Key {
         name: "segment.bytes",
-        doc: "Size at which a segment is sealed; retention deletes whole segments.",
+        doc: "The size at which a segment is sealed. Retention deletes whole segments.",
         set: |c, v| {
             number(v, limits::SEGMENT_BYTES_MIN, limits::SEGMENT_BYTES_MAX).map(|n| c.segment_bytes = n)
         },
@@ -288,15 +287,14 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "segment.ms",
-        doc: "Age at which a segment is sealed even if it is not full, so that deletion and compaction reach it.",
-        set: |c, v| {
-            number(v, SEGMENT_MS_MIN, u64::MAX >> 1).map(|n| c.segment_age = Duration::from_millis(n))
-        },
+        doc: "The age at which a segment is sealed even if it is not full, so that retention and compaction reach it.",
+        set: |c, v| number(v, SEGMENT_MS_MIN, LONG_MAX).map(|n| c.segment_age = Duration::from_millis(n)),
         show: |c| c.segment_age.as_millis().to_string(),
     },
     Key {
         name: "sync",
-        doc: "always: acknowledged means on disk. interval: faster, a power loss takes up to sync.interval.ms with it, and more if producers outrun the disk.",
+        doc: "always: records are acknowledged once they are on disk. interval: once they are in the page cache. That is \
+              faster, and a power loss takes the last sync.interval.ms, or more if producers outrun the disk.",
         set: |c, v| {
             c.sync = match v {
                 "always" => Sync::Always,
@@ -309,13 +307,13 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "sync.interval.ms",
-        doc: "How often the disk is synced under sync = interval.",
+        doc: "The time between syncs with sync=interval.",
         set: |c, v| number(v, 1, 3_600_000).map(|n| c.sync_interval = Duration::from_millis(n)),
         show: |c| c.sync_interval.as_millis().to_string(),
     },
     Key {
         name: "unclean.leader.election.enable",
-        doc: "true: when no replica with every acknowledged record is left, any other leads, and records are lost.",
+        doc: "true: if no replica with every acknowledged record is available, another one is elected. Records can be lost.",
         set: |c, v| {
             c.is_unclean_election_enabled = match v {
                 "true" => true,
@@ -406,7 +404,12 @@ fn unknown_key(name: &str, value: &str) -> TopicConfigError {
 
 fn number(value: &str, min: u64, max: u64) -> Result<u64, String> {
     let parsed = value.parse().ok().filter(|n| (min..=max).contains(n));
-    parsed.ok_or_else(|| format!("a whole number from {min} to {max}"))
+    // The nineteen digits of the upper bound would hide the lower one.
+    let is_too_large = || value.parse::<f64>().is_ok_and(|n| n >= max as f64);
+    parsed.ok_or_else(|| match max == LONG_MAX && !is_too_large() {
+        true => format!("a whole number of at least {min}"),
+        false => format!("a whole number from {min} to {max}"),
+    })
 }
 
 fn ratio(value: &str) -> Result<u32, String> {
@@ -489,6 +492,14 @@ mod tests {
         let error = with("min.cleanable.dirty.ratio", "1.5").expect_err("more than all");
         assert_eq!(error.to_string(), "min.cleanable.dirty.ratio = \"1.5\": expected a number from 0 to 1");
         assert!(with("min.cleanable.dirty.ratio", "NaN").is_err());
+    }
+
+    #[test]
+    fn a_refusal_names_the_bound_that_matters() {
+        let refusal = |value| with("segment.ms", value).expect_err("out of range").to_string();
+        let expected = "segment.ms = \"100\": expected a time such as 7d, or a whole number of at least 1000";
+        assert_eq!(refusal("100"), expected);
+        assert!(refusal("9223372036854775808").ends_with("from 1000 to 9223372036854775807"));
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub enum AclCommand {
 /// A permission.
 #[derive(Debug, Args)]
 pub struct PermissionArgs {
-    /// A user's name, or '*' for all authenticated users
+    /// A user's name, or '*' for all clients, anonymous ones included
     principal: String,
     /// What it may do
     operation: PermissionOperation,

@@ -64,7 +64,7 @@ pub enum ClusterCommand {
 /// A new token.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// How long it can be used (hours)
+    /// How many hours it is valid [default: 24]
     #[arg(long, value_name = "HOURS", value_parser = clap::value_parser!(u64).range(1..=720))]
     hours: Option<u64>,
     #[command(flatten)]

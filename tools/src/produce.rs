@@ -81,7 +81,7 @@ pub struct ProduceArgs {
     /// Begin at this line of the input; a run that fails prints the line to resume at
     #[arg(long, value_name = "LINE", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     from_line: u64,
-    /// Write to this partition [default: chosen by key, as Kafka's clients do]
+    /// Write to this partition [default: chosen by key, as Kafka's Java client does]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
     /// How batches are compressed

@@ -166,7 +166,7 @@ impl PartitionMove {
 /// A right: who may do what with which topics, or groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl {
-    /// A certificate's name, or `*` for all authenticated users.
+    /// A certificate's name, or `*` for all clients, anonymous ones included.
     pub principal: String,
     /// What it allows.
     pub operation: AclOperation,

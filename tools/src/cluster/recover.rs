@@ -28,7 +28,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// The broker that becomes the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use it when half of the brokers or more are lost for good, so that the others cannot elect a controller. Choose the remaining
+Use it when half of the voters or more are lost for good, so that the others cannot elect a controller. Choose the remaining
 broker with the newest data, stop it, and run this command on its data directory. The command lists what will be lost, then asks.
 
 The cluster keeps its id, topics, permissions, committed offsets and certificates. All other brokers are removed. A removed broker
@@ -243,7 +243,7 @@ impl From<RecoveryError> for Failure {
                 path.display()
             ))
             .hint("if its cluster works, there is nothing to recover: quire cluster status")
-            .hint("if half of the brokers or more are lost for good, stop this one, then repeat the command"),
+            .hint("if half of the voters or more are lost for good, stop this one, then repeat the command"),
             RecoveryError::Metadata { .. } => {
                 failure.hint("its records can still be read: quire log export DIR TOPIC")
             }

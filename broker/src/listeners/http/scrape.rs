@@ -93,8 +93,10 @@ fn broker(page: &mut Page, context: &Context) {
     let limit = context.config.additions().round_trip_max.as_secs_f64();
     page.single("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
     let expiry = context.certificates.expiry();
-    let mut family =
-        page.family("quire_certificate_expiry_seconds", "When a certificate expires, since 1970.");
+    let mut family = page.family(
+        "quire_certificate_expiry_seconds",
+        "When the certificate of the broker or the authority expires, since 1970.",
+    );
     for (certificate, end) in [("broker", expiry.broker), ("authority", expiry.authority)] {
         if let Some(end) = end {
             family.add(&[("certificate", &certificate)], end.0 / 1000);
@@ -105,7 +107,11 @@ fn broker(page: &mut Page, context: &Context) {
 fn resources(page: &mut Page, context: &Context) {
     if let Some(disk) = process::disk_space(&context.config.data_dir) {
         page.single("quire_disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes);
-        page.single("quire_disk_free_bytes", "Space that the broker can still use there.", disk.free_bytes);
+        page.single(
+            "quire_disk_free_bytes",
+            "Free space on the data directory's file system.",
+            disk.free_bytes,
+        );
     }
     if let Some((open, limit)) = process::open_files() {
         page.single("quire_process_open_files", "File descriptors in use.", open);
@@ -120,7 +126,8 @@ fn resources(page: &mut Page, context: &Context) {
         ("cold_read", &context.memory.cold_read),
         ("control", &context.memory.rpc),
     ];
-    let mut family = page.family("quire_memory_budget_bytes", "Size of a memory budget.");
+    let mut family =
+        page.family("quire_memory_budget_bytes", "Size of a memory budget: produce, cold_read or control.");
     for (name, budget) in budgets {
         family.add(&[("budget", &name)], budget.size());
     }
@@ -166,8 +173,10 @@ fn traffic(page: &mut Page, context: &Context, image: &Image) {
     for ((kind, code), count) in metrics.responses.values() {
         family.add(&[("kind", &kind), ("code", &code)], count);
     }
-    let mut family = page
-        .family("quire_produce_errors_total", "Native produce streams ended with an error, by error code.");
+    let mut family = page.family(
+        "quire_produce_errors_total",
+        "Native produce streams that were refused or ended with an error, by error code.",
+    );
     for (code, count) in metrics.produce_errors.values() {
         family.add(&[("code", &code)], count);
     }
@@ -192,7 +201,11 @@ fn replicas(page: &mut Page, context: &Context, image: &Image) {
     each("quire_replica_end_offset", "A replica's log end offset.", |log| log.end_offset().0);
     each("quire_replica_bytes", "A replica's size.", LogReader::size_bytes);
     let most = all.iter().map(|replica| replica.reader().segment_count()).max().unwrap_or(0);
-    page.single("quire_log_segments_max", "Segments of the replica that has most.", most);
+    page.single(
+        "quire_log_segments_max",
+        "The highest number of segments of a replica on this broker.",
+        most,
+    );
     page.single(
         "quire_log_segments_limit",
         "Segments at which a replica takes no more records.",
@@ -246,7 +259,10 @@ fn troubled_partitions(page: &mut Page, image: &Image) {
     ];
     let all =
         || image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
-    let mut family = page.family("quire_cluster_partitions", "Partitions of the cluster in a state.");
+    let mut family = page.family(
+        "quire_cluster_partitions",
+        "Partitions that are offline, below_min_in_sync, under_replicated or reassigning.",
+    );
     for (state, is_in) in STATES {
         family.add(&[("state", &state)], all().filter(|(topic, partition)| is_in(topic, partition)).count());
     }
