@@ -152,7 +152,8 @@ pub const COLD_READS_PER_CONNECTION: usize = 4;
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it on
-/// loopback, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten.
+/// loopback, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten,
+/// so larger datagrams cost memory; they add almost no throughput.
 pub const UDP_PAYLOAD_BYTES_MAX: u16 = 32_000;
 /// Socket buffers asked of the kernel, each way (bytes).
 pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
@@ -355,7 +356,7 @@ pub const RAFT_MESSAGE_ITEMS_MAX: usize = 256 * 1024;
 pub const FLUSHERS: usize = 16;
 /// Logs being opened, recovered or closed at once, beside the file jobs of those that are open.
 pub const OPENERS: usize = 16;
-/// Largest sync that a shard's thread does itself, with nothing else to do (bytes).
+/// Largest sync that an otherwise idle shard does on its own thread, which saves two handovers between threads (bytes).
 pub const LONE_SYNC_BYTES_MAX: u64 = 128 * 1024;
 /// One that took longer than this shows a slow disk.
 pub const LONE_SYNC_TIME_MAX: Duration = Duration::from_millis(2);

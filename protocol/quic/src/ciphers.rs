@@ -1,7 +1,8 @@
 //! Chooses the faster implementation of AES-GCM for this processor.
 //!
 //! aws-lc has vector AES only for AVX-512, and ring has it for AVX2. So on processors that have VAES without AVX-512, ring protects
-//! the payload of QUIC packets. Key exchange, signatures, header protection and TLS over TCP always use aws-lc.
+//! the payload of QUIC packets. Key exchange, signatures, header protection and TLS over TCP always use aws-lc, because ring
+//! lacks P-521 certificates and the hybrid key exchange.
 //!
 //! rustls' own `ring` feature must stay off: with two providers compiled in, rustls panics in every program that links this crate and
 //! names no provider for its other connections.

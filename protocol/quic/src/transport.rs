@@ -12,6 +12,9 @@ use quire_protocol::{limits, window};
 /// peer's timer, which argues for few; each acknowledgement of a lone record is a packet more, which argues for many.
 const ACK_ELICITING_THRESHOLD: u32 = 4;
 
+/// The longest wait for an acknowledgement. A longer one gains no throughput, and a lost packet is noticed later.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+
 /// The UDP payload of an Ethernet jumbo frame over IPv4 (bytes).
 const JUMBO_PAYLOAD_BYTES: u16 = 8_972;
 /// On loopback, the search for the largest datagram ends at steps below this (bytes): after three probes, and not eleven.
@@ -24,7 +27,7 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements
         .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
-        .max_ack_delay(Some(Duration::from_millis(5)));
+        .max_ack_delay(Some(ACK_DELAY_MAX));
 
     let mut transport = TransportConfig::default();
     transport
