@@ -1,8 +1,12 @@
 //! The house rules that a machine can check.
 
 mod circles;
+mod commands;
 mod dependencies;
 mod early_returns;
 mod floors;
+mod generated;
+mod links;
+mod metrics;
 mod reference;
 mod tidy;

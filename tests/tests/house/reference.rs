@@ -1,24 +1,45 @@
 //! The reference pages list what the code has.
 
-use std::fs;
+use std::collections::BTreeMap;
 
-use quire_protocol::topic_config::{KEYS, TopicConfig};
-use quire_tests::repository::{root, shipped_files};
+use quire_protocol::ErrorCode;
+use quire_protocol::topic_config::{KEYS, TopicConfig, TopicConfigError, inert};
+use quire_tests::repository::shipped_files;
 
-fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).expect(path)
+use crate::generated::{assert_generated, read, table};
+
+#[test]
+fn the_manual_has_each_topic_setting() {
+    let defaults = TopicConfig::default();
+    let rows = KEYS.iter().zip(defaults.entries()).map(|(key, (name, default))| {
+        [format!("`{name}`"), format!("`{default}`"), accepted_values(name), key.doc.to_owned()]
+    });
+    let settings = table(["setting", "default", "values", "meaning"], rows);
+    assert_generated("docs/topic-settings.md", "settings", &settings);
+    let inert: Vec<_> = inert::KEYS.iter().map(|key| format!("`{}`", key.name)).collect();
+    assert_generated("docs/topic-settings.md", "settings without effect", &(inert.join(",\n") + ".\n"));
+}
+
+/// The values of a setting, in the words with which a broker refuses another one.
+fn accepted_values(name: &str) -> String {
+    match TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), String::new())])) {
+        Err(TopicConfigError::Value { expected, .. }) => {
+            let range = expected.split_once("a whole number ").map_or(expected.as_str(), |(_, range)| range);
+            range.trim_start_matches("of ").trim_start_matches("from ").replace(" for no limit", "")
+        }
+        other => panic!("{name} accepts an empty value: {other:?}"),
+    }
 }
 
 #[test]
-fn the_manual_has_each_topic_setting_with_its_default() {
-    let page = read("docs/topic-settings.md");
-    let rows: Vec<_> = page.lines().filter(|line| line.starts_with("| `")).collect();
-    let expected: Vec<_> = KEYS
-        .iter()
-        .zip(TopicConfig::default().entries())
-        .map(|(key, (name, default))| format!("| `{name}` | `{default}` | {} |", key.doc))
-        .collect();
-    assert!(rows == expected, "the rows of docs/topic-settings.md must be:\n{}", expected.join("\n"));
+fn the_manual_has_each_error_code() {
+    let rows = ErrorCode::ALL.iter().map(|code| {
+        let retriable = if code.is_retriable() { "yes" } else { "no" };
+        let unknown = if code.is_outcome_unknown() { ", outcome unknown" } else { "" };
+        let (number, name) = (code.number().to_string(), format!("`{}`", code.name()));
+        [number, name, format!("{retriable}{unknown}"), code.advice().to_owned()]
+    });
+    assert_generated("docs/errors.md", "codes", &table(["number", "name", "retriable", "what to do"], rows));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quire_protocol::{ErrorCode, limits};
+use quire_protocol::limits;
 use quire_tests::repository::{SourceFile, root, rust_files, shipped_files, tracked_files, tracked_paths};
 
 const FILE_LINES_MAX: usize = 900;
@@ -228,18 +228,6 @@ fn every_limit_is_in_use() {
 }
 
 #[test]
-fn every_error_code_is_documented_where_the_format_is() {
-    let format = fs::read_to_string(root().join("protocol/FORMAT.md")).expect("FORMAT.md");
-    for code in ErrorCode::ALL {
-        let retriable = if code.is_retriable() { "yes" } else { "no" };
-        let row = format!("| {} | `{}` | {retriable} |", code.number(), code.name());
-        assert!(format.contains(&row), "protocol/FORMAT.md lacks the row {row}");
-    }
-    let rows = format.lines().filter(|line| line.ends_with("| yes |") || line.ends_with("| no |")).count();
-    assert_eq!(rows, ErrorCode::ALL.len(), "protocol/FORMAT.md lists a code that is not there");
-}
-
-#[test]
 fn the_format_states_the_limits_that_hold() {
     let format = fs::read_to_string(root().join("protocol/FORMAT.md")).expect("FORMAT.md");
     let stated = [
@@ -257,20 +245,4 @@ fn the_format_states_the_limits_that_hold() {
         assert_eq!(limit, value, "FORMAT.md says \"{text}\"");
         assert!(format.contains(text), "FORMAT.md no longer says \"{text}\"");
     }
-}
-
-#[test]
-fn links_between_pages_lead_somewhere() {
-    let mut broken = Vec::new();
-    for page in tracked_files().into_iter().filter(|file| file.path.ends_with(".md")) {
-        let folder = root().join(&page.path);
-        let folder = folder.parent().expect("a file lies in a folder");
-        for target in page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = target.split('#').next().unwrap_or_default();
-            if !target.is_empty() && !target.contains("://") && !folder.join(target).exists() {
-                broken.push(format!("{}: {target}", page.path));
-            }
-        }
-    }
-    assert_none("these links lead nowhere", broken);
 }

@@ -1,0 +1,145 @@
+//! The manual has every metric, rule and alert, and names no others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quire_broker::config::HostPort;
+use quire_broker::{Broker, KafkaProbe};
+use quire_client::{Client, NewTopic, Profile, Record};
+use quire_tests::embedded::Embedded;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::generated::{assert_generated, manual, read, table};
+
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+struct Metric {
+    kind: String,
+    help: String,
+    /// `None` until a scrape has a series of the metric.
+    labels: Option<Vec<String>>,
+}
+
+/// Only a series shows its labels, so the test gives a cluster users, groups, Kafka's requests and trouble.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "some metrics come from /proc")]
+async fn the_manual_has_each_metric() -> Result<()> {
+    let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let mut cluster = Embedded::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
+    let client = timeout(TIME_MAX, use_cluster(&cluster.brokers[0])).await??;
+    cluster.brokers.pop().context("three were started")?.shutdown().await;
+    // The leader refuses to open this producer's stream, because a replica is missing.
+    let producer = client.producer().build();
+    let _refused = producer.enqueue("strict", Record::new("key", "value")).await?;
+
+    let (mut metrics, deadline) = (BTreeMap::<String, Metric>::new(), Instant::now() + TIME_MAX);
+    loop {
+        for broker in &cluster.brokers {
+            let address = broker.admin_address().context("no admin server")?;
+            note(&mut metrics, &timeout(TIME_MAX, scrape(address)).await??);
+        }
+        let empty: Vec<_> =
+            metrics.iter().filter(|(_, it)| it.labels.is_none()).map(|(name, _)| name).collect();
+        // Only the controller reports this one, and a new controller may not be active yet.
+        if empty.is_empty() && metrics.contains_key("quire_cluster_partitions") {
+            break;
+        }
+        ensure!(Instant::now() < deadline, "the test must cause a series of {empty:?}");
+        sleep(Duration::from_millis(100)).await;
+    }
+
+    let rows = metrics.into_iter().map(|(name, Metric { kind, help, labels })| {
+        let labels: Vec<_> = labels.iter().flatten().map(|label| format!("`{label}`")).collect();
+        [format!("`{name}`"), kind, labels.join(", "), help]
+    });
+    assert_generated("docs/metrics.md", "metrics", &table(["metric", "type", "labels", "meaning"], rows));
+    Ok(())
+}
+
+/// Creates a user, a group with an offset, and the topic `strict`, which needs all three brokers.
+async fn use_cluster(broker: &Broker) -> Result<Client> {
+    let credentials = broker.credentials();
+    let profile = Profile::new(format!("quire://{}", broker.address()))
+        .authority_pem(credentials.authority_pem)
+        .identity_pem(credentials.certificate_pem, credentials.key_pem);
+    let client = Client::connect_with(profile).await?;
+    client.admin().create_user("billing").await?;
+    // With three partitions, each broker leads one.
+    let topic = NewTopic::new("strict").partitions(3).replicas(3).config("min.insync.replicas", "3");
+    client.admin().create_topic(topic).await?;
+    let producer = client.producer().build();
+    for partition in 0..3 {
+        let record = Record::new("key", "value");
+        producer.enqueue_to("strict", quire_client::PartitionIndex(partition), record).await?.await?;
+    }
+    let mut consumer = client.consumer().group("billing").topics(["strict"]).build()?;
+    for _ in 0..3 {
+        consumer.next().await?;
+    }
+    consumer.commit_sync().await?;
+    consumer.leave().await?;
+    let kafka = broker.kafka_address().context("no Kafka listener")?;
+    let listener = HostPort { host: kafka.ip().to_string(), port: kafka.port() };
+    KafkaProbe::default().look(&listener).await.map_err(anyhow::Error::msg)?;
+    Ok(client)
+}
+
+async fn scrape(address: SocketAddr) -> Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
+}
+
+/// Adds what a page in Prometheus's text format shows of its metrics.
+fn note(metrics: &mut BTreeMap<String, Metric>, page: &str) {
+    let mut current = "";
+    for line in page.lines().filter(|line| !line.is_empty()) {
+        let comment = |prefix: &str| line.strip_prefix(prefix)?.split_once(' ');
+        if let Some((name, help)) = comment("# HELP ") {
+            metrics.entry(name.to_owned()).or_default().help = help.to_owned();
+        } else if let Some((name, kind)) = comment("# TYPE ") {
+            metrics.entry(name.to_owned()).or_default().kind = kind.to_owned();
+            current = name;
+        } else {
+            let pairs = line.split(['{', ',']).filter_map(|pair| pair.split_once("=\""));
+            let labels = pairs.map(|(label, _)| label.to_owned()).filter(|label| label != "le");
+            metrics.entry(current.to_owned()).or_default().labels = Some(labels.collect());
+        }
+    }
+}
+
+#[test]
+fn the_manual_names_only_metrics_that_exist() {
+    let reference = read("docs/metrics.md");
+    let crates = ["quire_broker", "quire_client"];
+    for page in manual() {
+        let words = page.text.split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c));
+        let names = words.filter_map(|word| word.split("::").next()).map(|word| word.trim_end_matches(':'));
+        for name in names.filter(|word| word.starts_with("quire_") || word.contains(":quire_")) {
+            // A file such as quire_0.1.2_amd64.deb is no metric.
+            let is_metric =
+                !crates.contains(&name) && !name.ends_with('_') && !name.contains(char::is_numeric);
+            let has_row = reference.contains(&format!("\n| `{name}` |"));
+            assert!(!is_metric || has_row, "{} names {name}, which docs/metrics.md lacks", page.path);
+        }
+    }
+}
+
+#[test]
+fn the_manual_has_the_rules_and_alerts_that_are_shipped() {
+    let (rules, metrics) = (read("config/monitoring/rules.yml"), read("docs/metrics.md"));
+    let shipped =
+        |prefix| BTreeSet::from_iter(rules.lines().filter_map(|line| line.trim().strip_prefix(prefix)));
+    let names = metrics.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    assert_eq!(BTreeSet::from_iter(names.filter(|name| name.contains(':'))), shipped("- record: "));
+    let runbooks = read("docs/monitoring.md");
+    let headings = runbooks.lines().filter_map(|line| line.strip_prefix("### "));
+    assert_eq!(BTreeSet::from_iter(headings), shipped("- alert: "));
+}
