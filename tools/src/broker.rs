@@ -23,7 +23,7 @@ use crate::signals::{self, StopSignals};
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN: &str = "join-token";
-/// No token is longer (bytes).
+/// No token or secret is longer (bytes).
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Run a broker: a cluster of one, or one of several.
@@ -35,7 +35,11 @@ A cluster in three commands: 'quire broker --init --data DIR' founds it and writ
 the cluster. A token lets one broker in; 'quire cluster token' makes more. Both flags act at the first start only: later
 starts read the cluster from the data directory.
 
-Without either flag the broker is a cluster of one. Others can join it; it listens for them on loopback until --peer-listen
+Without an operator, as in containers: give every broker the same --members and the same secret, at every start. A broker
+with an empty data directory joins, under its old id if it has lost its disk. The first member founds the cluster once all
+others report an empty directory too.
+
+Without these flags the broker is a cluster of one. Others can join it; it listens for them on loopback until --peer-listen
 names an address that other machines reach.
 
 The file overrides the defaults, environment variables QUIRE_<SECTION>_<KEY> override the file, flags override both.
@@ -75,6 +79,12 @@ pub struct BrokerArgs {
     /// Read the token from this file; overrides --token
     #[arg(long, value_name = "FILE", requires = "join", value_parser = path())]
     token_file: Option<PathBuf>,
+    /// Found or join the cluster of these brokers; each entry is a broker's network.advertise
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', conflicts_with_all = ["init", "join"])]
+    members: Vec<HostPort>,
+    /// Read the members' shared secret, at least 32 characters, from this file [default: the variable QUIRE_JOIN_SECRET]
+    #[arg(long, value_name = "FILE", requires = "members", value_parser = path())]
+    secret_file: Option<PathBuf>,
     /// Only check the configuration
     #[arg(long)]
     check: bool,
@@ -119,7 +129,21 @@ impl BrokerArgs {
             None if self.init => FirstStart::Found,
             None => FirstStart::Alone,
         };
+        if !self.members.is_empty() {
+            let set = config.set_members(&self.members, &self.secret()?);
+            set.map_err(|error| Failure::usage(error.to_string()))?;
+        }
         Ok(config)
+    }
+
+    fn secret(&self) -> Result<String, Failure> {
+        match &self.secret_file {
+            Some(file) => read_secret(file),
+            None => std::env::var("QUIRE_JOIN_SECRET").map_err(|_| {
+                Failure::usage("--members needs a secret: --secret-file FILE or QUIRE_JOIN_SECRET")
+                    .hint("make one for all brokers: openssl rand -hex 32")
+            }),
+        }
     }
 
     /// Parsed here, because clap repeats a value that it refuses.
@@ -144,6 +168,10 @@ fn read_token(file: &Path) -> Result<String, Failure> {
     if !file.exists() && file.to_string_lossy().parse::<JoinToken>() != Err(InvalidToken::Other) {
         return Err(Failure::usage("--token-file takes a file, and got a token").hint("use --token"));
     }
+    read_secret(file)
+}
+
+fn read_secret(file: &Path) -> Result<String, Failure> {
     let mut text = String::new();
     let read =
         std::fs::File::open(file).and_then(|open| open.take(TOKEN_BYTES_MAX).read_to_string(&mut text));
@@ -272,7 +300,7 @@ impl KeptProfile {
 /// Says what the broker is and how clients reach it; for a new cluster also how the second broker joins, and keeps its token.
 async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
     let id = broker.id();
-    if !args.init && broker.client_addresses().now().len() < 2 {
+    if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
         output::note(&format!("standalone broker {id} serves clients on {address}"));
         output::note(&format!("clients: quire cluster profile --data {}", data.display()));
         return Ok(());

@@ -1,10 +1,11 @@
 //! The first start of a cluster's broker: everything it needs is durable before its identity is.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use prost::Message;
-use quire_protocol::rpc::join::{Seed, Seeds};
+use quire_protocol::rpc::join::{Admission, Seed, Seeds};
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
@@ -12,6 +13,7 @@ use quire_storage::small_file::{self, Format, LoadError};
 use super::ClusterError;
 use super::converting::Converting;
 use super::join::ask::{Ask, ask};
+use super::join::members::{self, Entry};
 use super::peer_port::PeerPort;
 use super::remembered::RememberedEpoch;
 use crate::clock::{Clock, SystemClock};
@@ -22,6 +24,7 @@ use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedD
 use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::certificates::CertificatesError;
+use crate::tls::issuers::TlsError;
 use crate::tls::member::{self, Before, Joined};
 
 /// Where a broker that joined begins to look for the others.
@@ -39,6 +42,10 @@ pub(crate) enum EntryError {
     Conversion(#[from] ConversionError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: SocketAddr, source: std::io::Error },
 }
 
 /// Takes the directory of the broker that it is, or that it becomes now.
@@ -67,28 +74,28 @@ pub(crate) async fn enter(
             converted
         }
         (Some(identity), _) => identity,
+        (None, _) if let Some(members) = &config.additions().members => {
+            let keys = joining_keys(&dir).await?;
+            match members::wait(config, members, &keys, &names).await? {
+                Entry::Join(admission) => keep_admission(disk.clone(), &dir, admission).await?,
+                Entry::Found => {
+                    tracing::info!("no member has a cluster: this broker founds it");
+                    // An interrupted join may have left some.
+                    forget_seeds(&*disk, &dir)?;
+                    found(disk.clone(), &dir, names, None).await?
+                }
+            }
+        }
         (None, FirstStart::Alone) if config.cluster.is_expected => {
             return Err(ClusterError::NoIdentity { dir }.into());
         }
         (None, FirstStart::Alone | FirstStart::Found) => {
             let is_told = config.first_start == FirstStart::Found || config.cluster.names_peer_listen();
-            let identity = BrokerIdentity::draw();
-            let (tls_dir, broker) = (super::tls_dir(&dir), identity.broker);
-            let (disk, dir) = (Arc::clone(&disk), dir.clone());
-            let certified = blocking(move || member::found(&tls_dir, broker, &names, Before::Nothing));
-            let formatted = blocking(move || {
-                if !is_told {
-                    peer_port.draw().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
-                }
-                format_metadata(disk, &dir)
-            });
-            let (certified, formatted) = tokio::join!(certified, formatted);
-            certified?;
-            formatted?;
-            identity
+            found(disk.clone(), &dir, names, (!is_told).then_some(peer_port)).await?
         }
         (None, FirstStart::Join { at, token }) => {
-            let ask = |keys: member::JoiningKeys| Ask {
+            let keys = joining_keys(&dir).await?;
+            let asked = Ask {
                 at: at.clone(),
                 token: token.clone(),
                 broker_key: keys.broker,
@@ -97,7 +104,7 @@ pub(crate) async fn enter(
                 is_controller: true,
                 sockets: config.additions().sockets.clone(),
             };
-            join(disk.clone(), &dir, ask).await?
+            keep_admission(disk.clone(), &dir, ask(asked).await.map_err(ClusterError::Join)?).await?
         }
     };
     let directory = blocking(move || {
@@ -144,17 +151,41 @@ async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<b
     Ok(kept.is_some() && identity.broker == BrokerIdentity::FOUNDER)
 }
 
-async fn join(
+/// Makes the certificates and the metadata of a new cluster. With `peer_port`, the broker also chooses its port for other brokers.
+async fn found(
     disk: Arc<dyn Disk>,
     dir: &Path,
-    asking: impl FnOnce(member::JoiningKeys) -> Ask,
+    names: Vec<String>,
+    peer_port: Option<PeerPort>,
+) -> Result<BrokerIdentity, EntryError> {
+    let identity = BrokerIdentity::draw();
+    let (tls_dir, broker, dir) = (super::tls_dir(dir), identity.broker, dir.to_owned());
+    let certified = blocking(move || member::found(&tls_dir, broker, &names, Before::Nothing));
+    let formatted = blocking(move || {
+        if let Some(peer_port) = peer_port {
+            peer_port.draw().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
+        }
+        format_metadata(disk, &dir)
+    });
+    let (certified, formatted) = tokio::join!(certified, formatted);
+    certified?;
+    formatted?;
+    Ok(identity)
+}
+
+async fn joining_keys(dir: &Path) -> Result<member::JoiningKeys, ClusterError> {
+    let tls_dir = super::tls_dir(dir);
+    Ok(blocking(move || member::joining_keys(&tls_dir)).await?)
+}
+
+async fn keep_admission(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    mut admission: Admission,
 ) -> Result<BrokerIdentity, ClusterError> {
     let tls_dir = super::tls_dir(dir);
-    let keys = {
-        let tls_dir = tls_dir.clone();
-        blocking(move || member::joining_keys(&tls_dir)).await?
-    };
-    let admission = ask(asking(keys)).await?;
+    // A broker that lost its disk is among them.
+    admission.seeds.retain(|seed| seed.broker_id != admission.broker_id);
     let identity = BrokerIdentity {
         broker: BrokerId(admission.broker_id),
         cluster_id: admission.cluster_id.clone(),

@@ -9,8 +9,11 @@
 //! ```
 //! A secret is worth one broker id. Whoever asks again with the same key gets the same answer, so that a lost answer, or a
 //! crash before it is kept, costs nothing.
+//!
+//! Brokers that have a list of [`members`] need no token: both ends prove a secret that they share.
 
 pub(crate) mod admit;
 pub(crate) mod ask;
+pub(crate) mod members;
 #[cfg(test)]
 mod tests;

@@ -282,7 +282,8 @@ impl Cluster {
         });
         peers.serve(Arc::clone(&service) as _);
         let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
-        let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), book);
+        let secret = config.additions().members.as_ref().map(|members| members.secret.clone());
+        let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, book);
         let heartbeats = Heartbeats {
             metadata: Arc::new(metadata.clone()),
             peers: peers.clone(),
@@ -330,7 +331,9 @@ impl Cluster {
     /// Whether this broker is the whole cluster.
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
         let (image, quorum) = (self.metadata.image(), self.metadata.quorum());
-        image.brokers().all(|known| known.id == broker) && quorum.voters.into_values().eq([broker])
+        // A founder that returns as a new node replays the time in which its old node was the only voter.
+        let is_only_voter = quorum.voters.into_iter().eq([(self.metadata.node_id(), broker)]);
+        is_only_voter && image.brokers().all(|known| known.id == broker)
     }
 
     /// Where other brokers are told to connect.

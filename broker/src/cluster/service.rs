@@ -24,6 +24,7 @@ use super::join::admit::{JoinBook, NotRedeemed, check_names};
 use super::peers::PeerService;
 use super::usage;
 use crate::clock::Clock;
+use crate::config::HostPort;
 use crate::controller::raft::{Heartbeat, HeartbeatAnswer, RaftMetadata};
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::net::endpoint::close_code;
@@ -31,6 +32,9 @@ use crate::replication;
 use crate::shard::Partitions;
 use crate::tls::authority::PublicKey;
 use crate::tls::peers::broker_subject;
+
+/// How long the token of a member's attempt to join is valid: longer than the brokers' clocks differ.
+const ENROLLMENT_AGE_MS: i64 = 3_600_000;
 
 /// Answers other brokers.
 pub(super) struct Service {
@@ -210,6 +214,32 @@ impl JoinBook for Book {
                     Err(why_invalid(&metadata, hash, now))
                 }
                 Err(error) => Err(NotRedeemed::Unavailable(error.to_string())),
+            }
+        }
+        .boxed()
+    }
+
+    fn enroll(
+        &self,
+        hash: [u8; 32],
+        redeemer: [u8; 32],
+        address: HostPort,
+    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
+        let expires_at = Timestamp(self.clock.now().timestamp.0.saturating_add(ENROLLMENT_AGE_MS));
+        let (metadata, redeemed) = (self.metadata.clone(), self.redeem(hash, redeemer));
+        async move {
+            let issued = metadata.propose(Request::IssueToken { hash, expires_at }).await;
+            issued.map_err(|error| NotRedeemed::Unavailable(error.to_string()))?;
+            // An image with the token has every earlier registration. An older one could give a known broker a second id.
+            let image = metadata.image();
+            if !image.tokens().any(|(known, _)| *known == hash) {
+                return Err(NotRedeemed::Unavailable("this broker is behind in the metadata log".to_owned()));
+            }
+            // The controller sees the new directory when the broker registers, and marks all its replicas as suspect.
+            let known = image.brokers().find(|it| it.host == address.host && it.port == address.port);
+            match known.map(|broker| broker.id) {
+                Some(id) => Ok(id),
+                None => redeemed.await,
             }
         }
         .boxed()

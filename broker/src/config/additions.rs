@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Budgets, Config, HostPort, KafkaSecurity};
+use super::{Budgets, Config, HostPort, KafkaSecurity, Members};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -35,6 +35,8 @@ pub struct Additions {
     pub rebuild_after: Option<Duration>,
     /// The option `memory.limit_bytes`, or else the cgroup's limit. It sizes the buffers that have no option of their own.
     pub memory_limit_bytes: Option<usize>,
+    /// The brokers with which a new data directory founds or joins a cluster: see [`Config::set_members`].
+    pub members: Option<Members>,
 }
 
 /// How clients that speak Kafka's protocol are served.
@@ -84,6 +86,7 @@ impl Default for Additions {
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,
             rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
             memory_limit_bytes: None,
+            members: None,
         }
     }
 }

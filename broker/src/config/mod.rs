@@ -8,6 +8,7 @@ mod budgets;
 mod external;
 mod kafka;
 mod load;
+mod members;
 mod places;
 mod raw;
 mod security;
@@ -25,6 +26,7 @@ use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub(crate) use budgets::Budgets;
 pub use load::ConfigError;
+pub use members::{InvalidMembers, Members};
 pub use places::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;
 

@@ -50,6 +50,8 @@ impl From<EntryError> for StartError {
             EntryError::Certificates(error) => error.into(),
             EntryError::Conversion(error) => error.into(),
             EntryError::Cluster(error) => error.into(),
+            EntryError::Tls(error) => error.into(),
+            EntryError::Listen { address, source } => StartError::Listen { address, source },
         }
     }
 }

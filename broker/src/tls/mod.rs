@@ -7,6 +7,7 @@ pub(crate) mod collector;
 pub(crate) mod external;
 mod folder;
 pub(crate) mod issuers;
+pub(crate) mod join_secret;
 pub(crate) mod member;
 pub(crate) mod parsed;
 pub(crate) mod password;

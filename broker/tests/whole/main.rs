@@ -6,6 +6,7 @@ mod embedded;
 mod groups;
 mod kafka;
 mod lifecycle;
+mod members;
 mod racks;
 mod streams;
 mod support;

@@ -14,9 +14,11 @@ use quire_protocol::{BrokerId, ErrorCode, limits};
 use rustls_pki_types::ServerName;
 use tokio::time::timeout;
 
+use crate::config::HostPort;
 use crate::net::endpoint::close_code;
 use crate::tls::authority::PublicKey;
 use crate::tls::certificates::administrator;
+use crate::tls::join_secret::{JoinSecret, Prover};
 use crate::tls::peers::broker_subject;
 use crate::tls::seal;
 use crate::tls::seal::{SealKey, UnsealError};
@@ -30,6 +32,15 @@ pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
     /// Redeems a secret, told by its hash, for who is told by the other. Answers the same one the same again.
     fn redeem(&self, hash: [u8; 32], redeemer: [u8; 32])
     -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
+
+    /// The id for a member that has proved the secret: that of the broker which is registered with `address`, or else a new one. Requests
+    /// with the same `hash` and `redeemer` get the same id.
+    fn enroll(
+        &self,
+        hash: [u8; 32],
+        redeemer: [u8; 32],
+        address: HostPort,
+    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
 
     /// Where the cluster's brokers are reached by others.
     fn seeds(&self) -> Vec<Seed>;
@@ -55,6 +66,8 @@ pub(crate) enum NotRedeemed {
 pub(crate) struct Gate {
     cluster_id: String,
     seal_key: Option<SealKey>,
+    /// Admits members without a token.
+    secret: Option<JoinSecret>,
     book: Arc<dyn JoinBook>,
     budget: Mutex<Budget>,
 }
@@ -87,8 +100,13 @@ impl Budget {
 }
 
 impl Gate {
-    pub(crate) fn new(cluster_id: String, seal_key: Option<SealKey>, book: Arc<dyn JoinBook>) -> Gate {
-        Gate { cluster_id, seal_key, book, budget: Mutex::new(Budget::new(Instant::now())) }
+    pub(crate) fn new(
+        cluster_id: String,
+        seal_key: Option<SealKey>,
+        secret: Option<JoinSecret>,
+        book: Arc<dyn JoinBook>,
+    ) -> Gate {
+        Gate { cluster_id, seal_key, secret, book, budget: Mutex::new(Budget::new(Instant::now())) }
     }
 
     /// Serves a connection of a broker that wants to join.
@@ -105,10 +123,15 @@ impl Gate {
     async fn answer(&self, connection: &Connection) {
         let address = connection.remote_address();
         let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
+        let mut proof = Vec::new();
         let admitted = match read(&mut recv).await {
             Ok(request) => {
+                let is_proved =
+                    |secret: &&JoinSecret| secret.verify(Prover::Client, connection, &request.proof);
+                let proved = self.secret.as_ref().filter(is_proved);
+                proof.extend(proved.iter().flat_map(|it| *it.prove(Prover::Server, connection).as_bytes()));
                 let is_here = connection.local_ip() == Some(address.ip());
-                self.admit(request, address.ip(), is_here).await
+                self.admit(request, proved, address.ip(), is_here).await
             }
             Err(why) => Err(refuse(ErrorCode::InvalidRequest, why)),
         };
@@ -124,11 +147,18 @@ impl Gate {
             Ok(admission) => join_response::Result::Admission(admission),
             Err(refusal) => join_response::Result::Refusal(refusal),
         };
-        let _ = send.write_all(&frame(&JoinResponse { result: Some(result) })).await;
+        let _ = send.write_all(&frame(&JoinResponse { result: Some(result), proof })).await;
         let _ = send.finish();
     }
 
-    async fn admit(&self, request: JoinRequest, from: IpAddr, is_here: bool) -> Result<Admission, Refusal> {
+    /// `proved` is the members' secret, if the request proves it.
+    async fn admit(
+        &self,
+        request: JoinRequest,
+        proved: Option<&JoinSecret>,
+        from: IpAddr,
+        is_here: bool,
+    ) -> Result<Admission, Refusal> {
         if !self.budget.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
             let message = "too many brokers ask to join; try again in a moment";
             return Err(refuse(ErrorCode::LimitExceeded, message));
@@ -139,6 +169,9 @@ impl Gate {
                 request.version_min, request.version_max
             );
             return Err(refuse(ErrorCode::UnsupportedVersion, message));
+        }
+        if proved.is_none() && !request.proof.is_empty() {
+            return Err(wrong_secret());
         }
         let seeds = self.book.seeds();
         if !is_here && !are_reachable(&seeds, from) {
@@ -163,7 +196,13 @@ impl Gate {
         let authority = authority.map_err(unable)?;
 
         let redeemer = *blake3::hash(key.as_bytes()).as_bytes();
-        let redeemed = self.book.redeem(token::hash(&request.secret), redeemer).await;
+        let redeemed = match proved {
+            Some(secret) => {
+                let address = request.address.parse().map_err(|_| malformed("no advertised address"))?;
+                self.book.enroll(secret.token_hash(&request.secret), redeemer, address).await
+            }
+            None => self.book.redeem(token::hash(&request.secret), redeemer).await,
+        };
         let broker = redeemed.map_err(|error| {
             let code = match error {
                 NotRedeemed::Unavailable(_) => ErrorCode::Unavailable,
@@ -209,6 +248,14 @@ pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
         Some(name) => Err(format!("\"{}\" is no host name or address", name.escape_default())),
         None => Ok(()),
     }
+}
+
+/// The refusal of a proof.
+pub(super) fn wrong_secret() -> Refusal {
+    refuse(
+        ErrorCode::NotAuthorized,
+        "this broker has another secret, or none; start all members with the same one",
+    )
 }
 
 fn refuse(code: ErrorCode, message: impl Into<String>) -> Refusal {

@@ -97,11 +97,8 @@ pub(crate) struct Ask {
 
 /// Asks to join; the answer is checked.
 pub(crate) async fn ask(ask: Ask) -> Result<Admission, JoinError> {
-    let unreachable = |why: String| JoinError::Unreachable { at: ask.at.to_string(), why };
-    let found = lookup_host((ask.at.host.as_str(), ask.at.port)).await;
-    let found: Vec<_> = found.map_err(|error| unreachable(error.to_string()))?.take(4).collect();
-    let mut last = unreachable("it has no address".to_owned());
-    for address in found {
+    let mut last = JoinError::Unreachable { at: ask.at.to_string(), why: "it has no address".to_owned() };
+    for address in resolve(&ask.at).await? {
         match ask_at(&ask, address).await {
             Err(error @ JoinError::Unreachable { .. }) => last = error,
             outcome => return outcome,
@@ -110,20 +107,58 @@ pub(crate) async fn ask(ask: Ask) -> Result<Admission, JoinError> {
     Err(last)
 }
 
+/// The first few addresses of a broker.
+pub(super) async fn resolve(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError> {
+    match lookup_host((at.host.as_str(), at.port)).await {
+        Ok(found) => Ok(found.take(4).collect()),
+        Err(error) => Err(JoinError::Unreachable { at: at.to_string(), why: error.to_string() }),
+    }
+}
+
 async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> {
-    let at = ask.at.to_string();
+    let request = |_: &Connection| JoinRequest {
+        version_min: PROTOCOL_VERSION,
+        version_max: PROTOCOL_VERSION,
+        secret: ask.token.secret.to_vec(),
+        broker_key: ask.broker_key.as_bytes().to_vec(),
+        client_key: ask.client_key.as_bytes().to_vec(),
+        names: ask.names.clone(),
+        is_controller: ask.is_controller,
+        ..JoinRequest::default()
+    };
+    let (response, _) = call(&ask.at, address, Some(ask.token.fingerprint), &ask.sockets, request).await?;
+    match response.result {
+        Some(join_response::Result::Admission(admission)) => check(ask, admission).map_err(JoinError::Answer),
+        Some(join_response::Result::Refusal(refusal)) => {
+            let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
+            let code = code.unwrap_or(ErrorCode::Internal);
+            Err(JoinError::Refused { code, message: refusal.message })
+        }
+        Some(join_response::Result::Empty(_)) | None => {
+            Err(JoinError::Answer("this version does not support it".to_owned()))
+        }
+    }
+}
+
+/// Sends one request, and returns the response with the closed connection. Without an `authority` any server is accepted: the request
+/// must then hold nothing secret, and the caller must verify the server's proof.
+pub(super) async fn call(
+    at: &HostPort,
+    address: SocketAddr,
+    authority: Option<Fingerprint>,
+    sockets: &Sockets,
+    request: impl FnOnce(&Connection) -> JoinRequest,
+) -> Result<(JoinResponse, Connection), JoinError> {
+    let at = at.to_string();
     let unreachable = |why: String| JoinError::Unreachable { at: at.clone(), why };
     let from = match address {
         SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
-    let endpoint = endpoint::open_to_connect(from, ResetKey(random()), &ask.sockets)
+    let endpoint = endpoint::open_to_connect(from, ResetKey(random()), sockets)
         .map_err(|e| unreachable(e.to_string()))?;
-    let pinned = Arc::new(Pinned {
-        provider: issuers::provider(),
-        expected: ask.token.fingerprint,
-        found: Mutex::default(),
-    });
+    let pinned =
+        Arc::new(Pinned { provider: issuers::provider(), expected: authority, found: Mutex::default() });
     let config = client_config(&pinned, address).map_err(JoinError::Answer)?;
     let connecting =
         endpoint.connect_with(config, address, "quire").map_err(|e| unreachable(e.to_string()))?;
@@ -132,32 +167,15 @@ async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> 
         Ok(Err(error)) => return Err(pinned.explain(at.clone(), &error)),
         Err(_) => return Err(unreachable("it does not answer".to_owned())),
     };
-    let response = timeout(limits::JOIN_TIME_MAX, exchange(ask, &connection)).await;
+    let response = timeout(limits::JOIN_TIME_MAX, exchange(request(&connection), &connection)).await;
     let response = response.map_err(|_| unreachable("it does not answer in time".to_owned()))?;
     let response = response.map_err(unreachable)?;
     connection.close(VarInt::from_u32(0), b"done");
     endpoint.wait_idle().await;
-    match response.result {
-        Some(join_response::Result::Admission(admission)) => check(ask, admission).map_err(JoinError::Answer),
-        Some(join_response::Result::Refusal(refusal)) => {
-            let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
-            let code = code.unwrap_or(ErrorCode::Internal);
-            Err(JoinError::Refused { code, message: refusal.message })
-        }
-        None => Err(JoinError::Answer("this version does not support it".to_owned())),
-    }
+    Ok((response, connection))
 }
 
-async fn exchange(ask: &Ask, connection: &Connection) -> Result<JoinResponse, String> {
-    let request = JoinRequest {
-        version_min: PROTOCOL_VERSION,
-        version_max: PROTOCOL_VERSION,
-        secret: ask.token.secret.to_vec(),
-        broker_key: ask.broker_key.as_bytes().to_vec(),
-        client_key: ask.client_key.as_bytes().to_vec(),
-        names: ask.names.clone(),
-        is_controller: ask.is_controller,
-    };
+async fn exchange(request: JoinRequest, connection: &Connection) -> Result<JoinResponse, String> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
     send.write_all(&frame(&request)).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
@@ -170,6 +188,11 @@ fn check(ask: &Ask, admission: Admission) -> Result<Admission, String> {
     if Fingerprint::of_pem(&admission.authority_pem) != Some(ask.token.fingerprint) {
         return Err("the authority is not the one that the token names".to_owned());
     }
+    check_certificate(admission)
+}
+
+/// Refuses an admission whose certificate is that of another broker.
+pub(super) fn check_certificate(admission: Admission) -> Result<Admission, String> {
     let der = CertificateDer::from_pem_slice(admission.broker_certificate_pem.as_bytes());
     let identity = der.ok().and_then(|der| PeerIdentity::of(&der));
     match identity.map(|identity| identity.broker) == Some(BrokerId(admission.broker_id)) {
@@ -198,7 +221,8 @@ fn client_config(pinned: &Arc<Pinned>, address: SocketAddr) -> Result<ClientConf
 #[derive(Debug)]
 struct Pinned {
     provider: Arc<CryptoProvider>,
-    expected: Fingerprint,
+    /// `None` accepts every certificate: see [`call`].
+    expected: Option<Fingerprint>,
     /// The authority that was shown in place of the expected one.
     found: Mutex<Option<Fingerprint>>,
 }
@@ -206,8 +230,9 @@ struct Pinned {
 impl Pinned {
     /// Why a handshake failed.
     fn explain(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
-        if let Some(found) = *self.found.lock().unwrap_or_else(PoisonError::into_inner) {
-            return JoinError::OtherCluster { at, found, expected: self.expected };
+        let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((found, expected)) = found.zip(self.expected) {
+            return JoinError::OtherCluster { at, found, expected };
         }
         match error {
             quinn::ConnectionError::TransportError(error) => {
@@ -230,8 +255,8 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(authority) = intermediates.iter().find(|shown| Fingerprint::of(shown) == self.expected)
-        else {
+        let Some(expected) = self.expected else { return Ok(ServerCertVerified::assertion()) };
+        let Some(authority) = intermediates.iter().find(|shown| Fingerprint::of(shown) == expected) else {
             let found = intermediates.last().map(Fingerprint::of);
             *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
             return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));

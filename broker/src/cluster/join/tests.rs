@@ -59,6 +59,15 @@ impl JoinBook for Book {
         std::future::ready(answer).boxed()
     }
 
+    fn enroll(
+        &self,
+        _: [u8; 32],
+        _: [u8; 32],
+        _: HostPort,
+    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
+        unreachable!("this cluster has no members' secret")
+    }
+
     fn seeds(&self) -> Vec<Seed> {
         vec![Seed { broker_id: 1, host: "10.0.0.1".to_owned(), port: 9441 }]
     }
@@ -93,7 +102,7 @@ impl Cluster {
         )
         .expect("a port");
         let fingerprint = Fingerprint::of_pem(&authority.pem).expect("a certificate");
-        let gate = Gate::new(CLUSTER.to_owned(), Some(held), Arc::clone(&book) as _);
+        let gate = Gate::new(CLUSTER.to_owned(), Some(held), None, Arc::clone(&book) as _);
         let gate = Arc::new(gate);
         tokio::spawn({
             let endpoint = endpoint.clone();

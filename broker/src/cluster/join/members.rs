@@ -1,0 +1,325 @@
+//! The first start of a broker that has a list of members: it joins their cluster, or founds it.
+//!
+//! An empty data directory does not show whether the cluster is new or the disk was lost. So the broker asks all other members, in rounds,
+//! and meanwhile answers their requests with "my directory is empty". Only the first member founds, and only if every other member gives
+//! that answer in one round. A member that is silent may hold the cluster, however long it stays silent.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use prost::Message;
+use quinn::{Endpoint, Incoming, ServerConfig, VarInt};
+use quire_protocol::rpc::PROTOCOL_VERSION;
+use quire_protocol::rpc::join::{Admission, Empty, JoinRequest, JoinResponse, join_response};
+use quire_protocol::{BrokerId, limits};
+use tokio::time::{sleep, timeout};
+
+use super::admit::{frame, read_frame, wrong_secret};
+use super::ask::{JoinError, call, check_certificate, resolve};
+use crate::cluster::{EntryError, Waited};
+use crate::config::{Config, HostPort, Members};
+use crate::net::endpoint;
+use crate::net::reset::ResetKey;
+use crate::net::sockets::Sockets;
+use crate::random::random;
+use crate::tls::authority::{Authority, new_key};
+use crate::tls::certificates::{CertificatesError, Identity};
+use crate::tls::clients::{self, BrokerCertificate};
+use crate::tls::join_secret::Prover;
+use crate::tls::member::JoiningKeys;
+use crate::tls::peers::broker_subject;
+use crate::tls::trust::Trust;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the port may take to be free for the broker itself.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Most requests that a waiting broker answers at once.
+const REQUESTS_MAX: usize = 64;
+
+/// How a broker enters its cluster.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Entry {
+    Found,
+    Join(Admission),
+}
+
+/// One member's part in a round.
+#[derive(Debug, Clone, PartialEq)]
+enum Answer {
+    Admitted(Admission),
+    /// The broker that advertises this address has an empty data directory.
+    Empty(String),
+    /// Why there is neither.
+    Failed(String),
+}
+
+/// The requests of one broker.
+struct Asking<'a> {
+    members: &'a Members,
+    keys: &'a JoiningKeys,
+    names: &'a [String],
+    sockets: &'a Sockets,
+}
+
+/// Waits until this broker is admitted or may found the cluster. The port for clients is free again when this returns.
+pub(crate) async fn wait(
+    config: &Config,
+    members: &Members,
+    keys: &JoiningKeys,
+    names: &[String],
+) -> Result<Entry, EntryError> {
+    let (address, sockets) = (config.network.listen, &config.additions().sockets);
+    let server = server_config()?;
+    let (listening, socket) = endpoint::open(address, server.clone(), ResetKey(random()), sockets)
+        .map_err(|source| EntryError::Listen { address, source })?;
+    let asking = Asking { members, keys, names, sockets };
+    let entry = tokio::select! {
+        entry = asking.run() => entry,
+        never = answer_all(&listening, &server, members) => match never {},
+    };
+    listening.close(VarInt::from_u32(0), b"the broker starts");
+    drop(listening);
+    // If the port is still taken, listening on it reports that.
+    let _ = timeout(CLOSE_TIME_MAX, socket.released()).await;
+    Ok(entry)
+}
+
+/// Decides on the answers of one round so far. The error is the reason to wait.
+fn decide(members: &Members, answers: &[(&HostPort, Answer)]) -> Result<Entry, String> {
+    for (_, answer) in answers {
+        if let Answer::Admitted(admission) = answer {
+            return Ok(Entry::Join(admission.clone()));
+        }
+    }
+    let obstacle = |member: &HostPort| match answers.iter().find(|(asked, _)| *asked == member) {
+        Some((_, Answer::Empty(address))) if *address == member.to_string() => None,
+        // A stale DNS record can lead to another member that has the address now.
+        Some((_, Answer::Empty(address))) => Some(format!("{address} answers in place of {member}")),
+        Some((_, Answer::Failed(why))) => Some(why.clone()),
+        Some((_, Answer::Admitted(_))) | None => Some(format!("{member} has not answered")),
+    };
+    let obstacles: Vec<_> = members.others.iter().filter_map(obstacle).collect();
+    match (obstacles.is_empty(), members.is_first) {
+        (true, true) => Ok(Entry::Found),
+        (true, false) => Err("the first member has not founded the cluster yet".to_owned()),
+        (false, _) => Err(obstacles.join("; ")),
+    }
+}
+
+impl Asking<'_> {
+    async fn run(&self) -> Entry {
+        let mut waited =
+            Waited::new("the data directory is empty, and the broker waits for the other members");
+        loop {
+            match self.round().await {
+                Ok(entry) => return entry,
+                Err(why) => waited.tell(&why),
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    /// All requests of a round have one nonce, so that members which admit this broker at the same time give it the same id.
+    async fn round(&self) -> Result<Entry, String> {
+        let nonce = &random::<16>();
+        let ask = |member| async move { (member, self.ask(member, nonce).await) };
+        let mut pending: FuturesUnordered<_> = self.members.others.iter().map(ask).collect();
+        let mut answers = Vec::new();
+        let mut decided = decide(self.members, &answers);
+        while decided.is_err()
+            && let Some(answer) = pending.next().await
+        {
+            answers.push(answer);
+            decided = decide(self.members, &answers);
+        }
+        decided
+    }
+
+    async fn ask(&self, member: &HostPort, nonce: &[u8]) -> Answer {
+        let addresses = match resolve(member).await {
+            Ok(addresses) => addresses,
+            Err(error) => return failed(member, error),
+        };
+        let mut last = Answer::Failed(format!("{member} has no address"));
+        for address in addresses {
+            match self.ask_at(member, address, nonce).await {
+                Ok(answer) => return answer,
+                Err(error) => last = failed(member, error),
+            }
+        }
+        last
+    }
+
+    async fn ask_at(
+        &self,
+        member: &HostPort,
+        address: SocketAddr,
+        nonce: &[u8],
+    ) -> Result<Answer, JoinError> {
+        let secret = &self.members.secret;
+        let (response, connection) = call(member, address, None, self.sockets, |connection| JoinRequest {
+            version_min: PROTOCOL_VERSION,
+            version_max: PROTOCOL_VERSION,
+            secret: nonce.to_vec(),
+            broker_key: self.keys.broker.as_bytes().to_vec(),
+            client_key: self.keys.client.as_bytes().to_vec(),
+            names: self.names.to_vec(),
+            is_controller: true,
+            proof: secret.prove(Prover::Client, connection).as_bytes().to_vec(),
+            address: self.members.own.to_string(),
+        })
+        .await?;
+        Ok(match response.result {
+            Some(join_response::Result::Refusal(refusal)) => {
+                Answer::Failed(format!("{member} refuses: {}", refusal.message.escape_debug()))
+            }
+            _ if !secret.verify(Prover::Server, &connection, &response.proof) => {
+                Answer::Failed(format!("{member} does not prove that it has the members' secret"))
+            }
+            Some(join_response::Result::Admission(admission)) => {
+                Answer::Admitted(check_certificate(admission).map_err(JoinError::Answer)?)
+            }
+            Some(join_response::Result::Empty(empty)) => Answer::Empty(empty.address),
+            None => Answer::Failed(format!("{member} gives an answer that this version does not support")),
+        })
+    }
+}
+
+fn failed(member: &HostPort, error: JoinError) -> Answer {
+    Answer::Failed(match error {
+        JoinError::Unreachable { why, .. } => format!("{member} cannot be reached over UDP: {why}"),
+        error => error.to_string(),
+    })
+}
+
+/// TLS needs a certificate, although the members recognize each other by the secret. This one is never stored.
+fn server_config() -> Result<ServerConfig, EntryError> {
+    let certify = || -> Result<_, CertificatesError> {
+        let (authority, key) = (Authority::create()?, new_key()?);
+        let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key)?;
+        Ok((authority.pem, Identity { certificate_pem, key_pem: key.serialize_pem() }))
+    };
+    let (authority_pem, identity) = certify()?;
+    let certificate = BrokerCertificate::new(&identity, &authority_pem)?;
+    let tls = clients::server_config(Arc::new(Trust::new(&authority_pem)?), Arc::new(certificate))?;
+    Ok(endpoint::server_config(tls))
+}
+
+async fn answer_all(
+    listening: &Endpoint,
+    server: &ServerConfig,
+    members: &Members,
+) -> std::convert::Infallible {
+    let mut answering = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Some(incoming) = listening.accept(), if answering.len() < REQUESTS_MAX => {
+                answering.push(timeout(limits::JOIN_TIME_MAX, answer(incoming, server, members)));
+            }
+            Some(_) = answering.next() => {}
+            else => return std::future::pending().await,
+        }
+    }
+}
+
+/// `None` if the connection fails: the other member asks again.
+async fn answer(incoming: Incoming, server: &ServerConfig, members: &Members) -> Option<()> {
+    let transport = endpoint::transport(incoming.remote_address());
+    let connection = endpoint::accept(incoming, server, transport)?.await.ok().filter(clients::is_joining)?;
+    let (mut send, mut recv) = connection.accept_bi().await.ok()?;
+    let request = JoinRequest::decode(&read_frame(&mut recv).await.ok()?[..]).ok()?;
+    let response = match members.secret.verify(Prover::Client, &connection, &request.proof) {
+        true => JoinResponse {
+            result: Some(join_response::Result::Empty(Empty { address: members.own.to_string() })),
+            proof: members.secret.prove(Prover::Server, &connection).as_bytes().to_vec(),
+        },
+        false => JoinResponse { result: Some(join_response::Result::Refusal(wrong_secret())), proof: vec![] },
+    };
+    send.write_all(&frame(&response)).await.ok()?;
+    send.finish().ok()?;
+    connection.closed().await;
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::authority::PublicKey;
+    use crate::tls::join_secret::JoinSecret;
+
+    fn at(text: &str) -> HostPort {
+        text.parse().expect("an address")
+    }
+
+    fn members(is_first: bool, secret: char) -> Members {
+        let secret = JoinSecret::new(&secret.to_string().repeat(32)).expect("long enough");
+        Members { own: at("a:1"), others: vec![at("b:1"), at("c:1")], is_first, secret }
+    }
+
+    #[test]
+    fn only_the_first_member_founds_and_only_if_every_other_is_empty() {
+        let (b, c) = (at("b:1"), at("c:1"));
+        let empty = |address: &str| Answer::Empty(address.to_owned());
+        let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
+        assert_eq!(decide(&members(true, 's'), &both), Ok(Entry::Found));
+        assert!(decide(&members(false, 's'), &both).is_err());
+        assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
+        for (answer, why) in
+            [(Answer::Failed("silent".to_owned()), "silent"), (empty("b:1"), "b:1 answers in place of c:1")]
+        {
+            let answers = [(&b, empty("b:1")), (&c, answer)];
+            assert_eq!(decide(&members(true, 's'), &answers), Err(why.to_owned()));
+        }
+    }
+
+    #[test]
+    fn one_admission_is_enough() {
+        let admission = Admission { broker_id: 1, ..Admission::default() };
+        let decided = decide(&members(true, 's'), &[(&at("c:1"), Answer::Admitted(admission.clone()))]);
+        assert_eq!(decided, Ok(Entry::Join(admission)));
+    }
+
+    /// Asks a server on loopback, which `serve` runs, as a member with the secret `s`.
+    async fn ask(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> Answer {
+        let (server, sockets) = (server_config().expect("made"), Sockets::default());
+        let address = "127.0.0.1:0".parse().expect("an address");
+        let (listening, _) =
+            endpoint::open(address, server.clone(), ResetKey(random()), &sockets).expect("a port");
+        let member = at(&listening.local_addr().expect("bound").to_string());
+        let key = || PublicKey::of(&new_key().expect("a key"));
+        let keys = JoiningKeys { broker: key(), client: key() };
+        let asking = Asking { members: &members(true, 's'), keys: &keys, names: &[], sockets: &sockets };
+        tokio::join!(asking.ask(&member, &[7; 16]), serve(&listening, &server)).0
+    }
+
+    #[tokio::test]
+    async fn a_waiting_member_answers_only_those_with_its_secret() {
+        let ask_member = async |secret| {
+            ask(async |listening, server| {
+                answer(listening.accept().await.expect("open"), server, &members(false, secret)).await;
+            })
+            .await
+        };
+        assert_eq!(ask_member('s').await, Answer::Empty("a:1".to_owned()));
+        let refused = ask_member('t').await;
+        assert!(matches!(&refused, Answer::Failed(why) if why.contains("another secret")), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_returns_the_clients_proof_counts_for_nothing() {
+        let answer = ask(async |listening, _| {
+            let connection = listening.accept().await.expect("open").await.expect("connected");
+            let (mut send, mut recv) = connection.accept_bi().await.expect("a stream");
+            let request = JoinRequest::decode(&read_frame(&mut recv).await.expect("sent")[..]);
+            let result = Some(join_response::Result::Empty(Empty { address: "b:1".to_owned() }));
+            let response = JoinResponse { result, proof: request.expect("a request").proof };
+            send.write_all(&frame(&response)).await.expect("sent");
+            connection.closed().await;
+        })
+        .await;
+        assert!(matches!(&answer, Answer::Failed(why) if why.contains("does not prove")), "{answer:?}");
+    }
+}

@@ -1,0 +1,114 @@
+//! Brokers that form their cluster from a list of members and a shared secret.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quire_broker::config::HostPort;
+use quire_broker::{Broker, Config};
+use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::support::{PATIENCE, RawClient};
+
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+/// Longer than a round in which a member is silent.
+const ROUND_TIME: Duration = Duration::from_secs(7);
+
+/// The addresses and directories of three members.
+struct Members {
+    dir: TempDir,
+    /// For clients, and for brokers.
+    addresses: Vec<[SocketAddr; 2]>,
+}
+
+impl Members {
+    fn new() -> Result<Members> {
+        let sockets = (0..6).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
+        let free = sockets.iter().map(UdpSocket::local_addr).collect::<Result<Vec<_>, _>>()?;
+        Ok(Members { dir: tempfile::tempdir()?, addresses: free.as_chunks().0.to_vec() })
+    }
+
+    fn data(&self, member: usize) -> PathBuf {
+        self.dir.path().join(member.to_string())
+    }
+
+    async fn start(&self, member: usize, secret: &str) -> Result<Broker> {
+        let list = self.addresses.iter().map(|[listen, _]| listen.to_string().parse());
+        let list: Vec<HostPort> = list.collect::<Result<_, _>>()?;
+        let mut config = Config::new(self.data(member));
+        [config.network.listen, config.cluster.peer_listen] = self.addresses[member];
+        config.network.advertise = Some(list[member].clone());
+        (config.shards, config.admin_listen) = (1, None);
+        config.set_members(&list, secret)?;
+        Ok(Broker::from_config(config).await?)
+    }
+
+    async fn start_all(&self) -> Result<[Broker; 3]> {
+        let [a, b, c] = [0, 1, 2].map(|member| Box::pin(self.start(member, SECRET)));
+        let started = timeout(3 * PATIENCE, async { tokio::try_join!(a, b, c) }).await;
+        Ok(started.context("the members form no cluster")??.into())
+    }
+}
+
+/// Waits until all three vote, so that the cluster survives the loss of one.
+async fn all_vote(broker: &Broker) -> Result<()> {
+    let client = RawClient::connect(broker).await?;
+    let voting = async {
+        while !matches!(
+            client.rpc(request::Body::CheckInSync(CheckInSyncRequest {})).await?,
+            response::Body::CheckInSync(check) if check.waiting_for.is_none() && check.warnings.is_empty()
+        ) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    };
+    timeout(PATIENCE, voting).await.context("not all vote")?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_form_one_cluster_and_keep_their_ids_when_disks_are_lost() -> Result<()> {
+    let members = Members::new()?;
+    let mut brokers = Vec::from(members.start_all().await?);
+    let cluster = brokers[0].cluster_id().to_owned();
+    let mut ids: Vec<_> = brokers.iter().map(|broker| broker.id().0).collect();
+    ids[1..].sort_unstable();
+    ensure!(ids == [1, 2, 3] && brokers.iter().all(|broker| broker.cluster_id() == cluster), "{ids:?}");
+    // The second loss leaves a quorum only if the first member has its vote back.
+    for member in [0, 1] {
+        all_vote(&brokers[0]).await?;
+        let lost = brokers.remove(member);
+        let id = lost.id();
+        lost.shutdown_without_handover().await;
+        std::fs::remove_dir_all(members.data(member))?;
+        let returned = timeout(PATIENCE, members.start(member, SECRET)).await??;
+        ensure!((returned.id(), returned.cluster_id()) == (id, cluster.as_str()));
+        brokers.insert(member, returned);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_first_member_without_its_disk_founds_no_second_cluster() -> Result<()> {
+    let members = Members::new()?;
+    let [first, second, third] = members.start_all().await?;
+    let cluster = first.cluster_id().to_owned();
+    all_vote(&first).await?;
+    first.shutdown().await;
+    std::fs::remove_dir_all(members.data(0))?;
+    let guessed = timeout(ROUND_TIME, members.start(0, &SECRET.replace('0', "1"))).await;
+    ensure!(guessed.is_err(), "it started with another secret: {guessed:?}");
+
+    tokio::join!(second.shutdown_without_handover(), third.shutdown_without_handover());
+    let mut first = Box::pin(members.start(0, SECRET));
+    ensure!(timeout(ROUND_TIME, &mut first).await.is_err(), "it started while the others were down");
+    let all = async {
+        tokio::try_join!(first, Box::pin(members.start(1, SECRET)), Box::pin(members.start(2, SECRET)))
+    };
+    let (first, _second, _third) = timeout(3 * PATIENCE, all).await??;
+    ensure!((first.id().0, first.cluster_id()) == (1, cluster.as_str()));
+    Ok(())
+}
