@@ -84,6 +84,8 @@ pub enum Command {
     Log(log::LogCommand),
     /// print completions for a shell
     Completions(completions::CompletionsArgs),
+    /// write a manual page for each command
+    ManPages(crate::man_pages::ManPagesArgs),
 }
 
 /// The command line with its help.
@@ -92,7 +94,7 @@ pub fn command() -> clap::Command {
 }
 
 /// Commands that connect to no broker by a profile, and write none.
-const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions"];
+const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions", "man-pages"];
 
 /// Reads the process's arguments; ends the process on a usage error, `--help` or `--version`.
 pub fn parse() -> Cli {

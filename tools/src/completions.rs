@@ -9,9 +9,10 @@ use crate::output;
 /// Prints a completion script: bash: quire completions bash > ~/.local/share/bash-completion/completions/quire
 #[derive(Debug, Args)]
 #[command(after_help = "\
-bash   quire completions bash > ~/.local/share/bash-completion/completions/quire
-zsh    quire completions zsh > \"${fpath[1]}/_quire\"
-fish   quire completions fish > ~/.config/fish/completions/quire.fish")]
+Examples:
+  quire completions bash > ~/.local/share/bash-completion/completions/quire
+  quire completions zsh > \"${fpath[1]}/_quire\"
+  quire completions fish > ~/.config/fish/completions/quire.fish")]
 pub struct CompletionsArgs {
     /// The shell to print them for
     shell: Shell,

@@ -1,6 +1,7 @@
 //! The way to a broker, and what its refusals mean for the user and the exit code: the one place that decides.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use quire_client::{Address, Client, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError};
 use quire_protocol::ErrorCode;
@@ -9,6 +10,8 @@ use crate::choice::{Choice, IN_USE};
 use crate::embedded::ADMIN_PORT;
 use crate::failure::{Exit, Failure};
 
+/// The data directory of a broker that runs as a service.
+const SERVICE_DATA: &str = "/var/lib/quire";
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
@@ -98,6 +101,11 @@ impl From<ProfileError> for Failure {
             }
             ProfileError::Missing { .. } if !names.is_empty() => {
                 Failure::usage(error.to_string()).hint(choose)
+            }
+            ProfileError::NoDefault { .. } if Path::new(SERVICE_DATA).is_dir() => {
+                Failure::from(Error::from(error)).hint(format!(
+                    "for the broker on this machine, as root: quire cluster profile --data {SERVICE_DATA}"
+                ))
             }
             error => Failure::from(Error::from(error)),
         }

@@ -11,13 +11,27 @@ const WIDTH_MAX: usize = 110;
 /// Where the descriptions of commands start on the first page.
 const INDENT: usize = 15;
 
+/// The exit codes that all commands share.
+pub const EXIT_CODES: &str = "0 done, 1 failed, 2 usage, 3 unreachable, 4 refused, 130 interrupted";
+
 /// The order in which the first page shows the commands.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev"]),
     ("Events", &["produce", "consume", "replay", "topic", "group"]),
     (
         "Operations",
-        &["broker", "cluster", "profile", "ping", "health", "user", "acl", "kafka", "completions"],
+        &[
+            "broker",
+            "cluster",
+            "profile",
+            "ping",
+            "health",
+            "user",
+            "acl",
+            "kafka",
+            "completions",
+            "man-pages",
+        ],
     ),
     ("Proof", &["drill", "bench", "log"]),
 ];
@@ -55,7 +69,7 @@ fn first_page(command: &Command, width: usize) -> String {
     page.push('\n');
     for line in [
         "Everywhere: --profile NAME, --broker HOST:PORT, -v, --help; --json where the answer is data",
-        "Exit codes: 0 done, 1 failed, 2 usage, 3 unreachable, 4 refused, 130 interrupted",
+        &format!("Exit codes: {EXIT_CODES}"),
     ] {
         page.push_str(&format!("{}\n", wrapped(line, width).join("\n")));
     }

@@ -37,6 +37,7 @@ pub mod group;
 pub mod health;
 pub mod kafka;
 pub mod log;
+pub mod man_pages;
 pub mod ping;
 pub mod produce;
 pub mod profile;
@@ -91,6 +92,7 @@ async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
         Command::Consume(args) => consume::run(choice, &args).await,
         Command::Replay(args) => replay::run(choice, &args).await,
         Command::Drill(args) => drill::run(choice, &args).await,
+        Command::ManPages(args) => man_pages::run(&args, args::command()),
         Command::Bench(command) => bench::run(choice, &command).await,
         Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),

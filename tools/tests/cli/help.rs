@@ -28,6 +28,7 @@ Operations
   acl          who may do what
   kafka        client-config, check: connect Kafka's clients
   completions  print completions for a shell
+  man-pages    write a manual page for each command
 
 Proof
   drill        kill leaders under load, then account for every record
