@@ -13,6 +13,7 @@ const CRATE_FOLDERS: &[&str] =
 const TOP: &[&str] = &[
     ".cargo",
     ".ci",
+    ".dockerignore",
     ".gitattributes",
     ".gitignore",
     "ARCHITECTURE.md",
