@@ -1,0 +1,40 @@
+{{- /* The files are links to config/monitoring; 'helm package' includes their content. */ -}}
+{{- $name := include "quire.name" . }}
+{{- $labels := merge (include "quire.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- if .Values.monitoring.podMonitor }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{- toYaml $labels | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "quire.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: admin
+      path: /metrics
+      # The rules need one job for each cluster. A pod's name outlasts its address.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: "{{ .Release.Namespace }}/{{ $name }}"}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- end }}
+{{- if .Values.monitoring.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels: {{- toYaml $labels | nindent 4 }}
+spec: {{- .Files.Get "files/rules.yml" | required "files/rules.yml is missing" | nindent 2 }}
+{{- end }}
+{{- if .Values.monitoring.dashboard }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-dashboard
+  labels: {{- merge (dict "grafana_dashboard" "1") $labels | toYaml | nindent 4 }}
+data:
+  quire.json: {{ .Files.Get "files/dashboard.json" | required "files/dashboard.json is missing" | toJson }}
+{{- end }}
