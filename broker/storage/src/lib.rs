@@ -10,8 +10,8 @@
 //!   complete ◄───────────── JobDone   roll, checkpoint
 //! ```
 //!
-//! Where to read on: `log.rs` for the owner's side, `jobs.rs` for what runs elsewhere, `reader.rs` for reads,
-//! `recovery.rs` for what a start trusts, `FORMAT.md` for the files.
+//! Where to read on: `log/` for the owner's side, `jobs/` for what runs elsewhere, `reader/` for reads,
+//! `recovery/` for what a start trusts, `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;

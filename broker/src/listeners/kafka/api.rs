@@ -197,7 +197,7 @@ pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, Close> {
         .map_err(|error| Close::refused(format!("malformed {name} request, version {version}: {error}")))
 }
 
-/// Answers everything but requests with records, which `produce.rs` does.
+/// Answers everything but requests with records, which `produce/` does.
 pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answer<'_>, Close> {
     let answer = serve(client, &mut request).await?;
     // The request's memory is returned before the answer's is taken.

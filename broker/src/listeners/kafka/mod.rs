@@ -9,7 +9,7 @@
 //! | `frames.rs` | what a request is made of; limits and memory before anything is received |
 //! | `api.rs` | the table of what is served, and the dispatch |
 //! | `shape.rs`, `shapes/` | checks bytes from strangers before they are decoded |
-//! | `errors.rs` | Kafka's numbers for our errors |
+//! | `errors/` | Kafka's numbers for our errors |
 //! | `addresses.rs` | where clients find each broker |
 //! | `cut_off.rs` | sends clients away from a broker that is cut off |
 //! | `concurrently.rs` | works on several topics or groups of one request at once |

@@ -1,4 +1,4 @@
-//! When a log is compacted or merged, and what its owner knows of a compaction under way. What is done is in `jobs/compact.rs`.
+//! When a log is compacted or merged, and what its owner knows of a compaction under way. What is done is in `jobs/compact/`.
 
 use std::ops::Range;
 use std::sync::Arc;

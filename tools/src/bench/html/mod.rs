@@ -23,7 +23,7 @@ use super::report::Report;
 use super::{Missing, title};
 use crate::failure::Failure;
 
-const STYLE: &str = include_str!("html/style.css");
+const STYLE: &str = include_str!("style.css");
 const DATA_BEGIN: &str = "<script type=\"application/json\" id=\"quire-bench\">";
 const DATA_END: &str = "</script>";
 
