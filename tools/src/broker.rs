@@ -138,6 +138,11 @@ impl BrokerArgs {
 
     fn secret(&self) -> Result<String, Failure> {
         match &self.secret_file {
+            // The error omits the argument, which may be the secret itself.
+            Some(file) if !file.exists() => {
+                Err(Failure::usage("the file given to --secret-file does not exist")
+                    .hint("it takes a path; pass the secret itself in QUIRE_JOIN_SECRET"))
+            }
             Some(file) => read_secret(file),
             None => std::env::var("QUIRE_JOIN_SECRET").map_err(|_| {
                 Failure::usage("--members needs a secret: --secret-file FILE or QUIRE_JOIN_SECRET")

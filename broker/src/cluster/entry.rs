@@ -61,6 +61,13 @@ pub(crate) async fn enter(
         blocking(move || LockedDirectory::open(&*disk, &dir)).await?
     };
     let peer_port = PeerPort { disk: Arc::clone(&disk), dir: dir.clone() };
+    // Such a broker would keep serving a cluster of its own beside the one that the first member founds.
+    if let (Some(identity), Some(members)) = (&locked.identity, &config.additions().members)
+        && !members.is_founder()
+        && is_standalone(identity, &peer_port).await?
+    {
+        return Err(ClusterError::Alone { dir }.into());
+    }
     let identity = match (locked.identity.clone(), &config.first_start) {
         (Some(identity), FirstStart::Join { .. }) if is_founder(&identity, &peer_port).await? => {
             return Err(ClusterError::Alone { dir }.into());
@@ -80,7 +87,7 @@ pub(crate) async fn enter(
                 Entry::Join(admission) => keep_admission(disk.clone(), &dir, admission).await?,
                 Entry::Found => {
                     tracing::info!("no member has a cluster: this broker founds it");
-                    // An interrupted join may have left some.
+                    // An interrupted join may have left seeds.
                     forget_seeds(&*disk, &dir)?;
                     found(disk.clone(), &dir, names, None).await?
                 }
@@ -130,13 +137,24 @@ pub(crate) fn renew_authority(
     if tls_dir.exists() {
         return Ok(());
     }
-    let metadata = offline::read(disk, &dir.join("metadata"));
-    let is_only_broker =
-        metadata.is_ok_and(|node| node.is_alone() && node.image.brokers().all(|known| known.id == broker));
-    if is_only_broker {
+    if is_only_broker(disk, dir, broker) {
         member::found(&tls_dir, broker, names, Before::Nothing)?;
     }
     Ok(())
+}
+
+/// Whether the stored metadata name no other broker. Blocking.
+fn is_only_broker(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> bool {
+    let metadata = offline::read(disk, &dir.join("metadata"));
+    metadata.is_ok_and(|node| node.is_alone() && node.image.brokers().all(|known| known.id == broker))
+}
+
+/// Whether the directory is that of a broker that was started standalone, and that no other broker has joined.
+async fn is_standalone(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<bool, ClusterError> {
+    let (PeerPort { disk, dir }, broker) = (peer_port.clone(), identity.broker);
+    Ok(identity.membership == Membership::Alone
+        || is_founder(identity, peer_port).await?
+            && blocking(move || is_only_broker(&*disk, &dir, broker)).await)
 }
 
 /// Whether the directory is that of a broker that began its cluster without being told to.
@@ -184,7 +202,7 @@ async fn keep_admission(
     mut admission: Admission,
 ) -> Result<BrokerIdentity, ClusterError> {
     let tls_dir = super::tls_dir(dir);
-    // A broker that lost its disk is among them.
+    // The seeds include this broker if it rejoins under its old id.
     admission.seeds.retain(|seed| seed.broker_id != admission.broker_id);
     let identity = BrokerIdentity {
         broker: BrokerId(admission.broker_id),

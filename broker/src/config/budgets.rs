@@ -1,7 +1,7 @@
 //! Sizes a broker's buffers and threads by its memory limit.
 //!
-//! From [`AMPLE_BYTES`] on every budget has its full size. Below that all shrink in proportion, each to a floor at which its largest
-//! message still fits. Most of the limit stays free, because the page cache, the sockets and the partitions count against it too.
+//! From [`AMPLE_BYTES`] on every budget has its full size. Below that all shrink in proportion, each to a floor.
+//! Most of the limit stays free, because the page cache, the sockets and the partitions count against it too.
 
 use std::num::NonZero;
 

@@ -9,9 +9,15 @@ pub struct Members {
     /// This broker's entry in the list.
     pub(crate) own: HostPort,
     pub(crate) others: Vec<HostPort>,
-    /// Only the first broker of the list may found the cluster.
-    pub(crate) is_first: bool,
+    /// The first entry of the list. Only that broker may found the cluster.
+    pub(crate) founder: HostPort,
     pub(crate) secret: JoinSecret,
+}
+
+impl Members {
+    pub(crate) fn is_founder(&self) -> bool {
+        self.own == self.founder
+    }
 }
 
 /// A list of members, or its secret, cannot be used.
@@ -48,7 +54,7 @@ impl Config {
         let own = own.ok_or(InvalidMembers::NotListed)?;
         self.additions_mut().members = Some(Members {
             others: members.iter().filter(|member| **member != own).cloned().collect(),
-            is_first: members.first() == Some(&own),
+            founder: members[0].clone(),
             secret: JoinSecret::new(secret).ok_or(InvalidMembers::ShortSecret)?,
             own,
         });
@@ -75,7 +81,7 @@ mod tests {
     fn a_broker_finds_itself_in_the_list() {
         let list = ["a:1", "b:1", "c:1"];
         let [a, b] = ["a:1", "b:1"].map(|own| members(Some(own), &list, SECRET).expect("valid"));
-        assert_eq!((a.is_first, b.is_first), (true, false));
+        assert_eq!((a.is_founder(), b.is_founder()), (true, false));
         assert_eq!(b.others.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "c:1"]);
     }
 

@@ -8,10 +8,12 @@ use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
+use quire_protocol::stream::Answer;
+use quire_protocol::{Offset, TopicPartition};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, RawClient};
+use crate::support::{PATIENCE, RawClient, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Longer than a round in which a member is silent.
@@ -68,17 +70,47 @@ async fn all_vote(broker: &Broker) -> Result<()> {
     timeout(PATIENCE, voting).await.context("not all vote")?
 }
 
+/// Appends one record at the partition's leader, and returns its offset.
+async fn append(brokers: &[Broker], partition: TopicPartition) -> Result<Offset> {
+    let appending = async {
+        loop {
+            for broker in brokers {
+                let client = RawClient::connect(broker).await?;
+                if let (mut stream, Answer::Opened(_)) = client.produce(partition).await? {
+                    stream.send.write_all(&batch(&["kept"])?).await?;
+                    return stream.ack().await;
+                }
+            }
+        }
+    };
+    timeout(PATIENCE, appending).await.context("the partition has no leader")?
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_form_one_cluster_and_keep_their_ids_when_disks_are_lost() -> Result<()> {
+async fn a_standalone_directory_is_refused_unless_it_is_the_first_member() -> Result<()> {
+    let members = Members::new()?;
+    for member in [0, 1] {
+        Broker::builder().data_dir(members.data(member)).shards(1).start().await?.shutdown().await;
+    }
+    let refused = members.start(1, SECRET).await.err().context("it serves a second cluster")?;
+    ensure!(format!("{refused:#}").contains("a cluster of its own"), "{refused:#}");
+    members.start(0, SECRET).await?.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_form_one_cluster_and_keep_their_ids_and_records_when_disks_are_lost() -> Result<()> {
     let members = Members::new()?;
     let mut brokers = Vec::from(members.start_all().await?);
     let cluster = brokers[0].cluster_id().to_owned();
     let mut ids: Vec<_> = brokers.iter().map(|broker| broker.id().0).collect();
     ids[1..].sort_unstable();
     ensure!(ids == [1, 2, 3] && brokers.iter().all(|broker| broker.cluster_id() == cluster), "{ids:?}");
+    all_vote(&brokers[0]).await?;
+    let partition = RawClient::connect(&brokers[0]).await?.create_topic("orders", &[]).await?;
+    ensure!(append(&brokers, partition).await? == Offset(0));
     // The second loss leaves a quorum only if the first member has its vote back.
     for member in [0, 1] {
-        all_vote(&brokers[0]).await?;
         let lost = brokers.remove(member);
         let id = lost.id();
         lost.shutdown_without_handover().await;
@@ -86,6 +118,8 @@ async fn members_form_one_cluster_and_keep_their_ids_when_disks_are_lost() -> Re
         let returned = timeout(PATIENCE, members.start(member, SECRET)).await??;
         ensure!((returned.id(), returned.cluster_id()) == (id, cluster.as_str()));
         brokers.insert(member, returned);
+        all_vote(&brokers[2]).await?;
+        ensure!(append(&brokers, partition).await? == Offset(member as u64 + 1), "records were lost");
     }
     Ok(())
 }

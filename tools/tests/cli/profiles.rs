@@ -88,6 +88,7 @@ fn a_join_token_is_in_no_log_and_no_error() {
     };
     let (join, cut) = ("--join=127.0.0.1:1", &token[..token.len() - 1]);
     check(&[], "", 0);
+    check(&["--members=127.0.0.1:1", "--secret-file", token], "", 2);
     check(&[join], token, 0);
     check(&[join, "--token-file", path(&home.file("token", format!("\u{feff}{token}\r\n")))], "", 0);
     assert!(check(&[join], "", 2).contains("needs a token"));

@@ -70,6 +70,8 @@ pub(crate) struct Gate {
     secret: Option<JoinSecret>,
     book: Arc<dyn JoinBook>,
     budget: Mutex<Budget>,
+    /// For requests that prove the members' secret, so that other hosts cannot keep a member from rejoining.
+    members_budget: Mutex<Budget>,
 }
 
 /// How many may ask: some at once, then one an interval. Guessing a secret is hopeless anyway; this bounds what asking
@@ -106,7 +108,8 @@ impl Gate {
         secret: Option<JoinSecret>,
         book: Arc<dyn JoinBook>,
     ) -> Gate {
-        Gate { cluster_id, seal_key, secret, book, budget: Mutex::new(Budget::new(Instant::now())) }
+        let [budget, members_budget] = [(); 2].map(|()| Mutex::new(Budget::new(Instant::now())));
+        Gate { cluster_id, seal_key, secret, book, budget, members_budget }
     }
 
     /// Serves a connection of a broker that wants to join.
@@ -159,7 +162,8 @@ impl Gate {
         from: IpAddr,
         is_here: bool,
     ) -> Result<Admission, Refusal> {
-        if !self.budget.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
+        let budget = if proved.is_some() { &self.members_budget } else { &self.budget };
+        if !budget.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
             let message = "too many brokers ask to join; try again in a moment";
             return Err(refuse(ErrorCode::LimitExceeded, message));
         }

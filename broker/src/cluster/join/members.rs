@@ -50,9 +50,9 @@ pub(crate) enum Entry {
 #[derive(Debug, Clone, PartialEq)]
 enum Answer {
     Admitted(Admission),
-    /// The broker that advertises this address has an empty data directory.
-    Empty(String),
-    /// Why there is neither.
+    /// The member's data directory is empty.
+    Empty(Empty),
+    /// The request failed, for this reason.
     Failed(String),
 }
 
@@ -95,14 +95,22 @@ fn decide(members: &Members, answers: &[(&HostPort, Answer)]) -> Result<Entry, S
         }
     }
     let obstacle = |member: &HostPort| match answers.iter().find(|(asked, _)| *asked == member) {
-        Some((_, Answer::Empty(address))) if *address == member.to_string() => None,
         // A stale DNS record can lead to another member that has the address now.
-        Some((_, Answer::Empty(address))) => Some(format!("{address} answers in place of {member}")),
+        Some((_, Answer::Empty(Empty { address, .. }))) if *address != member.to_string() => {
+            Some(format!("{address} answers in place of {member}"))
+        }
+        // Otherwise each of two brokers could be first in its own list, and both would found a cluster.
+        Some((_, Answer::Empty(Empty { founder, .. }))) if *founder != members.founder.to_string() => {
+            Some(format!(
+                "the list of {member} starts with {founder}; give all members the same list, in the same order"
+            ))
+        }
+        Some((_, Answer::Empty(_))) => None,
         Some((_, Answer::Failed(why))) => Some(why.clone()),
         Some((_, Answer::Admitted(_))) | None => Some(format!("{member} has not answered")),
     };
     let obstacles: Vec<_> = members.others.iter().filter_map(obstacle).collect();
-    match (obstacles.is_empty(), members.is_first) {
+    match (obstacles.is_empty(), members.is_founder()) {
         (true, true) => Ok(Entry::Found),
         (true, false) => Err("the first member has not founded the cluster yet".to_owned()),
         (false, _) => Err(obstacles.join("; ")),
@@ -182,7 +190,7 @@ impl Asking<'_> {
             Some(join_response::Result::Admission(admission)) => {
                 Answer::Admitted(check_certificate(admission).map_err(JoinError::Answer)?)
             }
-            Some(join_response::Result::Empty(empty)) => Answer::Empty(empty.address),
+            Some(join_response::Result::Empty(empty)) => Answer::Empty(empty),
             None => Answer::Failed(format!("{member} gives an answer that this version does not support")),
         })
     }
@@ -233,7 +241,10 @@ async fn answer(incoming: Incoming, server: &ServerConfig, members: &Members) ->
     let request = JoinRequest::decode(&read_frame(&mut recv).await.ok()?[..]).ok()?;
     let response = match members.secret.verify(Prover::Client, &connection, &request.proof) {
         true => JoinResponse {
-            result: Some(join_response::Result::Empty(Empty { address: members.own.to_string() })),
+            result: Some(join_response::Result::Empty(Empty {
+                address: members.own.to_string(),
+                founder: members.founder.to_string(),
+            })),
             proof: members.secret.prove(Prover::Server, &connection).as_bytes().to_vec(),
         },
         false => JoinResponse { result: Some(join_response::Result::Refusal(wrong_secret())), proof: vec![] },
@@ -256,16 +267,30 @@ mod tests {
 
     fn members(is_first: bool, secret: char) -> Members {
         let secret = JoinSecret::new(&secret.to_string().repeat(32)).expect("long enough");
-        Members { own: at("a:1"), others: vec![at("b:1"), at("c:1")], is_first, secret }
+        let founder = at(if is_first { "a:1" } else { "b:1" });
+        Members { own: at("a:1"), others: vec![at("b:1"), at("c:1")], founder, secret }
+    }
+
+    fn empty_in_list_of(founder: &str, address: &str) -> Answer {
+        Answer::Empty(Empty { address: address.to_owned(), founder: founder.to_owned() })
+    }
+
+    #[test]
+    fn lists_with_different_first_entries_found_no_cluster() {
+        let (b, c) = (at("b:1"), at("c:1"));
+        let answers = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("a:1", "c:1"))];
+        let why = decide(&members(true, 's'), &answers).expect_err("b would found another");
+        assert!(why.starts_with("the list of b:1 starts with b:1"), "{why}");
     }
 
     #[test]
     fn only_the_first_member_founds_and_only_if_every_other_is_empty() {
         let (b, c) = (at("b:1"), at("c:1"));
-        let empty = |address: &str| Answer::Empty(address.to_owned());
+        let empty = |address| empty_in_list_of("a:1", address);
         let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
         assert_eq!(decide(&members(true, 's'), &both), Ok(Entry::Found));
-        assert!(decide(&members(false, 's'), &both).is_err());
+        let led_by_b = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("b:1", "c:1"))];
+        assert!(decide(&members(false, 's'), &led_by_b).is_err());
         assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
         for (answer, why) in
             [(Answer::Failed("silent".to_owned()), "silent"), (empty("b:1"), "b:1 answers in place of c:1")]
@@ -303,7 +328,7 @@ mod tests {
             })
             .await
         };
-        assert_eq!(ask_member('s').await, Answer::Empty("a:1".to_owned()));
+        assert_eq!(ask_member('s').await, empty_in_list_of("b:1", "a:1"));
         let refused = ask_member('t').await;
         assert!(matches!(&refused, Answer::Failed(why) if why.contains("another secret")), "{refused:?}");
     }
@@ -314,7 +339,7 @@ mod tests {
             let connection = listening.accept().await.expect("open").await.expect("connected");
             let (mut send, mut recv) = connection.accept_bi().await.expect("a stream");
             let request = JoinRequest::decode(&read_frame(&mut recv).await.expect("sent")[..]);
-            let result = Some(join_response::Result::Empty(Empty { address: "b:1".to_owned() }));
+            let result = Some(join_response::Result::Empty(Empty::default()));
             let response = JoinResponse { result, proof: request.expect("a request").proof };
             send.write_all(&frame(&response)).await.expect("sent");
             connection.closed().await;
