@@ -26,13 +26,12 @@ pub(crate) struct Permission<'a> {
 impl<'a> Permission<'a> {
     /// # Errors
     /// If the caller does not have it.
-    pub(crate) fn take(
+    pub(super) fn take(
         caller: &'a Caller,
         operation: Operation,
         partition: TopicPartition,
     ) -> Result<Permission<'a>, RequestError> {
-        let mut changes = caller.context.access.clone();
-        changes.mark_unchanged();
+        let changes = caller.permission_changes();
         check_partition(caller, operation, partition)?;
         Ok(Permission { caller, operation, partition, changes })
     }
@@ -61,20 +60,15 @@ impl<'a> Permission<'a> {
 ///
 /// # Errors
 /// If it has none.
-pub(super) fn check(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
+pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
     check_topic(&caller.context.metadata.image(), &caller.principal, operation, topic)
 }
 
-/// As [`check`], in this image.
+/// As [`authorize`], in this image.
 ///
 /// # Errors
 /// If it has none.
-pub(crate) fn check_topic(
-    image: &Image,
-    principal: &str,
-    operation: Operation,
-    name: &str,
-) -> Result<(), RequestError> {
+fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str) -> Result<(), RequestError> {
     if is_allowed(image, principal, operation, name) {
         return Ok(());
     }
@@ -89,7 +83,7 @@ pub(crate) fn check_topic(
 }
 
 /// Whether the principal may do this.
-pub(crate) fn is_allowed(image: &Image, principal: &str, operation: Operation, name: &str) -> bool {
+pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, name: &str) -> bool {
     image.is_allowed(principal, needed(operation, name), name)
 }
 
@@ -108,15 +102,12 @@ fn needed(operation: Operation, name: &str) -> Operation {
 /// # Errors
 /// If it may not.
 pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<(), RequestError> {
-    let principal = &caller.principal;
-    match may_join(&caller.context.metadata.image(), principal, group) {
-        true => Ok(()),
-        false => Err(refused(principal, &format!("{what} group {group:?}"), Operation::Join, group)),
-    }
+    authorize(caller, Operation::Join, group)
+        .map_err(|_| refused(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group))
 }
 
 /// Whether a principal may join a group, and so know of it.
-pub(crate) fn may_join(image: &Image, principal: &str, group: &str) -> bool {
+pub(super) fn may_join(image: &Image, principal: &str, group: &str) -> bool {
     is_allowed(image, principal, Operation::Join, group)
 }
 
@@ -137,14 +128,14 @@ pub(super) fn check_partition(
             let message = format!("only brokers write to \"{}\"", topic.name);
             Err(RequestError::new(ErrorCode::NotAuthorized, message))
         }
-        Some(topic) => check_topic(&image, &caller.principal, operation, &topic.name),
+        Some(topic) => authorize(caller, operation, &topic.name),
         // Its deletion is no secret to whoever knows its id.
         None => Ok(()),
     }
 }
 
 /// Whether a principal may know of a topic: whether it has any right on it.
-pub(crate) fn may_look(image: &Image, principal: &str, topic: &str) -> bool {
+pub(super) fn may_look(image: &Image, principal: &str, topic: &str) -> bool {
     [Operation::Produce, Operation::Consume, Operation::Manage]
         .into_iter()
         .any(|operation| is_allowed(image, principal, operation, topic))

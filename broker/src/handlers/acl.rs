@@ -9,7 +9,7 @@ use crate::error::RequestError;
 
 /// Adds a permission.
 pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     caller.context.metadata.propose(Request::AddAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission added");
     Ok(())
@@ -17,7 +17,7 @@ pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
 
 /// Removes a permission.
 pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     caller.context.metadata.propose(Request::RemoveAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission removed");
     Ok(())
@@ -25,6 +25,6 @@ pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<(), RequestError
 
 /// Every permission.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Acl>, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     Ok(caller.context.metadata.image().acls().cloned().collect())
 }

@@ -24,7 +24,7 @@ pub(crate) struct Described {
 }
 
 pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let (image, certificates) = (caller.context.metadata.image(), &caller.context.certificates);
     let authorities = certificates.authorities()?;
     let began =
@@ -44,7 +44,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
 
 /// Waits for a session (at most ten seconds) afterwards, so that each broker has taken the step or is fenced before the next one.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;
     tokio::time::sleep(SPREAD_TIME + caller.context.config.session().min(10 * SPREAD_TIME)).await;
     Ok(())

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use quire_engine::controller::Image;
 use quire_protocol::limits;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use super::context::Context;
 use super::validation::Validator;
@@ -40,5 +41,16 @@ impl Caller {
             host,
             cold_reads: Semaphore::new(limits::COLD_READS_PER_CONNECTION),
         }
+    }
+
+    pub(crate) fn image(&self) -> Arc<Image> {
+        self.context.image()
+    }
+
+    /// Subscribes to later changes of permissions, users and revocations.
+    pub(crate) fn permission_changes(&self) -> watch::Receiver<Arc<Image>> {
+        let mut changes = self.context.access.clone();
+        changes.mark_unchanged();
+        changes
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_engine::controller::image::{BrokerState, Operation, Partition, Topic};
+use quire_engine::controller::image::{BrokerState, KafkaAddress, Operation, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
 
 use super::access;
 use super::caller::Caller;
+use super::context::Context;
+use crate::cluster::announcing;
 use crate::error::{RequestError, unexpected};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
@@ -18,7 +20,7 @@ use crate::threads::blocking;
 /// # Errors
 /// If that is not allowed, or there is no such broker.
 pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
     match metadata.propose(Request::DrainBroker { broker, epoch }).await? {
@@ -35,7 +37,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, Requ
 /// # Errors
 /// If that is not allowed, or there is no such broker.
 pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
     let image = metadata.image();
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
@@ -51,7 +53,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), Req
 /// # Errors
 /// If that is not allowed, or the broker holds something.
 pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     if broker == caller.context.identity.broker {
         let message = format!("broker {broker} answers this request; ask another one to remove it");
         return Err(RequestError::new(ErrorCode::NotPossible, message));
@@ -77,7 +79,7 @@ pub(crate) async fn plan(
     caller: &Caller,
     without: BTreeSet<BrokerId>,
 ) -> Result<rebalance::Plan, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let image = caller.context.metadata.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
@@ -115,7 +117,7 @@ pub(crate) async fn reassign(
     partition: PartitionIndex,
     replicas: Option<Vec<BrokerId>>,
 ) -> Result<Arc<Partition>, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     if replicas.as_ref().is_some_and(|replicas| replicas.len() > limits::REPLICAS_MAX) {
         let message = format!("a partition has at most {} replicas", limits::REPLICAS_MAX);
         return Err(RequestError::new(ErrorCode::InvalidReplicaCount, message));
@@ -132,6 +134,13 @@ pub(crate) async fn reassign(
         }
         other => Err(unexpected(&other)),
     }
+}
+
+/// Keeps this broker's Kafka addresses in every broker's metadata.
+pub(crate) async fn advertise_kafka(context: Arc<Context>, addresses: Vec<KafkaAddress>) {
+    let broker = context.identity.broker;
+    let request = |epoch| Request::AdvertiseKafka { broker, epoch, addresses: addresses.clone() };
+    announcing::announce(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
 pub(super) fn find(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {

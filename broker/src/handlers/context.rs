@@ -75,6 +75,13 @@ pub(crate) struct Memory {
     pub(crate) rpc: Arc<Budget>,
 }
 
+impl Context {
+    /// Returns the current metadata image.
+    pub(crate) fn image(&self) -> Arc<Image> {
+        self.metadata.image()
+    }
+}
+
 impl Memory {
     pub(crate) fn new(config: &Config) -> Memory {
         let (produce, cold_read) = (config.memory.produce_bytes, config.memory.cold_read_bytes);

@@ -32,7 +32,7 @@ pub(crate) async fn change(
     unset: Vec<String>,
 ) -> Result<(), RequestError> {
     let context = &caller.context;
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     // Every version that knows defaults compares clocks.
     if context.metadata.image().brokers().len() > 1 && !context.clock.is_compared_by_all() {
         let message =

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::image::Topic;
-use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+use quire_engine::controller::image::{Image, Operation, Topic};
+use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, limits};
 
 use super::access;
 use super::caller::Caller;
+use super::context::Context;
 use crate::error::RequestError;
-use crate::shard::Partitions;
 
 /// Most names in a request whose unknown ones are answered with the nearest known one.
 const SUGGESTED_NAMES_MAX: usize = 16;
@@ -33,11 +33,37 @@ pub(crate) struct LogState {
 
 /// The topics that the caller has any permission on, by name.
 pub(crate) fn list(caller: &Caller) -> Vec<Arc<Topic>> {
-    let image = caller.context.metadata.image();
-    let visible = image.topics().filter(|topic| access::may_look(&image, &caller.principal, &topic.name));
-    let mut topics: Vec<_> = visible.cloned().collect();
+    let mut topics: Vec<_> = visible(caller, &caller.image()).cloned().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     topics
+}
+
+/// Returns the topics that the caller has any permission on, in the image's order.
+pub(crate) fn visible<'a>(caller: &'a Caller, image: &'a Image) -> impl Iterator<Item = &'a Arc<Topic>> {
+    image.topics().filter(|topic| access::may_look(image, &caller.principal, &topic.name))
+}
+
+/// Returns the topic with this id, if the caller has any permission on it.
+pub(crate) fn by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
+    image.topic(id).filter(|topic| access::may_look(image, &caller.principal, &topic.name))
+}
+
+/// Returns the topic with this name, if it exists. Fails if the caller has no permission on the name.
+pub(crate) fn by_name<'a>(
+    caller: &Caller,
+    image: &'a Image,
+    name: &str,
+) -> Result<Option<&'a Arc<Topic>>, RequestError> {
+    match access::may_look(image, &caller.principal, name) {
+        true => Ok(image.topic_named(name)),
+        false => Err(access::may_not_look(&caller.principal, name)),
+    }
+}
+
+/// Lists the caller's permissions on a topic, for display. The empty name means the cluster.
+pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl Iterator<Item = Operation> {
+    let all = [Operation::Consume, Operation::Produce, Operation::Manage, Operation::Administer];
+    all.into_iter().filter(move |operation| access::is_allowed(image, &caller.principal, *operation, name))
 }
 
 /// Finds each topic; an unknown one does not fail the others.
@@ -59,12 +85,10 @@ pub(crate) fn find(
     }
     // A suggestion compares the name with all topics: worth it for one that was typed, not for thousands from a list.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
-    let found = names.iter().map(|name| match image.topic_named(name) {
-        _ if !may_look(name) => {
-            Err(Missing { error: access::may_not_look(&caller.principal, name), suggestion: None })
-        }
-        Some(topic) => Ok(Arc::clone(topic)),
-        None => Err(Missing {
+    let found = names.iter().map(|name| match by_name(caller, &image, name) {
+        Err(error) => Err(Missing { error, suggestion: None }),
+        Ok(Some(topic)) => Ok(Arc::clone(topic)),
+        Ok(None) => Err(Missing {
             error: RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\"")),
             suggestion: is_typed.then(|| image.nearest_name(name)).flatten().filter(|name| may_look(name)),
         }),
@@ -72,8 +96,18 @@ pub(crate) fn find(
     Ok(found.collect())
 }
 
-pub(crate) fn log_state(partitions: &Partitions, id: TopicPartition) -> LogState {
-    let partition = match partitions.find_replica(id) {
+/// Whether a partition that this broker should lead is not available yet.
+pub(crate) fn is_unavailable(context: &Context, id: TopicPartition) -> bool {
+    context.partitions.find(id).is_err_and(|error| error.code == ErrorCode::Unavailable)
+}
+
+/// Returns the size of this broker's replica (bytes), if it is open.
+pub(crate) fn replica_size(context: &Context, id: TopicPartition) -> Option<u64> {
+    Some(context.partitions.find_replica(id).ok()?.reader().size_bytes())
+}
+
+pub(crate) fn log_state(context: &Context, id: TopicPartition) -> LogState {
+    let partition = match context.partitions.find_replica(id) {
         Ok(partition) => partition,
         Err(error) => return LogState { error: Some(error), ..LogState::default() },
     };

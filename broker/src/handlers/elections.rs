@@ -22,7 +22,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// If that is not allowed, or there is no such topic.
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let topic = topic.map(|name| find(caller, name)).transpose()?;
     let partitions = topic.iter().flat_map(|topic| {
         topic
@@ -51,7 +51,7 @@ pub(crate) async fn plan_unclean(
     topic: &str,
     partition: PartitionIndex,
 ) -> Result<Option<Survey>, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let topic = find(caller, topic)?;
     let id = TopicPartition { topic: topic.id, partition };
     let image = caller.context.metadata.image();

@@ -9,26 +9,80 @@ use std::time::Instant;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
-use quire_engine::group::Generation;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::Committed;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatAnswer, Request, ResetOffsets, Response,
 };
+use quire_engine::group::{Generation, GroupRefusal};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 use super::access;
 use super::caller::Caller;
-use crate::coordinator::{Place, Rewind, topic};
+use crate::coordinator::{Departure, Place, Rewind, topic};
 use crate::error::RequestError;
+
+/// A group that the caller may join.
+pub(crate) struct Group<'a> {
+    caller: &'a Caller,
+    name: &'a str,
+}
+
+impl<'a> Group<'a> {
+    /// `action` is the verb for the error message, such as "delete".
+    pub(crate) fn authorize(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
+        access::check_group(caller, action, name).map(|()| Group { caller, name })
+    }
+
+    /// As [`Group::authorize`], after checking the length of the name.
+    fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
+        check_group(name)?;
+        Group::authorize(caller, action, name)
+    }
+
+    async fn send(&self, request: Request) -> Result<Response, RequestError> {
+        self.caller.context.coordinators.ask(&self.caller.principal, self.name, request).await
+    }
+
+    /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
+    /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may consume.
+    pub(crate) async fn forward(&self, request: Request) -> Result<Response, GroupRefusal> {
+        let Caller { context, principal, .. } = self.caller;
+        let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
+        let mut response = context.coordinators.ask_group(principal, self.name, request).await?;
+        if fetches_all && let Response::Offsets(offsets) = &mut response {
+            let image = context.image();
+            let may_consume = |name: &str| access::is_allowed(&image, principal, Operation::Consume, name);
+            offsets.retain(|(id, _)| image.topic(id.topic).is_some_and(|topic| may_consume(&topic.name)));
+        }
+        Ok(response)
+    }
+
+    /// Returns the members that the coordinator removed recently, and the recent commits that moved an offset back.
+    pub(crate) fn history(&self) -> (Vec<Departure>, Vec<Rewind>) {
+        let coordinators = &self.caller.context.coordinators;
+        (coordinators.departures(self.name), coordinators.rewinds(self.name))
+    }
+
+    async fn description(&self) -> Result<Box<GroupDescription>, RequestError> {
+        match self.send(Request::Describe { group: self.name.into() }).await? {
+            Response::Description(description) => Ok(description),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+/// Returns the partition of the internal topic that holds a group, if it has a leader.
+pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition, RequestError> {
+    caller.context.coordinators.place(group).map(|place| place.partition)
+}
 
 /// Where a group is coordinated. The first call creates the internal topic.
 ///
 /// # Errors
 /// If the principal may not join the group, or it can not be said at the moment.
 pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<Place, RequestError> {
-    check_group(group)?;
-    access::check_group(caller, "join", group)?;
+    Group::open(caller, "join", group)?;
     topic::ensure(&*caller.context.metadata).await?;
     caller.context.coordinators.place(group)
 }
@@ -46,14 +100,14 @@ pub(crate) async fn heartbeat(
     if heartbeat.epoch >= Generation::JOINS {
         access::check_group(caller, "join", &group)?;
         for topic in heartbeat.topics.iter().flatten() {
-            access::check(caller, Operation::Consume, topic)?;
+            access::authorize(caller, Operation::Consume, topic)?;
         }
     }
     if heartbeat.member.is_empty() {
         // A request that is repeated would join once more, under another id.
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
-    match caller.context.coordinators.ask(&caller.principal, &group, Request::Heartbeat(heartbeat)).await? {
+    match (Group { caller, name: &group }).send(Request::Heartbeat(heartbeat)).await? {
         Response::Heartbeat(answer) => Ok(Some(answer)),
         Response::Left => Ok(None),
         _ => Err(unexpected()),
@@ -69,14 +123,11 @@ pub(crate) async fn commit(
     commit: Commit,
 ) -> Result<Vec<(TopicPartition, CommitOutcome)>, RequestError> {
     let group = Arc::clone(&commit.group);
-    check_group(&group)?;
-    access::check_group(caller, "commit offsets of", &group)?;
+    let authorized = Group::open(caller, "commit offsets of", &group)?;
     check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
     let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
     let coordinators = &caller.context.coordinators;
-    let Response::Commit(outcomes) =
-        coordinators.ask(&caller.principal, &group, Request::Commit(commit)).await?
-    else {
+    let Response::Commit(outcomes) = authorized.send(Request::Commit(commit)).await? else {
         return Err(unexpected());
     };
     for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
@@ -98,10 +149,9 @@ pub(crate) async fn fetch(
     fetch: FetchOffsets,
 ) -> Result<Vec<(TopicPartition, Committed)>, RequestError> {
     let group = Arc::clone(&fetch.group);
-    check_group(&group)?;
-    access::check_group(caller, "look at", &group)?;
+    let group = Group::open(caller, "look at", &group)?;
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
-    match caller.context.coordinators.ask(&caller.principal, &group, Request::FetchOffsets(fetch)).await? {
+    match group.send(Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
             let image = caller.context.metadata.image();
             offsets.retain(|(id, _)| sees(caller, &image, id.topic));
@@ -132,10 +182,14 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
 ///
 /// # Errors
 /// If the principal may not join it, or not know of what it consumes, or there is no such group.
-pub(crate) async fn describe(caller: &Caller, group: &str) -> Result<Box<GroupDescription>, RequestError> {
-    let description = described(caller, "look at", group).await?;
-    check_looks(caller, &caller.context.metadata.image(), &description)?;
-    Ok(description)
+pub(crate) async fn describe<'a>(
+    caller: &'a Caller,
+    group: &'a str,
+) -> Result<(Group<'a>, Box<GroupDescription>), RequestError> {
+    let group = Group::open(caller, "look at", group)?;
+    let description = group.description().await?;
+    check_looks(caller, &caller.image(), &description)?;
+    Ok((group, description))
 }
 
 /// Moves a group that has no members.
@@ -144,13 +198,12 @@ pub(crate) async fn describe(caller: &Caller, group: &str) -> Result<Box<GroupDe
 /// If it has, or the principal may not join it or consume a topic.
 pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), RequestError> {
     let group = Arc::clone(&reset.group);
-    check_group(&group)?;
-    access::check_group(caller, "reset", &group)?;
+    let authorized = Group::open(caller, "reset", &group)?;
     let moved = reset.offsets.iter().map(|offset| offset.partition);
     check_partitions(caller, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
-    match caller.context.coordinators.ask(&caller.principal, &group, Request::ResetOffsets(reset)).await? {
+    match authorized.send(Request::ResetOffsets(reset)).await? {
         Response::Done => Ok(()),
         _ => Err(unexpected()),
     }
@@ -161,30 +214,14 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), Re
 /// # Errors
 /// If it has, there is none, or the principal may not join it or consume what it has consumed.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestError> {
-    let context = &caller.context;
-    let description = described(caller, "delete", group).await?;
+    let authorized = Group::open(caller, "delete", group)?;
+    let description = authorized.description().await?;
     check_partitions(caller, description.offsets.iter().map(|(id, _)| *id))?;
-    let delete = Request::DeleteGroup { group: group.into() };
-    match context.coordinators.ask(&caller.principal, group, delete).await? {
+    match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");
             Ok(())
         }
-        _ => Err(unexpected()),
-    }
-}
-
-/// A group that the principal may join; `what` it wants to do with it is said if it may not.
-async fn described(caller: &Caller, what: &str, group: &str) -> Result<Box<GroupDescription>, RequestError> {
-    check_group(group)?;
-    access::check_group(caller, what, group)?;
-    match caller
-        .context
-        .coordinators
-        .ask(&caller.principal, group, Request::Describe { group: group.into() })
-        .await?
-    {
-        Response::Description(description) => Ok(description),
         _ => Err(unexpected()),
     }
 }

@@ -1,9 +1,10 @@
 //! What clients ask for: each handler checks, routes and answers. Handlers take a [`caller::Caller`] and plain values, and know
 //! no transport and no message format.
 
-pub(crate) mod access;
+mod access;
 pub(crate) mod acl;
 pub(crate) mod authority;
+pub(crate) mod authorized;
 pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod context;
@@ -17,7 +18,6 @@ pub(crate) mod login;
 pub(crate) mod offsets;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
-pub(crate) mod producers;
 pub(crate) mod reading;
 pub(crate) mod resources;
 pub(crate) mod status;

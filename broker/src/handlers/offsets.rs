@@ -1,11 +1,13 @@
 //! Positions in partitions: what a beginning, an end, an offset or a time comes to.
 
 use quire_protocol::frame::FrameHeader;
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
-use quire_storage::{LogReader, Residency};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_storage::Residency;
 
 use super::access;
+use super::authorized::ReadablePartition;
 use super::caller::Caller;
+use super::reading::readable_end;
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, not_leader};
@@ -55,7 +57,7 @@ impl<'a> Finder<'a> {
                 log_start: partition.reader().log_start(),
                 found: find(self.caller, &partition, at).await,
                 // Read last, because `find` checks that it is confirmed.
-                high_watermark: partition.reader().high_watermark(),
+                high_watermark: readable_end(&partition),
             },
             Err(error) => error.into(),
         }
@@ -64,6 +66,54 @@ impl<'a> Finder<'a> {
     /// How long ago the record at this offset was appended, if it can be read.
     pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
         age(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
+    }
+}
+
+impl ReadablePartition<'_> {
+    /// Fails on a follower, and on a new leader whose high watermark is not confirmed yet.
+    pub(crate) fn check_end_known(&self) -> Result<(), RequestError> {
+        end_is_known(&self.handle)
+    }
+
+    /// Finds the first readable record with this timestamp or a later one.
+    pub(crate) async fn first_at(&self, time: i64) -> Result<Option<Found>, RequestError> {
+        let found = at_time(self.caller, &self.handle, Timestamp(time)).await?;
+        Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
+    }
+
+    /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
+    /// this does a binary search.
+    pub(crate) async fn with_max_timestamp(&self) -> Result<Option<Found>, RequestError> {
+        let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
+        let (mut sought, mut best) = (high, None);
+        while low <= high {
+            match self.first_at(sought).await? {
+                Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
+                Some(found) => (low, best) = (found.timestamp.0.max(sought) + 1, Some(found)),
+                None => high = sought - 1,
+            }
+            sought = i64::midpoint(low, high);
+        }
+        Ok(best)
+    }
+
+    /// Returns the leader epoch that wrote this offset, or else the current one.
+    pub(crate) fn epoch_at(&self, offset: Offset) -> LeaderEpoch {
+        self.handle.reader().epochs().epoch_at(offset).unwrap_or_else(|| self.leader_epoch())
+    }
+
+    /// Returns the last leader epoch up to `epoch`, with its end offset. `None` if `epoch` has not started.
+    pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let current = self.leader_epoch();
+        // Read the end first, so that the epoch cache includes every epoch that wrote before it.
+        let log_end = self.log_end();
+        if epoch >= current {
+            return (epoch == current).then_some((epoch, log_end));
+        }
+        let epochs = self.handle.reader().epochs();
+        // An epoch whose records are all deleted ended no later than the first known epoch started.
+        let before_all = (epoch, epochs.entries().first().map_or(log_end, |first| first.start_offset));
+        Some(epochs.end_offset_for(epoch, log_end).unwrap_or(before_all))
     }
 }
 
@@ -87,13 +137,12 @@ async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Res
     if at != Position::Beginning {
         end_is_known(partition)?;
     }
-    let reader = partition.reader();
-    let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
+    let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
     let offset = match at {
         Position::Beginning => log_start,
-        Position::End => high_watermark,
-        Position::Offset(offset) => in_range(reader, offset)?,
-        Position::BeforeEnd(records) => Offset(high_watermark.0.saturating_sub(records)).max(log_start),
+        Position::End => end,
+        Position::Offset(offset) => in_range(partition, offset)?,
+        Position::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
         Position::Timestamp(timestamp) => return at_time(caller, partition, timestamp).await,
     };
     Ok(Found { offset, timestamp: Timestamp::NONE })
@@ -104,7 +153,7 @@ async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Res
 ///
 /// # Errors
 /// If it does not: it is to be asked again, or the leader is.
-pub(crate) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestError> {
+pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestError> {
     let standing = partition.standing();
     if !standing.is_leading {
         return Err(not_leader(standing.leader));
@@ -120,10 +169,10 @@ pub(crate) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestErr
 ///
 /// # Errors
 /// If it is neither; the error names the range.
-pub(crate) fn in_range(reader: &LogReader, offset: Offset) -> Result<Offset, RequestError> {
-    let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
-    if offset < log_start || offset > high_watermark {
-        return Err(RequestError::out_of_range(offset, log_start, high_watermark));
+pub(super) fn in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
+    let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
+    if offset < log_start || offset > end {
+        return Err(RequestError::out_of_range(offset, log_start, end));
     }
     Ok(offset)
 }
@@ -131,7 +180,7 @@ pub(crate) fn in_range(reader: &LogReader, offset: Offset) -> Result<Offset, Req
 /// How long ago the record at this offset was appended (milliseconds), if it is there to be consumed and can be read.
 async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
     let partition = caller.context.partitions.find(id).ok()?;
-    if offset >= partition.reader().high_watermark() {
+    if offset >= readable_end(&partition) {
         return None;
     }
     let frame = frame_at(caller, &partition, offset).await.ok()??;
@@ -166,25 +215,25 @@ pub(super) async fn frame_at(
 ///
 /// # Errors
 /// If the log cannot be read.
-pub(crate) async fn at_time(
+pub(super) async fn at_time(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
 ) -> Result<Found, RequestError> {
     let turn = caller.time_lookups.take(1).await;
     let reader = partition.reader().clone();
-    let high_watermark = reader.high_watermark();
+    let end = readable_end(partition);
     let look = move || {
         // Held by the lookup itself, which goes on if the client leaves.
         let _turn = turn;
-        reader.offset_at_time(timestamp, high_watermark)
+        reader.offset_at_time(timestamp, end)
     };
     let found = tokio::task::spawn_blocking(look).await;
     let found =
         found.map_err(|_| RequestError::new(ErrorCode::Internal, "looking for a time was interrupted"))?;
     match found {
         Ok(Some((offset, timestamp))) => Ok(Found { offset, timestamp }),
-        Ok(None) => Ok(Found { offset: high_watermark, timestamp: Timestamp::NONE }),
+        Ok(None) => Ok(Found { offset: end, timestamp: Timestamp::NONE }),
         Err(error) => Err(partition.read_failed(error).await),
     }
 }

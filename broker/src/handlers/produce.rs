@@ -3,13 +3,15 @@
 use bytes::BytesMut;
 use metrics::Counter;
 use quire_engine::controller::image::Operation;
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-use super::access::Permission;
+pub(crate) use super::access::Permission;
+use super::authorized::WritablePartition;
 use super::caller::Caller;
 use crate::budget::{Upload, UploadError};
 use crate::error::RequestError;
@@ -19,10 +21,10 @@ use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 
 /// One caller's way into one partition, for one leader epoch.
 pub(crate) struct Appender<'a> {
-    caller: &'a Caller,
-    pub(crate) partition: PartitionHandle,
+    pub(crate) partition: WritablePartition<'a>,
     leader_epoch: LeaderEpoch,
     acks: Acks,
+    unknown_producer: Unknown,
     topic_bytes: Counter,
     principal_bytes: Counter,
 }
@@ -43,26 +45,27 @@ pub(crate) fn open<'a>(
     let permission = Permission::take(caller, Operation::Produce, to.partition)?;
     let partition = caller.context.partitions.find(to.partition)?;
     let opened = admit(&partition, to)?;
-    Ok((
-        Appender { leader_epoch: to.leader_epoch, ..Appender::new(caller, partition, to.acks) },
-        permission,
-        opened,
-    ))
+    let appender = Appender::new(WritablePartition::new(caller, partition), to.acks, Unknown::Refused);
+    Ok((Appender { leader_epoch: to.leader_epoch, ..appender }, permission, opened))
 }
 
 impl<'a> Appender<'a> {
-    /// Appends in the current leader epoch. The caller's permission must have been checked.
-    pub(crate) fn new(caller: &'a Caller, partition: PartitionHandle, acks: Acks) -> Appender<'a> {
-        let metrics = &caller.context.metrics;
+    /// Appends in the current leader epoch.
+    pub(crate) fn new(
+        partition: WritablePartition<'a>,
+        acks: Acks,
+        unknown_producer: Unknown,
+    ) -> Appender<'a> {
+        let (caller, metrics) = (partition.caller, &partition.caller.context.metrics);
         let topic_bytes = metrics.topic_produce_bytes.of(&partition.id().topic);
         let principal_bytes = metrics.principal_produce_bytes.of(caller.principal.as_str());
         Appender {
-            caller,
             topic_bytes,
             principal_bytes,
             leader_epoch: partition.leader_epoch(),
             partition,
             acks,
+            unknown_producer,
         }
     }
 
@@ -76,9 +79,9 @@ impl<'a> Appender<'a> {
         from: &mut (impl AsyncRead + Unpin),
     ) -> Result<(BytesMut, Permit), UploadError> {
         let wait_max = limits::PRODUCE_MEMORY_WAIT_MAX;
-        let receiving = timeout(wait_max, self.caller.receiving.acquire_many(len as u32)).await;
+        let receiving = timeout(wait_max, self.partition.caller.receiving.acquire_many(len as u32)).await;
         let _receiving = receiving.map_err(|_| UploadError::NoMemory)?;
-        let mut upload = Upload::new(&self.caller.produce, len, Some(wait_max));
+        let mut upload = Upload::new(&self.partition.caller.produce, len, Some(wait_max));
         upload.receive(from).await?;
         let (bytes, memory) = upload.finish();
         Ok((bytes, memory.into()))
@@ -86,8 +89,8 @@ impl<'a> Appender<'a> {
 
     /// Continues the traces of a batch that is about to be appended; `None` while traces are off.
     pub(crate) fn trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
-        let tracer = self.caller.context.tracer.as_ref()?;
-        let (id, image) = (self.partition.id(), self.caller.context.metadata.image());
+        let tracer = self.partition.caller.context.tracer.as_ref()?;
+        let (id, image) = (self.partition.id(), self.partition.caller.context.metadata.image());
         let mut span = Span::begin(KIND_SERVER, "append", &image.topic(id.topic)?.name);
         span.attributes.push(Attribute::text("messaging.destination.partition.id", id.partition.to_string()));
         tracer.follow(batch.header, &batch.bytes, span, self.acks != Acks::None)
@@ -96,14 +99,15 @@ impl<'a> Appender<'a> {
     /// Returns once the batch is in the shard's queue. The shard answers to `reply`.
     pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
         let Batch { header, bytes, permit } = batch;
-        let metrics = &self.caller.context.metrics;
+        let metrics = &self.partition.caller.context.metrics;
         metrics.produce_records.increment(header.record_count.into());
         for counter in [&metrics.produce_bytes, &self.topic_bytes, &self.principal_bytes] {
             counter.increment(bytes.len() as u64);
         }
-        let (leader_epoch, acks) = (self.leader_epoch, self.acks);
-        let request = ProduceRequest { header, batch: bytes, leader_epoch, acks, permit, reply };
-        self.partition.produce(request).await.map_err(|refused| refused.0)
+        let &Appender { leader_epoch, acks, unknown_producer, .. } = self;
+        let request =
+            ProduceRequest { header, batch: bytes, leader_epoch, acks, unknown_producer, permit, reply };
+        self.partition.handle.produce(request).await.map_err(|refused| refused.0)
     }
 }
 

@@ -3,12 +3,14 @@
 
 use std::ops::Range;
 
+use quire_engine::controller::image::{Acl, Operation};
 use quire_engine::controller::{Request, Response};
-use quire_protocol::{BrokerId, ErrorCode, ProducerId};
+use quire_protocol::{ErrorCode, ProducerId};
 use tokio::sync::Mutex;
 
+use super::caller::Caller;
+use super::context::Context;
 use crate::error::RequestError;
-use crate::metadata_log::Metadata;
 
 /// What is left of the block in use.
 #[derive(Debug, Default)]
@@ -17,16 +19,35 @@ pub(crate) struct ProducerIds {
     block: Mutex<Range<u64>>,
 }
 
+/// Returns a new producer id. Needs no permission.
+pub(crate) async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError> {
+    caller.context.producer_ids.next(&caller.context).await
+}
+
+/// As [`next_id`], but only for a caller that may produce to some topic, as Kafka requires.
+pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, RequestError> {
+    match is_producer(caller) {
+        true => next_id(caller).await,
+        false => Err(RequestError::new(ErrorCode::NotAuthorized, "no permission to produce")),
+    }
+}
+
+/// Whether the caller may produce to at least one topic.
+pub(crate) fn is_producer(caller: &Caller) -> bool {
+    let (image, principal) = (caller.image(), caller.principal.as_str());
+    let is_granted = |acl: &Acl| {
+        acl.operation == Operation::Produce && [principal, Acl::EVERYBODY].contains(&acl.principal.as_str())
+    };
+    image.is_allowed(principal, Operation::Produce, "") || image.acls().any(is_granted)
+}
+
 impl ProducerIds {
     /// An id that nobody had before.
     ///
     /// # Errors
     /// If the block is used up and the controller hands out no other.
-    pub(crate) async fn next(
-        &self,
-        metadata: &dyn Metadata,
-        broker: BrokerId,
-    ) -> Result<ProducerId, RequestError> {
+    async fn next(&self, context: &Context) -> Result<ProducerId, RequestError> {
+        let (metadata, broker) = (&context.metadata, context.identity.broker);
         let mut block = self.block.lock().await;
         if let Some(id) = block.next() {
             return Ok(ProducerId(id));

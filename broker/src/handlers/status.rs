@@ -1,6 +1,7 @@
 //! The state of the cluster, as this broker knows it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Operation};
@@ -61,7 +62,7 @@ pub(crate) struct Suspect {
 /// # Errors
 /// If the caller is not an administrator.
 pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let context = &caller.context;
     let disk = resources::disk_space(context).await;
     resources::check(context, disk);
@@ -79,12 +80,17 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
     })
 }
 
+/// Returns the path of the data directory. Only administrators may see it.
+pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf, RequestError> {
+    access::authorize(caller, Operation::Administer, "").map(|()| caller.context.config.data_dir.clone())
+}
+
 /// Why the next broker of a rolling restart may not stop yet, if so, and what a stop interrupts in any case.
 ///
 /// # Errors
 /// If the caller is not an administrator.
 pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Vec<String>), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;
     let waiting_for = cluster.check_in_sync().await.err();
     Ok((waiting_for, rolling::warnings(&metadata.image(), &metadata.quorum().voters)))

@@ -1,13 +1,14 @@
 //! Creating, altering and deleting topics: asked of the controller, answered once it is so here.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::image::{Operation, Topic};
-use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Request, Response};
+use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::Replicated;
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::{BrokerId, ErrorCode, Timestamp, is_internal_topic, limits};
+use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
 use tokio::time::timeout;
 
 use super::access;
@@ -15,6 +16,14 @@ use super::caller::Caller;
 use super::context::Context;
 use crate::error::{RequestError, unexpected};
 use crate::metadata_log::ProposeError;
+
+/// How long to wait for other brokers to open new partitions. A broker that has just died never does.
+const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the topic that the caller wants to change, if it exists. Fails if the caller may not manage this name.
+pub(crate) fn find_managed(caller: &Caller, name: &str) -> Result<Option<Arc<Topic>>, RequestError> {
+    access::authorize(caller, Operation::Manage, name).map(|()| caller.image().topic_named(name).cloned())
+}
 
 /// Creates a topic; returns when its partitions can be used.
 ///
@@ -31,7 +40,7 @@ pub(crate) async fn create_on(
     chosen: Option<Vec<Vec<BrokerId>>>,
 ) -> Result<Arc<Topic>, RequestError> {
     let context = &caller.context;
-    access::check(caller, Operation::Manage, &topic.name)?;
+    access::authorize(caller, Operation::Manage, &topic.name)?;
     check_own(&topic.name, "is made by the brokers when it is needed")?;
     let validate_only = topic.validate_only;
     let request = match chosen {
@@ -83,7 +92,7 @@ pub(crate) async fn grow(
 }
 
 fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
-    access::check(caller, Operation::Manage, &alter.name)?;
+    access::authorize(caller, Operation::Manage, &alter.name)?;
     if alter.partitions.is_some() {
         check_own(&alter.name, "cannot get more partitions: groups are placed by their number")?;
     }
@@ -108,7 +117,7 @@ async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, Request
 /// # Errors
 /// If the caller may not, or the controller refuses.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
-    access::check(caller, Operation::Manage, name)?;
+    access::authorize(caller, Operation::Manage, name)?;
     check_own(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
     let response = propose(&caller.context, Request::DeleteTopic { name: name.to_owned() }).await?;
     match response {
@@ -176,4 +185,18 @@ async fn opened(context: &Context, topic: &Topic) {
     if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.opened_and_held(topic.id)).await.is_err() {
         tracing::warn!(topic = %topic.name, "partitions are still being opened");
     }
+}
+
+/// Waits until every in-sync replica has opened the topic's partitions. Kafka's clients contact other brokers at once, and some give
+/// up if a broker does not know the new topic yet.
+pub(crate) async fn opened_everywhere(context: &Context, id: TopicId) {
+    let is_open = |image: &Arc<Image>| {
+        let Some(topic) = image.topic(id) else { return true };
+        topic
+            .partitions
+            .iter()
+            .all(|partition| partition.in_sync.iter().all(|broker| topic.is_held(partition.index, *broker)))
+    };
+    // The topic exists even if this times out.
+    let _ = timeout(OPENING_TIME_MAX, context.metadata.changes().wait_for(is_open)).await;
 }

@@ -41,7 +41,7 @@ pub(crate) async fn trim(
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
-    access::check(caller, Operation::Manage, &known.name)?;
+    access::authorize(caller, Operation::Manage, &known.name)?;
     topics::check_own(&known.name, "cannot be trimmed: committed offsets would be lost")?;
     check_named_once(&request.before)?;
     if !request.validate_only {

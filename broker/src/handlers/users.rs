@@ -30,7 +30,7 @@ pub(crate) async fn certify(caller: &Caller, name: &str, key: &[u8]) -> Result<S
 
 /// Replaces a user's password.
 pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     if password.is_empty()
         || password.len() > limits::PASSWORD_BYTES_MAX
         || password.contains(char::is_control)
@@ -56,7 +56,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
 
 /// Every user, by name.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     Ok(caller.context.metadata.image().logins().users().cloned().collect())
 }
 
@@ -67,7 +67,7 @@ async fn sign(
     series: Series,
     key: &[u8],
 ) -> Result<(Signed, Issued), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
     let signed = caller.context.certificates.sign_client(Subject::client(name, series), key).await?;
@@ -76,7 +76,7 @@ async fn sign(
 }
 
 async fn change(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<(), RequestError> {
-    access::check(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.change(LoginRequest::User(name.to_owned(), change)).await?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())

@@ -157,11 +157,11 @@ impl Leading {
 
     /// Takes a batch; it is appended at the end of the round.
     pub(super) fn produce(&mut self, core: &mut Core, request: ProduceRequest) {
-        let ProduceRequest { header, batch, leader_epoch, acks, permit, reply } = request;
+        let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, permit, reply } = request;
         if is_broken(&mut self.broken, &reply) {
             return;
         }
-        let answer = Answer { acks, reply, permit };
+        let answer = Answer { acks, unknown_producer, reply, permit };
         match core.refusal.clone().or_else(|| self.refusal(leader_epoch, acks)) {
             Some(refusal) => {
                 postpone(&mut core.producers, &header, &refusal);
@@ -464,7 +464,7 @@ impl Leading {
             }
             let judged = match is_broken(&mut self.broken, &answer.reply) {
                 true => Err(NotAppended::Dropped),
-                false => judge(&mut core.producers, numbering(&batch.header), unknown_of(&answer.reply)),
+                false => judge(&mut core.producers, numbering(&batch.header), answer.unknown_producer),
             };
             match judged {
                 Ok(()) => count += 1,
@@ -605,14 +605,6 @@ enum NotAppended {
     Refused(RequestError),
     /// It is in the log.
     Duplicate(Remembered),
-}
-
-/// What is done with the batches of an unknown producer: Kafka's clients treat it as fatal that an idle one was forgotten.
-fn unknown_of(reply: &Reply) -> Unknown {
-    match reply {
-        Reply::Stream(_) => Unknown::Refused,
-        Reply::Once(_) => Unknown::Appended,
-    }
 }
 
 fn judge(

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
@@ -31,6 +32,8 @@ pub struct ProduceRequest {
     pub leader_epoch: LeaderEpoch,
     /// When it is answered. All requests of one stream have the same.
     pub acks: Acks,
+    /// How the batch is treated if the partition has no state for its producer.
+    pub unknown_producer: Unknown,
     /// The batch's share of the broker's produce memory, returned when it is on this broker's disk or refused.
     pub permit: Permit,
     /// Where it is answered. `acks = none` is answered only by a failure.

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use quire_engine::producer::Unknown;
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::{Offset, limits};
 
@@ -17,6 +18,7 @@ use crate::error::RequestError;
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) acks: Acks,
+    pub(super) unknown_producer: Unknown,
     pub(super) reply: Reply,
     pub(super) permit: Permit,
 }
@@ -178,7 +180,12 @@ mod tests {
                 chain: Chain::START,
             };
             waiters.appended(
-                Answer { acks: Acks::All, reply: reply.clone().into(), permit },
+                Answer {
+                    acks: Acks::All,
+                    unknown_producer: Unknown::Refused,
+                    reply: reply.clone().into(),
+                    permit,
+                },
                 Offset(offset + 1),
                 ack,
             );

@@ -29,6 +29,21 @@ const OUTSIDE: &[(&str, &[&str])] = &[
     ("control", &["listeners/quic"]),
 ];
 
+/// The listeners that serve clients, and the code that they must leave to `handlers`: permission checks, and access to partitions,
+/// coordinators and the metadata log.
+const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/quic/"];
+const FOR_HANDLERS: &[&str] = &[
+    "context.partitions",
+    "context.coordinators",
+    "context.metadata",
+    "context.topic_changes",
+    "Context{",
+    "PartitionHandle",
+    "quire_storage::Log",
+    ".is_allowed(",
+    ".acls(",
+];
+
 fn floor(part: &str) -> usize {
     FLOORS.iter().position(|parts| parts.contains(&part)).unwrap_or(FLOORS.len())
 }
@@ -77,4 +92,17 @@ fn imports_go_down() {
         found.is_empty(),
         "these import what stands above them, or a crate that is not theirs: {found:#?}"
     );
+}
+
+#[test]
+fn listeners_use_authorized_handles_only() {
+    let mut found = Vec::new();
+    for file in CLIENT_LISTENERS.into_iter().flat_map(shipped_files) {
+        // Without white space, because a chain of fields may span lines.
+        let code: String = file.code_lines().flat_map(|(_, line)| line.split_whitespace()).collect();
+        found.extend(
+            FOR_HANDLERS.iter().filter(|text| code.contains(**text)).map(|text| (file.path.clone(), text)),
+        );
+    }
+    assert!(found.is_empty(), "these listeners bypass the handlers' authorization: {found:#?}");
 }

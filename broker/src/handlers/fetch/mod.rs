@@ -9,10 +9,11 @@ use quire_storage::LogReader;
 use tokio::sync::watch;
 
 use super::access::Permission;
+use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
 use super::offsets;
-use super::reading::{Read, Reading, is_readable};
+use super::reading::{Read, Reading, readable_end};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
@@ -41,21 +42,21 @@ pub(crate) async fn open(
     let context = &caller.context;
     let permission = Permission::take(caller, Operation::Consume, id)?;
     // A replica in sync serves what it knows to be committed.
-    let partition = context.partitions.find_replica(id)?;
-    is_readable(context, &partition)?;
+    let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
+    partition.check_readable()?;
     if let Start::After { offset, last_epoch } = start
-        && let Some(diverging) = parting::find(&partition, offset, last_epoch)?
+        && let Some(diverging) = parting::find(&partition.handle, offset, last_epoch)?
     {
         return Ok(Err(diverging));
     }
-    let next = resolve(caller, &partition, start).await?;
+    let next = resolve(caller, &partition.handle, start).await?;
     Ok(Ok(Reader {
         context,
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
         is_heard: context.is_heard.clone(),
-        reading: Reading::new(caller, partition),
+        reading: Reading::new(partition),
         next,
     }))
 }
@@ -68,7 +69,7 @@ impl<'a> Reader<'a> {
 
     /// Log start and high watermark.
     pub(crate) fn range(&self) -> (Offset, Offset) {
-        self.reading.range()
+        self.reading.partition.range()
     }
 
     pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
@@ -85,12 +86,12 @@ impl<'a> Reader<'a> {
             return Err(self.why_closed());
         }
         self.permission.check()?;
-        is_readable(self.context, &self.reading.partition)?;
-        let (log_start, high_watermark) = self.range();
+        self.reading.partition.check_readable()?;
+        let (log_start, end) = self.range();
         if self.next < log_start {
-            return Err(RequestError::out_of_range(self.next, log_start, high_watermark));
+            return Err(RequestError::out_of_range(self.next, log_start, end));
         }
-        if self.next >= high_watermark || bytes_max == 0 {
+        if self.next >= end || bytes_max == 0 {
             return Ok(None);
         }
         let read = self.reading.read(self.next, bytes_max).await?;
@@ -128,7 +129,7 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
         Start::Beginning => Ok(reader.log_start()),
         Start::End => {
             offsets::end_is_known(partition)?;
-            Ok(reader.high_watermark())
+            Ok(readable_end(partition))
         }
         // What was read of the leader is in sync here, and known to be committed a little later.
         Start::Offset(offset) | Start::After { offset, .. }
@@ -137,10 +138,10 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
             Ok(offset)
         }
         Start::Offset(offset) | Start::After { offset, .. } => {
-            if offset > reader.high_watermark() {
+            if offset > readable_end(partition) {
                 offsets::end_is_known(partition)?;
             }
-            offsets::in_range(reader, offset)
+            offsets::in_range(partition, offset)
         }
         Start::Timestamp(timestamp) => {
             offsets::end_is_known(partition)?;

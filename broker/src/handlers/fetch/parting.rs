@@ -6,6 +6,7 @@ use quire_storage::epochs::Parting;
 
 use crate::error::RequestError;
 use crate::handlers::offsets;
+use crate::handlers::reading::readable_end;
 use crate::shard::{PartitionHandle, not_leader};
 
 /// Where the log diverges from what the reader has read; `None` if it does not. `last_epoch` is the leader epoch of the last
@@ -19,7 +20,7 @@ pub(super) fn find(
     last_epoch: Option<LeaderEpoch>,
 ) -> Result<Option<Diverging>, RequestError> {
     let (standing, reader) = (partition.standing(), partition.reader());
-    let high_watermark = reader.high_watermark();
+    let high_watermark = readable_end(partition);
     let parting = match last_epoch {
         Some(last) => {
             // Another broker leads by now, or this one was restored from a backup. The reader finds out which, by asking others.

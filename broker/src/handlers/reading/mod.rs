@@ -9,14 +9,13 @@ mod ahead;
 use metrics::Counter;
 use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{ReadError, Residency, Slice};
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{SemaphorePermit, watch};
 
 pub(crate) use self::ahead::Ahead;
-use super::caller::Caller;
-use super::context::Context;
+use super::authorized::ReadablePartition;
 use crate::budget::Held;
 use crate::error::RequestError;
-use crate::shard::{PartitionHandle, not_leader};
+use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader};
 
 /// Frames read for a consumer.
 pub(crate) struct Read<'a> {
@@ -33,17 +32,16 @@ pub(crate) struct ColdRead<'a> {
 
 /// One consumer of one partition.
 pub(crate) struct Reading<'a> {
-    caller: &'a Caller,
-    pub(crate) partition: PartitionHandle,
+    pub(super) partition: ReadablePartition<'a>,
     /// A consumer that reads in separate requests keeps this between them.
     pub(crate) ahead: Ahead,
     topic_bytes: Counter,
 }
 
 impl<'a> Reading<'a> {
-    pub(crate) fn new(caller: &'a Caller, partition: PartitionHandle) -> Reading<'a> {
-        let topic_bytes = caller.context.metrics.topic_consume_bytes.of(&partition.id().topic);
-        Reading { caller, topic_bytes, partition, ahead: Ahead::default() }
+    pub(crate) fn new(partition: ReadablePartition<'a>) -> Reading<'a> {
+        let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.of(&partition.id().topic);
+        Reading { topic_bytes, partition, ahead: Ahead::default() }
     }
 
     /// Reads committed frames from `next` on, `bytes_max` of them or a single longer one.
@@ -51,13 +49,17 @@ impl<'a> Reading<'a> {
     /// # Errors
     /// If they are not there, or cannot be read.
     pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>, RequestError> {
-        self.ahead.advance(&self.caller.context.memory.read_aheads, self.partition.reader(), next);
+        self.ahead.advance(
+            &self.partition.caller.context.memory.read_aheads,
+            self.partition.handle.reader(),
+            next,
+        );
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
-        let high_watermark = self.partition.reader().high_watermark();
-        let read = match self.partition.reader().read(next, bytes_max, high_watermark, Residency::Resident) {
+        let end = self.partition.readable_end();
+        let read = match self.partition.handle.reader().read(next, bytes_max, end, Residency::Resident) {
             Ok(slice) => Ok(Read { slice, memory: None }),
             // Boxed: an idle consumer must not carry the room for it.
-            Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, high_watermark)).await,
+            Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
             Err(error) => Err(Box::pin(self.failed(next, error)).await),
         }?;
         self.topic_bytes.increment(read.slice.bytes as u64);
@@ -69,16 +71,17 @@ impl<'a> Reading<'a> {
         &mut self,
         next: Offset,
         bytes_max: usize,
-        high_watermark: Offset,
+        end: Offset,
     ) -> Result<Read<'a>, RequestError> {
         let message_bytes_max = self.partition.config().message_bytes_max;
-        let reader = self.partition.reader().clone();
+        let reader = self.partition.handle.reader().clone();
         // One frame may exceed what was asked for.
         let needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
-        let turn = self.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
-        let memory = ColdRead { _turn: turn, _memory: self.caller.cold_read.take(needed).await };
-        self.caller.context.metrics.consume_cold_reads.increment(1);
-        let read = move || reader.read(next, bytes_max, high_watermark, Residency::Any);
+        let turn =
+            self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
+        let memory = ColdRead { _turn: turn, _memory: self.partition.caller.cold_read.take(needed).await };
+        self.partition.caller.context.metrics.consume_cold_reads.increment(1);
+        let read = move || reader.read(next, bytes_max, end, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(slice)) => {
                 self.ahead.start(slice.next_offset);
@@ -93,37 +96,60 @@ impl<'a> Reading<'a> {
         match error {
             // The end that the log knows lies beyond what may be asked for.
             ReadError::OutOfRange { .. } => {
-                let (log_start, high_watermark) = self.range();
-                RequestError::out_of_range(next, log_start, high_watermark)
+                let (log_start, end) = self.partition.range();
+                RequestError::out_of_range(next, log_start, end)
             }
             // The shard says it, once.
-            error @ ReadError::Corrupt { .. } => self.partition.read_failed(error).await,
+            error @ ReadError::Corrupt { .. } => self.partition.handle.read_failed(error).await,
             error => {
-                tracing::error!(partition = %self.partition, offset = %next, %error, "cannot read the log");
-                self.partition.read_failed(error).await
+                tracing::error!(partition = %self.partition.handle, offset = %next, %error, "cannot read the log");
+                self.partition.handle.read_failed(error).await
             }
         }
     }
+}
 
-    /// Log start and high watermark.
+impl ReadablePartition<'_> {
+    pub(crate) fn readable_end(&self) -> Offset {
+        readable_end(&self.handle)
+    }
+
+    /// Returns the log start and the readable end.
     pub(crate) fn range(&self) -> (Offset, Offset) {
-        let reader = self.partition.reader();
-        // In this order: both only grow, so that the range is never inverted.
-        let log_start = reader.log_start();
-        (log_start, reader.high_watermark().max(log_start))
+        // Read in this order: both only grow, so the range is never inverted.
+        let log_start = self.log_start();
+        (log_start, self.readable_end().max(log_start))
+    }
+
+    pub(crate) fn log_end(&self) -> Offset {
+        self.handle.reader().end_offset()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.handle.standing().is_leading
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.handle.state() == PartitionState::Closed
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Watermarks> {
+        self.handle.changes()
+    }
+
+    /// Fails if consumers must use another broker. A follower whose heartbeats do not reach the controller may have left the ISR
+    /// unawares, and its consumers would wait for records that others have long read.
+    pub(crate) fn check_readable(&self) -> Result<(), RequestError> {
+        let standing = self.handle.standing();
+        if standing.is_leading || (standing.is_readable && *self.caller.context.is_heard.borrow()) {
+            return Ok(());
+        }
+        Err(not_leader(standing.leader))
     }
 }
 
-/// Whether committed records can be read here. A follower whose heartbeats do not reach the controller may not be in sync any more
-/// without knowing, and its readers would wait for what others have long read.
-///
-/// # Errors
-/// If they cannot: another broker is to be asked.
-pub(crate) fn is_readable(context: &Context, partition: &PartitionHandle) -> Result<(), RequestError> {
-    let standing = partition.standing();
-    let is_heard = || *context.is_heard.borrow();
-    if standing.is_leading || (standing.is_readable && is_heard()) {
-        return Ok(());
-    }
-    Err(not_leader(standing.leader))
+/// Returns the first offset that consumers may not read. Reads, offset lookups and the last stable offset all end here. Without
+/// transactions it is the high watermark.
+pub(super) fn readable_end(partition: &PartitionHandle) -> Offset {
+    partition.reader().high_watermark()
 }

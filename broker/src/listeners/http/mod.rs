@@ -216,7 +216,7 @@ async fn topics(State(admin): State<Admin>) -> Result<Json<Vec<TopicView>>, Unav
 }
 
 fn partition_view(context: &Context, topic: TopicId, partition: &Partition) -> PartitionView {
-    let log = describe::log_state(&context.partitions, TopicPartition { topic, partition: partition.index });
+    let log = describe::log_state(context, TopicPartition { topic, partition: partition.index });
     PartitionView {
         partition: partition.index.0,
         leader: partition.leader.map(|leader| leader.0),

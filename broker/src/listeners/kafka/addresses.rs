@@ -1,20 +1,17 @@
 //! Where clients find each broker: at the listener with the same name as the one that they came in by.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use kafka_protocol::messages::BrokerId as NodeId;
 use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::Image;
 use quire_engine::controller::image::KafkaAddress;
-use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
 use super::client::Client;
 use super::errors;
 use super::metadata::{node, text};
-use crate::cluster::announcing;
 use crate::config::{Config, FirstStart, HostPort, KafkaListen, reachable};
-use crate::handlers::context::Context;
 
 /// A broker, as answers name it.
 #[derive(Debug, Clone)]
@@ -55,7 +52,7 @@ impl Client {
             return None;
         }
         self.check_leader_known(id).ok()?;
-        let image = self.caller.context.metadata.image();
+        let image = self.caller.image();
         let partition = image.partition(id)?;
         Some(NewLeader {
             endpoint: self.endpoint(&image, partition.leader?)?,
@@ -95,13 +92,6 @@ pub(super) fn advertised(
         }
     };
     Ok(KafkaAddress { listener: name.clone(), host, port })
-}
-
-/// Keeps this broker's addresses in every broker's metadata.
-pub(super) async fn keep_known(context: Arc<Context>, addresses: Vec<KafkaAddress>) {
-    let broker = context.identity.broker;
-    let request = |epoch| Request::AdvertiseKafka { broker, epoch, addresses: addresses.clone() };
-    announcing::announce(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
 #[cfg(test)]

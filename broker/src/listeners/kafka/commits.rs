@@ -21,7 +21,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
-use quire_engine::controller::image::Operation;
 use quire_engine::group::GroupRefusal;
 use quire_engine::group::records::Committed;
 use quire_engine::group::request::{
@@ -34,8 +33,7 @@ use super::concurrently::concurrently;
 use super::errors;
 use super::members::{Refused, ask_group, asker};
 use super::metadata::text;
-use super::partitions::{self, Named, partition};
-use crate::handlers::access;
+use super::partitions::{self, partition};
 
 /// The first version with an error for all offsets together, and the first that asks about several groups.
 const HAS_ERROR: i16 = 2;
@@ -43,11 +41,11 @@ const FETCHES_OF_MANY: i16 = 8;
 
 /// Each offset is answered by itself. Lower ones than before are committed too: whoever seeks wants to go on there.
 pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> OffsetCommitResponse {
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(asked.topics.len());
     for topic in asked.topics {
-        let found = partitions::resolve(client, Named::Name(&topic.name), Operation::Consume);
+        let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
         let mut answers = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             let judged = found.map(|topic| to_commit(&image, topic, &partition));
@@ -208,7 +206,7 @@ async fn fetch_of(
         topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
     }
     let found = |topic: &OffsetFetchRequestTopics| {
-        partitions::resolve(client, Named::Name(&topic.name), Operation::Consume)
+        partitions::consumable(client, &topic.name).map(|topic| topic.id())
     };
     let asked =
         topics.map(|topics| topics.into_iter().map(|topic| (found(&topic), topic)).collect::<Vec<_>>());
@@ -248,14 +246,11 @@ fn answer(
 
 /// All that the client may know of, by topic.
 fn all(client: &Client, committed: &BTreeMap<TopicPartition, Committed>) -> Vec<OffsetFetchResponseTopics> {
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();
     let mut last = None;
     for (id, committed) in committed {
         let Some(topic) = image.topic(id.topic) else { continue };
-        if !access::is_allowed(&image, &client.caller.principal, Operation::Consume, &topic.name) {
-            continue;
-        }
         if last.replace(id.topic) != Some(id.topic) {
             topics.push(OffsetFetchResponseTopics::default().with_name(TopicName(text(&topic.name))));
         }

@@ -21,8 +21,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::api::{self, Answer, Api};
 use super::client::Client;
 use super::frames::{Close, Request, RequestMemory, Requests};
-use super::{produce, producers};
+use super::produce;
 use crate::budget::{Account, Pace};
+use crate::handlers::producer_ids::is_producer;
 use crate::listeners::slots::{Slot, Work};
 use crate::metrics::{KafkaApiMetrics, Metrics};
 
@@ -58,7 +59,7 @@ pub(super) async fn serve(
         records: &client.caller.produce,
         records_bytes_max: share.min(limits::KAFKA_PRODUCE_BYTES_MAX),
         control: &client.requests,
-        may_produce: &|| producers::may_produce(client),
+        may_produce: &|| is_producer(&client.caller),
     };
     exchange(stream, client, slot, Requests::new(memory)).await
 }

@@ -14,6 +14,7 @@ use quire_protocol::{ErrorCode, TopicPartition};
 use super::client::Client;
 use super::{errors, metadata, partitions};
 use crate::error::RequestError;
+use crate::handlers::groups;
 
 /// From the first such answer to the close. Requests that the client has sent meanwhile are answered.
 const CLOSE_AFTER: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ impl Client {
     pub(super) fn check_leader_known(&self, id: TopicPartition) -> Result<(), RequestError> {
         let context = &self.caller.context;
         let Some(isolation) = context.cluster.isolation() else { return Ok(()) };
-        let image = context.metadata.image();
+        let image = context.image();
         let known = image.topic(id.topic).zip(image.partition(id));
         if known.is_some_and(|(topic, partition)| !isolation.may_have_moved(topic, partition)) {
             return Ok(());
@@ -54,8 +55,8 @@ impl Client {
         if !self.is_cut_off() {
             return Ok(());
         }
-        let place = self.caller.context.coordinators.place(group);
-        self.check_leader_known(place.inspect_err(|_| self.must_leave.notify_one())?.partition)
+        let partition = groups::partition_of(&self.caller, group);
+        self.check_leader_known(partition.inspect_err(|_| self.must_leave.notify_one())?)
     }
 
     pub(super) fn is_cut_off(&self) -> bool {

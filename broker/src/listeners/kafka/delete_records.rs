@@ -6,14 +6,14 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
-use quire_engine::controller::image::Operation;
 use quire_protocol::{Offset, is_internal_topic};
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, About};
-use super::partitions::{self, Named};
+use super::partitions;
 use crate::error::RequestError;
+use crate::handlers::topics;
 use crate::handlers::trim::{self, Before, Trim};
 
 /// The offset that stands for the high watermark.
@@ -46,7 +46,8 @@ async fn delete_in(
     name: &str,
     offsets: &BTreeMap<i32, i64>,
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
-    let topic = partitions::resolve(client, Named::Name(name), Operation::Manage)?;
+    let topic = topics::find_managed(&client.caller, name).map_err(number)?;
+    let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
     if is_internal_topic(name) {
         return Err(errors::INVALID_TOPIC);
     }

@@ -15,7 +15,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
-use quire_engine::controller::image::Operation;
 use quire_engine::group::GroupRefusal;
 use quire_engine::group::classic::subscription::CONSUMER;
 use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
@@ -28,7 +27,7 @@ use super::concurrently::concurrently;
 use super::errors::{self, About};
 use super::members::{Refused, ask_group};
 use super::metadata::text;
-use super::partitions::{self, Named, partition};
+use super::partitions::{self, partition};
 use super::{consumer_protocol, operations};
 use crate::handlers::groups;
 
@@ -71,10 +70,10 @@ pub(super) async fn describe(
         let mut answer = DescribedGroup::default();
         let describing = async {
             client.check_coordinator_known(&group)?;
-            groups::describe(&client.caller, &group).await
+            groups::describe(&client.caller, &group).await.map(|(_, description)| description)
         };
         match describing.await {
-            Ok(description) => answer = write(&client.caller.context.metadata.image(), &description),
+            Ok(description) => answer = write(&client.caller.image(), &description),
             Err(error) => {
                 let is_unknown = error.code == ErrorCode::UnknownGroup;
                 if is_unknown {
@@ -160,10 +159,10 @@ pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> Delet
 
 /// Removes committed offsets, except those of topics that members subscribe to.
 pub(super) async fn delete_offsets(client: &Client, asked: OffsetDeleteRequest) -> OffsetDeleteResponse {
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let mut topics = Vec::new();
     for topic in asked.topics {
-        let found = partitions::resolve(client, Named::Name(&topic.name), Operation::Consume);
+        let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
         let find = |index| {
             Some(partition(found?, index))
                 .filter(|id| image.partition(*id).is_some())

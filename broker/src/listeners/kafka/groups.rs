@@ -52,7 +52,7 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
         _ => Err(Failure::new(errors::INVALID_REQUEST, "only consumer groups have coordinators")),
     };
     match found {
-        Ok(place) => match client.endpoint(&client.caller.context.metadata.image(), place.leader) {
+        Ok(place) => match client.endpoint(&client.caller.image(), place.leader) {
             Some(at) => coordinator.with_key(key).with_node_id(at.id).with_host(at.host).with_port(at.port),
             None => coordinator.with_key(key).with_error_code(errors::COORDINATOR_NOT_AVAILABLE),
         },

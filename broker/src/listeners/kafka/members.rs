@@ -22,7 +22,7 @@ use quire_protocol::limits;
 use super::client::Client;
 use super::errors;
 use super::metadata::text;
-use crate::handlers::access;
+use crate::handlers::groups::Group;
 
 /// The first versions in which members learn of these.
 const HAS_REBALANCE_TIMEOUT: i16 = 1;
@@ -220,17 +220,9 @@ async fn ask(client: &Client, group: &str, request: ClassicRequest) -> Result<Cl
 /// # Errors
 /// If it may not, or the coordinator refuses.
 pub(super) async fn ask_group(client: &Client, group: &str, request: Request) -> Result<Response, Refused> {
-    if !access::may_join(&client.caller.context.metadata.image(), &client.caller.principal, group) {
-        return Err(Refused::NotAuthorized);
-    }
+    let authorized = Group::authorize(&client.caller, "join", group).map_err(|_| Refused::NotAuthorized)?;
     client.check_coordinator_known(group).map_err(|_| Refused::Refusal(GroupRefusal::NotCoordinator))?;
-    client
-        .caller
-        .context
-        .coordinators
-        .ask_group(&client.caller.principal, group, request)
-        .await
-        .map_err(Refused::Refusal)
+    authorized.forward(request).await.map_err(Refused::Refusal)
 }
 
 pub(super) fn asker(

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::image::{self, Image, Operation, Topic};
+use quire_engine::controller::image::{self, Image, Topic};
 use quire_engine::controller::{CreateTopic, check_topic_name};
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, TopicId, TopicPartition};
 use uuid::Uuid;
@@ -25,7 +25,8 @@ use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, About};
 use super::{operations, topics};
-use crate::handlers::access;
+use crate::handlers::describe;
+use crate::handlers::topics::find_managed;
 
 /// From this version on a client says whether a topic that it names may be created.
 const ASKS_FOR_CREATION: i16 = 4;
@@ -48,14 +49,13 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
             concurrently(topics, |topic| describe_one(client, topic, may_create, version)).await
         }
         _ => {
-            let image = client.caller.context.metadata.image();
-            let visible = image
-                .topics()
-                .filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-            visible.map(|topic| describe_known(client, &image, topic)).collect()
+            let image = client.caller.image();
+            describe::visible(&client.caller, &image)
+                .map(|topic| describe_known(client, &image, topic))
+                .collect()
         }
     };
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     if asked.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
             topic.topic_authorized_operations =
@@ -86,7 +86,7 @@ pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) 
             })
             .with_error_message(Some(text("this is a broker: use --bootstrap-server")));
     }
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let brokers =
         listed(client, &image, asked.include_fenced_brokers).map(|Endpoint { id, host, port, rack }| {
             let is_fenced = asked.include_fenced_brokers && !image.is_active(BrokerId(id.0 as u32));
@@ -134,11 +134,9 @@ async fn describe_one(
     may_create: bool,
     version: i16,
 ) -> MetadataResponseTopic {
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let Some(name) = name_of(&asked) else {
-        let known = image.topic(topic_id(asked.topic_id));
-        let visible = known.filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-        return match visible {
+        return match describe::by_id(&client.caller, &image, topic_id(asked.topic_id)) {
             Some(topic) => describe_known(client, &image, topic),
             None => MetadataResponseTopic::default()
                 .with_error_code(errors::UNKNOWN_TOPIC_ID)
@@ -148,18 +146,16 @@ async fn describe_one(
     };
     let failed =
         |number| MetadataResponseTopic::default().with_error_code(number).with_name(Some(name.clone()));
-    if !access::may_look(&image, &client.caller.principal, &name) {
-        return failed(errors::TOPIC_AUTHORIZATION_FAILED);
-    }
-    if let Some(topic) = image.topic_named(&name) {
-        return describe_known(client, &image, topic);
+    match describe::by_name(&client.caller, &image, &name) {
+        Err(_) => return failed(errors::TOPIC_AUTHORIZATION_FAILED),
+        Ok(Some(topic)) => return describe_known(client, &image, topic),
+        Ok(None) => {}
     }
     if check_topic_name(&name).is_err() {
         return failed(errors::INVALID_TOPIC);
     }
     let is_wanted = may_create && client.caller.context.config.additions().kafka.auto_create_topics;
-    let may_manage = || access::is_allowed(&image, &client.caller.principal, Operation::Manage, &name);
-    if !is_wanted || !may_manage() {
+    if !is_wanted || find_managed(&client.caller, &name).is_err() {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let create = CreateTopic {
@@ -203,10 +199,9 @@ fn describe_partition(
         Some(leader) => {
             let id = TopicPartition { topic, partition: partition.index };
             let is_ours = leader == client.caller.context.identity.broker;
-            let refused = is_ours.then(|| client.caller.context.partitions.find(id).err()).flatten();
-            match refused {
-                Some(error) if error.code == ErrorCode::Unavailable => (None, errors::LEADER_NOT_AVAILABLE),
-                _ => (Some(leader), errors::NONE),
+            match is_ours && describe::is_unavailable(&client.caller.context, id) {
+                true => (None, errors::LEADER_NOT_AVAILABLE),
+                false => (Some(leader), errors::NONE),
             }
         }
     };

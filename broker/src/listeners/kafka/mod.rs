@@ -63,6 +63,7 @@ use tokio::task::JoinHandle;
 use super::slots::Slots;
 use crate::budget::Budget;
 use crate::config::{Config, KafkaListen, KafkaSecurity};
+use crate::handlers::cluster;
 use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
 use crate::tls::tcp;
@@ -115,8 +116,10 @@ pub(crate) fn serve(
         return Vec::new();
     }
     let advertised = listeners.iter().map(|listener| listener.advertised.clone()).collect();
-    let mut tasks =
-        vec![threads::spawn_task("kafka-addresses", addresses::keep_known(Arc::clone(context), advertised))];
+    let mut tasks = vec![threads::spawn_task(
+        "kafka-addresses",
+        cluster::advertise_kafka(Arc::clone(context), advertised),
+    )];
     let (own, plain_checks) = (&context.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
     let connections_max =
         descriptors::connections_max(context.config.additions().kafka.connections_max, listeners.len());

@@ -4,7 +4,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
 
 use super::client::Client;
-use crate::handlers::access;
+use crate::handlers::describe::permissions;
 
 const READ: i32 = 1 << 3;
 const WRITE: i32 = 1 << 4;
@@ -22,19 +22,18 @@ pub(super) const ON_GROUP: i32 = READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | A
 
 /// On a topic that the client may look at.
 pub(super) fn on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
-    let all = [
-        (Operation::Consume, READ),
-        (Operation::Produce, WRITE),
-        (Operation::Manage, CREATE | DELETE | ALTER | ALTER_CONFIGS),
-    ];
-    let allowed = all
-        .into_iter()
-        .filter(|(operation, _)| access::is_allowed(image, &client.caller.principal, *operation, topic));
-    allowed.fold(DESCRIBE | DESCRIBE_CONFIGS, |set, (_, more)| set | more)
+    permissions(&client.caller, image, topic).fold(DESCRIBE | DESCRIBE_CONFIGS, |set, operation| {
+        match operation {
+            Operation::Consume => set | READ,
+            Operation::Produce => set | WRITE,
+            Operation::Manage => set | CREATE | DELETE | ALTER | ALTER_CONFIGS,
+            Operation::Join | Operation::Administer => set,
+        }
+    })
 }
 
 pub(super) fn on_cluster(client: &Client, image: &Image) -> i32 {
-    match access::is_allowed(image, &client.caller.principal, Operation::Administer, "") {
+    match permissions(&client.caller, image, "").any(|operation| operation == Operation::Administer) {
         true => {
             DESCRIBE | DESCRIBE_CONFIGS | CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION | IDEMPOTENT_WRITE
         }

@@ -1,11 +1,10 @@
 //! InitProducerId: ids for idempotent producers.
 
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
-use quire_engine::controller::image::{Acl, Operation};
 
 use super::client::Client;
 use super::errors::{self, About};
-use crate::handlers::producers;
+use crate::handlers::producer_ids;
 
 /// Always a new id in its first epoch, whatever the producer had before.
 pub(super) async fn init(client: &Client, asked: &InitProducerIdRequest) -> InitProducerIdResponse {
@@ -19,20 +18,8 @@ pub(super) async fn init(client: &Client, asked: &InitProducerIdRequest) -> Init
         tracing::info!(address = %client.address, "refused a transactional producer: transactions are not supported");
         return failed(errors::INVALID_REQUEST);
     }
-    if !may_produce(client) {
-        return failed(errors::CLUSTER_AUTHORIZATION_FAILED);
-    }
-    match producers::next_id(&client.caller.context).await {
+    match producer_ids::next_id_if_producer(&client.caller).await {
         Ok(id) => InitProducerIdResponse::default().with_producer_id(ProducerId(id.0 as i64)),
         Err(error) => failed(errors::number(error.code, About::ProducerId)),
     }
-}
-
-/// Whether the client may produce to any topic.
-pub(super) fn may_produce(client: &Client) -> bool {
-    let (image, principal) = (client.caller.context.metadata.image(), client.caller.principal.as_str());
-    let is_given = |acl: &Acl| {
-        acl.operation == Operation::Produce && [principal, Acl::EVERYBODY].contains(&acl.principal.as_str())
-    };
-    image.is_allowed(principal, Operation::Produce, "") || image.acls().any(is_given)
 }

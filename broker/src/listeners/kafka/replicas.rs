@@ -13,30 +13,27 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
-use quire_engine::controller::image::{Operation, Partition};
+use quire_engine::controller::image::Partition;
 use quire_protocol::TopicPartition;
 
 use super::client::Client;
 use super::metadata::{nodes, text};
-use crate::handlers::access;
+use crate::handlers::{describe, status};
 use crate::threads::blocking;
 
 /// A broker has one directory.
 pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
-    let context = &client.caller.context;
-    let (disk, dir) = (Arc::clone(&client.listener.disk), context.config.data_dir.clone());
-    // The machine's paths and disks are for administrators.
-    let is_shown =
-        access::is_allowed(&context.metadata.image(), &client.caller.principal, Operation::Administer, "");
-    let shown = std::path::absolute(&dir).ok().filter(|_| is_shown).unwrap_or_else(|| "data".into());
-    let space = blocking(move || [disk.total_bytes(&dir), disk.free_bytes(&dir)]).await;
-    let [total, usable] = space.map(|bytes| {
-        bytes.ok().filter(|_| is_shown).and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1)
-    });
+    let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller).ok());
+    let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
+    let space =
+        blocking(move || dir.map(|dir| [disk.total_bytes(&dir).ok(), disk.free_bytes(&dir).ok()])).await;
+    let [total, usable] = space
+        .unwrap_or_default()
+        .map(|bytes| bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1));
     let named =
         asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
     let topics = described(client, named, |id, _| {
-        let size = context.partitions.find_replica(id).ok()?.reader().size_bytes();
+        let size = describe::replica_size(&client.caller.context, id)?;
         Some(
             DescribeLogDirsPartition::default()
                 .with_partition_index(id.partition.0 as i32)
@@ -86,10 +83,8 @@ fn described<T>(
     for (name, indexes) in named.iter().flatten() {
         wanted.entry(name).or_default().extend(indexes);
     }
-    let image = client.caller.context.metadata.image();
-    let visible =
-        image.topics().filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-    let topics = visible.filter_map(|topic| {
+    let image = client.caller.image();
+    let topics = describe::visible(&client.caller, &image).filter_map(|topic| {
         let indexes = if named.is_some() { Some(wanted.get(&*topic.name)?) } else { None };
         let partitions = topic
             .partitions

@@ -152,7 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
     }
 
     async fn accept(&mut self, user: &str, password: Arc<Password>, last: String) -> Result<Login, Failed> {
-        let login = Login::by_password(&self.context.metadata.image(), user, password).ok_or(scram::WRONG)?;
+        let login = Login::by_password(&self.context.image(), user, password).ok_or(scram::WRONG)?;
         self.send(last).await?;
         Ok(login)
     }
@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
     /// A name without a password gets one that nothing matches, with a salt that is the same each time and on each broker. So neither the
     /// answers nor their time show which users exist.
     fn password_of(&mut self, name: &str) -> Arc<Password> {
-        let image = self.context.metadata.image();
+        let image = self.context.image();
         let secret = blake3::derive_key(
             "quire salts of unknown users",
             image.authority().map_or(&[], |sealed| sealed),

@@ -14,10 +14,10 @@ use kafka_protocol::messages::{
     BrokerId as NodeId, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
     CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
-use quire_engine::controller::image::{Operation, Topic};
-use quire_engine::controller::{CreateTopic, Image};
+use quire_engine::controller::CreateTopic;
+use quire_engine::controller::image::Topic;
 use quire_protocol::topic_config::kafka;
-use quire_protocol::{BrokerId, ErrorCode, TopicId, limits};
+use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -27,12 +27,10 @@ use super::configs;
 use super::errors::{self, Failure, once_each};
 use super::metadata::{text, topic_id, uuid};
 use crate::error::RequestError;
-use crate::handlers::{access, topics};
+use crate::handlers::{describe, topics};
 
 /// From this version on topics to delete may be named by their id.
 const DELETES_BY_ID: i16 = 6;
-/// How long an answer waits for other brokers to open new partitions. One that has just died never does.
-const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A shorter timeout would abandon proposals faster than the controller decides them.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -80,7 +78,7 @@ async fn create_one(
             setting.value.ok_or_else(|| Failure::new(errors::INVALID_CONFIG, "a setting has no value"))?;
         config.insert(setting.name.to_string(), value.to_string());
     }
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let count = replicas.unwrap_or_else(|| image.topic_defaults().replicas(image.brokers().len()));
     let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
     let create = CreateTopic { name: asked.name.to_string(), partitions, replicas, config, validate_only };
@@ -122,7 +120,6 @@ fn failure(error: RequestError, is_chosen: bool) -> Failure {
 pub(super) fn default_partitions(client: &Client) -> u32 {
     let context = &client.caller.context;
     context
-        .metadata
         .image()
         .topic_defaults()
         .partitions()
@@ -136,22 +133,8 @@ pub(super) async fn create_usable(
     chosen: Chosen,
 ) -> Result<Arc<Topic>, RequestError> {
     let topic = topics::create_on(&client.caller, create, chosen).await?;
-    opened_everywhere(client, topic.id).await;
+    topics::opened_everywhere(&client.caller.context, topic.id).await;
     Ok(topic)
-}
-
-/// Clients turn to other brokers at once, and some give up where a new topic is not known yet.
-async fn opened_everywhere(client: &Client, id: TopicId) {
-    let is_open = |image: &Arc<Image>| {
-        let Some(topic) = image.topic(id) else { return true };
-        topic
-            .partitions
-            .iter()
-            .all(|partition| partition.in_sync.iter().all(|broker| topic.is_held(partition.index, *broker)))
-    };
-    let mut changes = client.caller.context.metadata.changes();
-    // The topic exists either way.
-    let _ = timeout(OPENING_TIME_MAX, changes.wait_for(is_open)).await;
 }
 
 /// Kafka repeats the settings of the request as they were written.
@@ -193,10 +176,9 @@ pub(super) async fn grow(client: &Client, asked: CreatePartitionsRequest) -> Cre
 }
 
 async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: bool) -> Result<(), Failure> {
-    let image = client.caller.context.metadata.image();
-    access::check_topic(&image, &client.caller.principal, Operation::Manage, &asked.name)?;
+    let known = topics::find_managed(&client.caller, &asked.name)?;
     let count = asked.count.max(0) as u32;
-    if image.topic_named(&asked.name).is_some_and(|topic| topic.partitions.len() == count as usize) {
+    if known.is_some_and(|topic| topic.partitions.len() == count as usize) {
         return Err(Failure::new(
             errors::INVALID_PARTITIONS,
             format!("the topic has {count} partitions already"),
@@ -209,7 +191,7 @@ async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: 
         .await
         .map_err(|error| failure(error, is_chosen))?;
     if !validate_only {
-        opened_everywhere(client, topic.id).await;
+        topics::opened_everywhere(&client.caller.context, topic.id).await;
     }
     Ok(())
 }
@@ -244,16 +226,14 @@ pub(super) async fn delete(
 
 /// Gives the name and the id of what was deleted.
 async fn delete_one(client: &Client, asked: DeleteTopicState) -> Result<(String, Uuid), Failure> {
-    let image = client.caller.context.metadata.image();
+    let image = client.caller.image();
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
     let name = match (&asked.name, asked.topic_id.is_nil()) {
         (Some(name), true) => name.to_string(),
-        (None, false) => {
-            let known = image.topic(topic_id(asked.topic_id));
-            let visible =
-                known.filter(|topic| access::may_look(&image, &client.caller.principal, &topic.name));
-            visible.ok_or_else(unknown_id)?.name.to_string()
-        }
+        (None, false) => describe::by_id(&client.caller, &image, topic_id(asked.topic_id))
+            .ok_or_else(unknown_id)?
+            .name
+            .to_string(),
         _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
     let id = image.topic_named(&name).map_or(asked.topic_id, |topic| uuid(topic.id));

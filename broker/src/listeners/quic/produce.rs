@@ -22,10 +22,9 @@ use tokio::time::timeout;
 
 use super::message::{self, End};
 use crate::error::RequestError;
-use crate::handlers::access::Permission;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::produce::{self, Appender, Batch, check, check_len};
+use crate::handlers::produce::{self, Appender, Batch, Permission, check, check_len};
 use crate::handlers::validation::{Unvalidated, Validator};
 use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;

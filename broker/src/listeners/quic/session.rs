@@ -43,7 +43,7 @@ impl Session {
 
     /// Fails once the client's certificate is revoked.
     pub(super) async fn check_login(&self) -> Result<(), RequestError> {
-        match self.login.lock().await.is_valid(&self.caller.context.metadata.image()) {
+        match self.login.lock().await.is_valid(&self.caller.image()) {
             true => Ok(()),
             false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED)),
         }

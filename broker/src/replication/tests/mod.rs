@@ -12,6 +12,7 @@ use std::time::Duration;
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Controller, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_engine::machine::Replicated;
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::rpc::peer::{request, response};
@@ -390,6 +391,7 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks,
+        unknown_producer: Unknown::Refused,
         reply: reply.into(),
     };
     handle.produce(request).await.expect("the shard runs");

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::stream::{Ack, Acks};
@@ -185,6 +186,7 @@ impl Rig {
             batch: batch[..].into(),
             leader_epoch: self.handle().leader_epoch(),
             acks: stream.acks,
+            unknown_producer: Unknown::Refused,
             reply: stream.reply.clone().into(),
         };
         Event::Produce(PARTITION, request)

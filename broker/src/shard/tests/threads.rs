@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
 use quire_storage::disk::{Disk, OpenMode, Operation};
@@ -148,6 +149,7 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
             batch: batch[..].into(),
             leader_epoch: handle.leader_epoch(),
             acks: Acks::All,
+            unknown_producer: Unknown::Refused,
             reply: reply.clone().into(),
         };
         handle.produce(request).await.expect("the shard runs");
@@ -301,6 +303,7 @@ async fn what_comes_after_the_end_is_told_so() {
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks: Acks::All,
+        unknown_producer: Unknown::Refused,
         reply: mpsc::channel(1).0.into(),
     };
     let refused = handle.produce(request).await.expect_err("the shard has ended");

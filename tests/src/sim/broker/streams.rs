@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quire_broker::simulation::{
     Downlink, Event, Feed, Next, PartitionHandle, ProduceRequest, Requests, admit, split,
 };
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
@@ -220,6 +221,7 @@ impl Running {
             leader_epoch: handle.leader_epoch(),
             acks: Acks::None,
             permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into(),
+            unknown_producer: Unknown::Refused,
             reply: mpsc::channel(1).0.into(),
         };
         self.events.push(Event::Produce(handle.id(), request));
@@ -235,6 +237,7 @@ impl Running {
             leader_epoch: producing.header.leader_epoch,
             acks: producing.header.acks,
             permit,
+            unknown_producer: Unknown::Refused,
             reply: reply.into(),
         };
         self.events.push(Event::Produce(producing.handle.id(), request));

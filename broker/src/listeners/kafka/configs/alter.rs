@@ -8,12 +8,11 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
 use quire_engine::controller::AlterTopic;
-use quire_engine::controller::image::Operation;
 use quire_protocol::topic_config::{kafka, values};
 
 use super::brokers;
 use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
-use crate::handlers::{access, topics};
+use crate::handlers::topics;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, once_each};
@@ -85,10 +84,8 @@ async fn alter(
         BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::refusal(&first.name))),
         _ => return Err(entry::no_settings()),
     }
-    let image = client.caller.context.metadata.image();
-    access::check_topic(&image, &client.caller.principal, Operation::Manage, name)?;
-    let topic = image.topic_named(name).ok_or_else(entry::no_topic)?;
-    let entries = entry::of_topic(topic);
+    let topic = topics::find_managed(&client.caller, name)?.ok_or_else(entry::no_topic)?;
+    let (image, entries) = (client.caller.image(), entry::of_topic(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
     for (key, change) in once_each(changes, |change| change.name.to_string()) {

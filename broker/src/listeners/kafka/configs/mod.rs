@@ -15,7 +15,7 @@ use quire_engine::controller::check_topic_name;
 
 use super::client::Client;
 use super::errors::{self, Failure};
-use crate::handlers::access;
+use crate::handlers::describe;
 pub(super) use alter::{change, replace};
 pub(super) use entry::of_topic;
 use entry::{BROKER, Entry, SOURCE_DEFAULT, TOPIC};
@@ -47,15 +47,15 @@ pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> Descri
 }
 
 fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Failure> {
-    let (image, name) = (client.caller.context.metadata.image(), resource.resource_name.as_str());
+    let (image, name) = (client.caller.image(), resource.resource_name.as_str());
     match resource.resource_type {
-        TOPIC if !access::may_look(&image, &client.caller.principal, name) => {
-            Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic"))
-        }
-        TOPIC if check_topic_name(name).is_err() => {
-            Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
-        }
-        TOPIC => image.topic_named(name).map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
+        TOPIC => match describe::by_name(&client.caller, &image, name) {
+            Err(_) => Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic")),
+            Ok(_) if check_topic_name(name).is_err() => {
+                Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
+            }
+            Ok(topic) => topic.map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
+        },
         BROKER => brokers::entries(client, &image, name),
         kind if entry::WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings()),

@@ -72,7 +72,7 @@ impl Framing {
     pub(super) fn frame<'a>(
         mut self,
         topics: &[FetchTopic],
-        parts: Vec<Vec<Part>>,
+        parts: Vec<Vec<Part<'_>>>,
         memory: Option<ColdRead<'a>>,
     ) -> Answer<'a> {
         self.length(topics.len());
@@ -96,7 +96,7 @@ impl Framing {
         self.finish(memory)
     }
 
-    fn part(&mut self, part: Part) {
+    fn part(&mut self, part: Part<'_>) {
         self.bytes.put_i32(part.index);
         let error = match part.error {
             errors::KAFKA_STORAGE_ERROR if self.version < KNOWS_STORAGE_ERROR => {
@@ -106,9 +106,9 @@ impl Framing {
         };
         self.bytes.put_i16(error);
         self.errors.add(error);
-        self.bytes.put_i64(part.high_watermark);
+        self.bytes.put_i64(part.readable_end);
         // The last stable offset.
-        self.bytes.put_i64(part.high_watermark);
+        self.bytes.put_i64(part.readable_end);
         if self.version >= 5 {
             self.bytes.put_i64(part.log_start);
         }

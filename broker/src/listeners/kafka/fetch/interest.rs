@@ -10,8 +10,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use quire_protocol::TopicPartition;
 
+use crate::handlers::authorized::ReadablePartition;
 use crate::handlers::reading::Ahead;
-use crate::shard::PartitionHandle;
 
 /// So many partitions are kept beside twice those of a fetch: clients leave out those whose records they still hold.
 const SPARE_PARTITIONS: usize = 64;
@@ -33,7 +33,7 @@ impl Interest {
     }
 
     /// Call it before looking at the partition: every change from here on is reported.
-    pub(super) fn watch(&mut self, partition: &PartitionHandle) {
+    pub(super) fn watch(&mut self, partition: &ReadablePartition<'_>) {
         let id = partition.id();
         if self.watched.insert(id) {
             let mut changes = partition.changes();

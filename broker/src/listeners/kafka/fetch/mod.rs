@@ -13,16 +13,16 @@ use std::time::Duration;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_engine::controller::Image;
-use quire_engine::controller::image::Operation;
-use quire_protocol::{TopicId, limits};
+use quire_protocol::limits;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::api::{Answer, Head};
 use super::client::Client;
 use super::errors;
-use super::partitions::{self, Named};
+use super::partitions;
 use crate::budget::Pace;
+use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use framing::Framing;
 use part::{Fetch, Part};
 
@@ -40,10 +40,13 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
         return Framing::new(head, errors::INVALID_REQUEST).frame(&asked.topics, parts, None);
     }
     // Before permissions are checked: a poll ends when they change, and the next one is checked again.
-    let mut access = client.caller.context.access.clone();
-    access.mark_unchanged();
+    let access = client.caller.permission_changes();
     let mut parts = parts(&asked, |topic| {
-        partitions::resolve_records(client, Named::of(&topic.topic, topic.topic_id), Operation::Consume)
+        match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {
+            // The records of internal topics are not in Kafka's format.
+            topic if topic.is_internal => Err(errors::TOPIC_AUTHORIZATION_FAILED),
+            topic => Ok(topic),
+        }
     });
     let mut interest = client.interest.lock().await;
     interest.shrink_to(parts.iter().map(Vec::len).sum());
@@ -62,7 +65,10 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
 }
 
 /// By topic.
-fn parts(asked: &FetchRequest, resolve: impl Fn(&FetchTopic) -> Result<TopicId, i16>) -> Vec<Vec<Part>> {
+fn parts<'a>(
+    asked: &FetchRequest,
+    resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
+) -> Vec<Vec<Part<'a>>> {
     let of_topic = |topic: &FetchTopic| {
         let found = resolve(topic);
         topic.partitions.iter().map(|asked| Part::new(found, asked)).collect()
@@ -70,9 +76,9 @@ fn parts(asked: &FetchRequest, resolve: impl Fn(&FetchTopic) -> Result<TopicId, 
     asked.topics.iter().map(of_topic).collect()
 }
 
-async fn poll(
-    fetch: &mut Fetch<'_, '_>,
-    parts: &mut [Vec<Part>],
+async fn poll<'a>(
+    fetch: &mut Fetch<'a, '_>,
+    parts: &mut [Vec<Part<'a>>],
     asked: &FetchRequest,
     mut access: watch::Receiver<Arc<Image>>,
 ) {
@@ -96,14 +102,14 @@ async fn poll(
             _ = access.changed() => return,
         };
         for part in parts.iter_mut().flatten() {
-            if part.id.is_some_and(|id| changed.binary_search(&id).is_ok()) {
+            if part.id().is_some_and(|id| changed.binary_search(&id).is_ok()) {
                 part.update(fetch).await;
             }
         }
     }
 }
 
-fn is_enough(parts: &[Vec<Part>], bytes_min: usize) -> bool {
+fn is_enough(parts: &[Vec<Part<'_>>], bytes_min: usize) -> bool {
     parts.iter().flatten().any(Part::is_urgent)
         || parts.iter().flatten().map(Part::weight).sum::<usize>() >= bytes_min
 }

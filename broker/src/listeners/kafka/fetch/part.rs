@@ -4,17 +4,16 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
-use quire_protocol::{BrokerId, Offset, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
 
 use super::interest::Interest;
 use crate::error::RequestError;
-use crate::handlers::offsets;
-use crate::handlers::reading::{Ahead, ColdRead, Reading, is_readable};
+use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
+use crate::handlers::reading::{Ahead, ColdRead, Reading};
 use crate::listeners::kafka::addresses::NewLeader;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, About};
 use crate::listeners::kafka::partitions;
-use crate::shard::{PartitionHandle, PartitionState};
 
 /// What the partitions of one fetch share.
 pub(super) struct Fetch<'a, 'b> {
@@ -32,10 +31,10 @@ pub(super) struct Fetch<'a, 'b> {
 }
 
 /// One partition in an answer.
-pub(super) struct Part {
+pub(super) struct Part<'a> {
     pub(super) index: i32,
     /// `None` once it has an error.
-    pub(super) id: Option<TopicPartition>,
+    topic: Option<AuthorizedTopic<'a, ToConsume>>,
     known_epoch: i32,
     /// Where the next read starts.
     next: i64,
@@ -44,48 +43,50 @@ pub(super) struct Part {
     pub(super) new_leader: Option<NewLeader>,
     /// The replica in the client's rack.
     pub(super) preferred: Option<BrokerId>,
-    pub(super) high_watermark: i64,
+    pub(super) readable_end: i64,
     pub(super) log_start: i64,
     pub(super) batches: Vec<Bytes>,
     pub(super) len: usize,
 }
 
-impl Part {
-    pub(super) fn new(topic: Result<TopicId, i16>, asked: &FetchPartition) -> Part {
+impl<'a> Part<'a> {
+    pub(super) fn new(topic: Result<AuthorizedTopic<'a, ToConsume>, i16>, asked: &FetchPartition) -> Self {
         Part {
             index: asked.partition,
-            id: topic.ok().map(|topic| partitions::partition(topic, asked.partition)),
+            topic: topic.ok(),
             known_epoch: asked.current_leader_epoch,
             next: asked.fetch_offset,
             bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or(0),
             error: topic.err().unwrap_or(errors::NONE),
             new_leader: None,
             preferred: None,
-            high_watermark: -1,
+            readable_end: -1,
             log_start: -1,
             batches: Vec::new(),
             len: 0,
         }
     }
 
+    pub(super) fn id(&self) -> Option<TopicPartition> {
+        self.topic.map(|topic| partitions::partition(topic.id(), self.index))
+    }
+
     /// Whether the client must get the answer without delay.
     pub(super) fn is_urgent(&self) -> bool {
-        self.id.is_none() || self.preferred.is_some()
+        self.topic.is_none() || self.preferred.is_some()
     }
 
     /// What it counts towards the fetch's minimum (bytes): its whole limit if more records wait than fit.
     pub(super) fn weight(&self) -> usize {
-        if self.next < self.high_watermark { self.len.max(self.bytes_max) } else { self.len }
+        if self.next < self.readable_end { self.len.max(self.bytes_max) } else { self.len }
     }
 
     /// Looks at the partition, and reads what is new and fits.
-    pub(super) async fn update(&mut self, fetch: &mut Fetch<'_, '_>) {
-        let Some(id) = self.id else { return };
-        let outcome = match self.look(fetch, id) {
-            Ok(partition)
-                if self.preferred.is_none() && self.next < self.high_watermark && !fetch.is_full =>
-            {
-                let mut reading = Reading::new(&fetch.client.caller, partition);
+    pub(super) async fn update(&mut self, fetch: &mut Fetch<'a, '_>) {
+        let Some((topic, id)) = self.topic.zip(self.id()) else { return };
+        let outcome = match self.look(fetch, topic, id) {
+            Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
+                let mut reading = Reading::new(partition);
                 reading.ahead = fetch.interest.ahead.remove(&id).unwrap_or_default();
                 let outcome = self.read(fetch, &mut reading).await.map_err(number);
                 if !matches!(reading.ahead, Ahead::Off) {
@@ -96,7 +97,7 @@ impl Part {
             looked => looked.map(drop),
         };
         if let Err(error) = outcome {
-            self.id = None;
+            self.topic = None;
             // What was read before is good, and the client asks again behind it.
             if self.batches.is_empty() {
                 (self.error, self.new_leader) = (error, fetch.client.new_leader(id, error));
@@ -104,39 +105,42 @@ impl Part {
         }
     }
 
-    fn look(&mut self, fetch: &mut Fetch<'_, '_>, id: TopicPartition) -> Result<PartitionHandle, i16> {
-        let context = &fetch.client.caller.context;
+    fn look(
+        &mut self,
+        fetch: &mut Fetch<'_, '_>,
+        topic: AuthorizedTopic<'a, ToConsume>,
+        id: TopicPartition,
+    ) -> Result<ReadablePartition<'a>, i16> {
         fetch.client.check_leader_known(id).map_err(number)?;
-        let partition = context.partitions.find_replica(id).map_err(number)?;
+        let partition = topic.replica(id.partition).map_err(number)?;
         fetch.interest.watch(&partition);
-        let (reader, is_leading) = (partition.reader(), partition.standing().is_leading);
-        self.log_start = reader.log_start().0 as i64;
-        self.high_watermark = (reader.high_watermark().0 as i64).max(self.log_start);
+        let (is_leading, (log_start, end)) = (partition.is_leader(), partition.range());
+        (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
         // Only a client that names a rack was sent to a follower. Any other has missed a change of leader.
-        if (!is_leading && fetch.rack.is_empty()) || *partition.state() == PartitionState::Closed {
+        if (!is_leading && fetch.rack.is_empty()) || partition.is_closed() {
             return Err(errors::NOT_LEADER_OR_FOLLOWER);
         }
-        is_readable(context, &partition).map_err(number)?;
+        partition.check_readable().map_err(number)?;
         partitions::check_epoch(&partition, self.known_epoch)?;
-        if self.next > self.high_watermark && offsets::end_is_known(&partition).is_err() {
+        if self.next > self.readable_end && partition.check_end_known().is_err() {
             return Err(errors::OFFSET_NOT_AVAILABLE);
         }
         // An offset that was acknowledged by the leader alone is valid, though not readable yet.
-        if !(self.log_start..=reader.end_offset().0 as i64).contains(&self.next) {
+        if !(self.log_start..=partition.log_end().0 as i64).contains(&self.next) {
             return Err(errors::OFFSET_OUT_OF_RANGE);
         }
-        if is_leading && self.batches.is_empty() && self.next <= self.high_watermark {
+        if is_leading && self.batches.is_empty() && self.next <= self.readable_end {
             self.preferred = replica_in_rack(fetch, id);
         }
         Ok(partition)
     }
 
-    async fn read<'a>(
+    async fn read(
         &mut self,
         fetch: &mut Fetch<'a, '_>,
         reading: &mut Reading<'a>,
     ) -> Result<(), RequestError> {
-        while self.next < self.high_watermark && !fetch.is_full {
+        while self.next < self.readable_end && !fetch.is_full {
             let (before, from) = (self.len, Offset(self.next as u64));
             let room_in_answer = fetch.bytes_max.saturating_sub(fetch.bytes);
             let room = self.bytes_max.saturating_sub(self.len).min(room_in_answer);
@@ -152,7 +156,7 @@ impl Part {
                 break;
             }
             self.next = read.slice.next_offset.0 as i64;
-            self.high_watermark = self.high_watermark.max(self.next);
+            self.readable_end = self.readable_end.max(self.next);
             read.slice.frames.into_iter().for_each(|frames| self.take(frames));
             if self.len > before {
                 fetch.bytes += self.len - before;
@@ -174,7 +178,7 @@ impl Part {
             let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
             let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
             at += header.frame_len();
-            if is_sent(&batch, header.next_offset(), Offset(self.high_watermark as u64)) {
+            if is_sent(&batch, header.next_offset(), Offset(self.readable_end as u64)) {
                 self.len += batch.len();
                 self.batches.push(batch);
             }
@@ -184,8 +188,8 @@ impl Part {
 
 /// Compaction leaves batches without records. Old clients go on from one only where nothing follows it, and others wait for the end of
 /// the log to be shown.
-fn is_sent(batch: &[u8], end: Offset, high_watermark: Offset) -> bool {
-    end >= high_watermark || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
+fn is_sent(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
+    end >= readable_end || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
 }
 
 /// An in-sync replica in the client's rack, if this broker is in another.
@@ -194,7 +198,7 @@ fn replica_in_rack(fetch: &Fetch<'_, '_>, id: TopicPartition) -> Option<BrokerId
     if fetch.rack.is_empty() || fetch.rack == context.config.rack {
         return None;
     }
-    let image = context.metadata.image();
+    let image = context.image();
     let is_near = |id: &BrokerId| {
         image.broker(*id).is_some_and(|broker| broker.rack == fetch.rack)
             && image.is_unfenced(*id)

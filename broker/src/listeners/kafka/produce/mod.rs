@@ -13,7 +13,7 @@ use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
-use quire_engine::controller::image::Operation;
+use quire_engine::producer::Unknown;
 use quire_protocol::batch::{self, BatchHeader, Compression};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
@@ -26,8 +26,9 @@ use super::client::Client;
 use super::errors;
 use super::frames::{Close, Request};
 use super::metadata::text;
-use super::partitions::{self, Named};
+use super::partitions;
 use crate::error::RequestError;
+use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::Unvalidated;
 use crate::shard::{Collected, OnceReply, Permit, ProduceReply, Reply};
@@ -131,7 +132,7 @@ async fn validate<'a>(
         match result {
             Ok(batch) => passed.push((appender, batch)),
             Err(error) => {
-                let mut refusal = Refusal::of_records(error, appender.partition.reader().log_start());
+                let mut refusal = Refusal::of_records(error, appender.partition.log_start());
                 refusal.records.truncate(record_errors_left);
                 record_errors_left -= refusal.records.len();
                 sent.refusal = Some(refusal);
@@ -160,13 +161,12 @@ struct Checker<'a, 'b> {
     passed: Vec<(Appender<'a>, Unvalidated)>,
 }
 
-impl Checker<'_, '_> {
+impl<'a> Checker<'a, '_> {
     fn topic(&mut self, target: Target, batches: Vec<(i32, BytesMut)>) -> (Target, Vec<Sent>) {
-        let found =
-            partitions::resolve_records(self.client, Named::of(&target.name, target.id), Operation::Produce);
+        let found = partitions::authorize::<ToProduce>(self.client, &target.name, target.id);
         let sent = batches.into_iter().map(|(index, bytes)| {
-            let id = found.map(|topic| partitions::partition(topic, index));
-            let checked = self.batch((&target, index), id, bytes);
+            let id = found.map(|topic| partitions::partition(topic.id(), index));
+            let checked = self.batch((&target, index), found, bytes);
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
@@ -184,19 +184,19 @@ impl Checker<'_, '_> {
     fn batch(
         &mut self,
         to: (&Target, i32),
-        id: Result<TopicPartition, i16>,
+        topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         mut bytes: BytesMut,
     ) -> Result<MessageTimestampType, Refusal> {
-        let caller = &self.client.caller;
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
         drop_partial_batch(&mut bytes);
         produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send anything there.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
         batch::clear_ignored_fields(&mut bytes);
-        let found = id.map_err(Refusal::from).and_then(|id| {
+        let found = topic.map_err(Refusal::from).and_then(|topic| {
+            let id = partitions::partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
-            Ok(caller.context.partitions.find(id)?)
+            Ok(topic.leader(id.partition)?)
         });
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
@@ -206,8 +206,8 @@ impl Checker<'_, '_> {
         let partition = found?;
         let config = partition.config();
         produce::check_len(bytes.len(), config.message_bytes_max)?;
-        let (header, numbering) = produce::check(&bytes)
-            .map_err(|error| Refusal::of_header(error, partition.reader().log_start()))?;
+        let (header, numbering) =
+            produce::check(&bytes).map_err(|error| Refusal::of_header(error, partition.log_start()))?;
         if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
@@ -221,7 +221,8 @@ impl Checker<'_, '_> {
         let permit = self.memory.clone();
         let batch =
             Unvalidated { batch: Batch { header, bytes, permit }, needs_keys: config.cleanup.compacts() };
-        self.passed.push((Appender::new(caller, partition, acks), batch));
+        // Kafka's clients treat it as fatal when the state of an idle producer has expired.
+        self.passed.push((Appender::new(partition, acks, Unknown::Appended), batch));
         Ok(config.timestamp_type)
     }
 }

@@ -26,7 +26,7 @@ use crate::handlers::{cluster, join};
 const SUSPECTS_SHOWN: usize = 100;
 
 pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
-    let image = context.metadata.image();
+    let image = context.image();
     let brokers = image.brokers().map(describe_broker);
     DescribeClusterResponse {
         cluster_id: context.identity.cluster_id.clone(),
@@ -114,7 +114,7 @@ pub(super) async fn plan(
     asked: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse, RequestError> {
     let planned = cluster::plan(caller, asked.without.iter().copied().map(BrokerId).collect()).await?;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {
             topic: image.topic(planned.partition.topic)?.name.to_string(),

@@ -41,7 +41,7 @@ pub(super) async fn heartbeat(
     asked: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse, RequestError> {
     let member_epoch = asked.member_epoch;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let Some(answer) = groups::heartbeat(caller, read_heartbeat(caller, asked)?).await? else {
         return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
     };
@@ -70,7 +70,7 @@ pub(super) async fn commit(
     let principal = caller.principal.as_str().into();
     let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false, principal };
     let outcomes = groups::commit(caller, commit).await?;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     Ok(control::CommitOffsetsResponse {
         errors: outcomes
             .into_iter()
@@ -91,7 +91,7 @@ pub(super) async fn fetch(
     let wanted = read_partitions(&asked.partitions)?;
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
     let offsets = groups::fetch(caller, FetchOffsets { group: asked.group.into(), partitions }).await?;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     Ok(control::FetchOffsetsResponse {
         offsets: offsets.iter().map(|(id, committed)| write_offset(&image, *id, committed)).collect(),
     })
@@ -109,8 +109,8 @@ pub(super) async fn describe(
     caller: &Caller,
     asked: control::DescribeGroupRequest,
 ) -> Result<control::DescribeGroupResponse, RequestError> {
-    let description = groups::describe(caller, &asked.group).await?;
-    Ok(write_description(&caller.context, &caller.context.metadata.image(), &description))
+    let (group, description) = groups::describe(caller, &asked.group).await?;
+    Ok(write_description(&caller.context, &caller.image(), &description, group.history()))
 }
 
 pub(super) async fn reset(
@@ -257,6 +257,7 @@ fn write_description(
     context: &Context,
     image: &Image,
     group: &GroupDescription,
+    (departures, rewinds): (Vec<Departure>, Vec<Rewind>),
 ) -> control::DescribeGroupResponse {
     let now = crate::clock::Clock::now(&crate::clock::SystemClock::new()).timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
@@ -273,8 +274,9 @@ fn write_description(
         offsets: group.offsets.iter().map(|(id, committed)| write_offset(image, *id, committed)).collect(),
         since_ms: rebalancing_for.or(empty_for),
         unassigned: write(image, &group.unassigned),
-        removed: context.coordinators.departures(&group.summary.group).iter().map(write_departure).collect(),
-        rewound: (context.coordinators.rewinds(&group.summary.group).iter())
+        removed: departures.iter().map(write_departure).collect(),
+        rewound: rewinds
+            .iter()
             .filter(|rewind| group.offsets.iter().any(|(id, _)| *id == rewind.partition))
             .map(|rewind| write_rewind(image, rewind))
             .collect(),

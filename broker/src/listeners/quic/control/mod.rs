@@ -15,7 +15,7 @@ use quire_protocol::rpc::control::response::Body as Answered;
 
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::producers;
+use crate::handlers::producer_ids;
 
 /// Answers every request that follows the hello.
 pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, RequestError> {
@@ -59,7 +59,7 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
         Asked::ResetOffsets(asked) => Answered::ResetOffsets(groups::reset(caller, asked).await?),
         Asked::DeleteGroup(asked) => Answered::DeleteGroup(groups::delete(caller, asked).await?),
         Asked::InitProducer(_) => Answered::InitProducer(InitProducerResponse {
-            producer_id: producers::next_id(context).await?.0,
+            producer_id: producer_ids::next_id(caller).await?.0,
             producer_epoch: 0,
         }),
     })

@@ -11,9 +11,9 @@ use quire_protocol::rpc::control::{
 use super::values::assignment;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
+use crate::handlers::context::Context;
 use crate::handlers::describe::{self, Missing};
 use crate::handlers::{defaults, topics};
-use crate::shard::Partitions;
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
     ListTopicsResponse { topics: describe::list(caller).iter().map(|topic| summary(topic)).collect() }
@@ -23,7 +23,7 @@ pub(super) fn describe(
     caller: &Caller,
     asked: DescribeTopicsRequest,
 ) -> Result<DescribeTopicsResponse, RequestError> {
-    let logs = asked.with_log_state.then_some(&caller.context.partitions);
+    let logs = asked.with_log_state.then_some(&*caller.context);
     let found = describe::find(caller, &asked.names)?;
     let topics = found.into_iter().zip(asked.names).map(|(found, name)| match found {
         Ok(topic) => write(&topic, logs),
@@ -41,7 +41,7 @@ pub(super) async fn create(
     caller: &Caller,
     asked: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, RequestError> {
-    let logs = (!asked.validate_only).then_some(&caller.context.partitions);
+    let logs = (!asked.validate_only).then_some(&*caller.context);
     let wanted = CreateTopic {
         name: asked.name,
         partitions: asked.partitions,
@@ -64,7 +64,7 @@ pub(super) async fn alter(
         unset_config: asked.unset_config,
     };
     let topic = topics::alter(caller, wanted).await?;
-    Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&caller.context.partitions))) })
+    Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&*caller.context))) })
 }
 
 pub(super) async fn defaults(
@@ -74,7 +74,7 @@ pub(super) async fn defaults(
     if !asked.set.is_empty() || !asked.unset.is_empty() {
         defaults::change(caller, asked.set, asked.unset).await?;
     }
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     Ok(TopicDefaultsResponse {
         overrides: image.topic_defaults().0.clone(),
         values: defaults::in_effect(&image),
@@ -99,7 +99,7 @@ fn summary(topic: &image::Topic) -> TopicSummary {
 }
 
 /// Everything about a topic; with `logs`, also the offsets and sizes of the replicas on this broker.
-fn write(topic: &image::Topic, logs: Option<&Partitions>) -> control::Topic {
+fn write(topic: &image::Topic, logs: Option<&Context>) -> control::Topic {
     let described = topic.partitions.iter().map(|partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let log = logs.map(|logs| describe::log_state(logs, id)).unwrap_or_default();

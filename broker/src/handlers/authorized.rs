@@ -1,0 +1,138 @@
+//! Handles that prove a permission. Listeners reach partitions only through these.
+//!
+//! ```text
+//! Caller ─► AuthorizedTopic<ToProduce> ─► WritablePartition ─► Appender     (produce.rs)
+//!        ─► AuthorizedTopic<ToConsume> ─► ReadablePartition ─► Reading      (reading/, offsets.rs)
+//!        ─► Group                                                           (groups.rs)
+//! ```
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use quire_engine::controller::image::Operation;
+use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic};
+
+use super::access;
+use super::caller::Caller;
+use crate::error::RequestError;
+use crate::shard::PartitionHandle;
+
+/// The operation that a handle is authorized for.
+pub(crate) trait Purpose: Copy {
+    const OPERATION: Operation;
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum ToProduce {}
+
+#[derive(Clone, Copy)]
+pub(crate) enum ToConsume {}
+
+impl Purpose for ToProduce {
+    const OPERATION: Operation = Operation::Produce;
+}
+
+impl Purpose for ToConsume {
+    const OPERATION: Operation = Operation::Consume;
+}
+
+/// A topic as a request names it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum TopicRef<'a> {
+    Name(&'a str),
+    Id(TopicId),
+}
+
+/// Why a caller gets no handle for a topic.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum TopicDenial {
+    UnknownId,
+    NotAuthorized,
+    UnknownName,
+    /// Only brokers write to internal topics.
+    Internal,
+}
+
+/// A topic that the caller may use, for the duration of one request.
+#[derive(Clone, Copy)]
+pub(crate) struct AuthorizedTopic<'a, P> {
+    caller: &'a Caller,
+    id: TopicId,
+    pub(crate) is_internal: bool,
+    purpose: PhantomData<P>,
+}
+
+/// This broker's replica of a partition that the caller may use.
+pub(crate) struct AuthorizedPartition<'a, P> {
+    pub(super) caller: &'a Caller,
+    pub(super) handle: PartitionHandle,
+    purpose: PhantomData<P>,
+}
+
+pub(crate) type WritablePartition<'a> = AuthorizedPartition<'a, ToProduce>;
+pub(crate) type ReadablePartition<'a> = AuthorizedPartition<'a, ToConsume>;
+
+impl<'a, P: Purpose> AuthorizedTopic<'a, P> {
+    /// Checks the permission before the name, so that unauthorized callers cannot learn which topics exist.
+    pub(crate) fn authorize(caller: &'a Caller, topic: TopicRef<'_>) -> Result<Self, TopicDenial> {
+        let image = caller.image();
+        let (name, found) = match topic {
+            TopicRef::Name(name) => (name, image.topic_named(name)),
+            TopicRef::Id(id) => {
+                let found = image.topic(id).ok_or(TopicDenial::UnknownId)?;
+                (&*found.name, Some(found))
+            }
+        };
+        access::authorize(caller, P::OPERATION, name).map_err(|_| TopicDenial::NotAuthorized)?;
+        let (id, is_internal) = (found.ok_or(TopicDenial::UnknownName)?.id, is_internal_topic(name));
+        if is_internal && P::OPERATION == Operation::Produce {
+            return Err(TopicDenial::Internal);
+        }
+        Ok(AuthorizedTopic { caller, id, is_internal, purpose: PhantomData })
+    }
+
+    pub(crate) fn id(self) -> TopicId {
+        self.id
+    }
+
+    /// Returns a partition that this broker leads.
+    pub(crate) fn leader(
+        self,
+        partition: PartitionIndex,
+    ) -> Result<AuthorizedPartition<'a, P>, RequestError> {
+        let handle = self.caller.context.partitions.find(TopicPartition { topic: self.id, partition })?;
+        Ok(AuthorizedPartition::new(self.caller, handle))
+    }
+}
+
+impl<'a> AuthorizedTopic<'a, ToConsume> {
+    /// Returns a partition that this broker leads or follows.
+    pub(crate) fn replica(self, partition: PartitionIndex) -> Result<ReadablePartition<'a>, RequestError> {
+        let id = TopicPartition { topic: self.id, partition };
+        Ok(AuthorizedPartition::new(self.caller, self.caller.context.partitions.find_replica(id)?))
+    }
+}
+
+impl<'a, P> AuthorizedPartition<'a, P> {
+    /// The caller's permission must have been checked.
+    pub(super) fn new(caller: &'a Caller, handle: PartitionHandle) -> Self {
+        AuthorizedPartition { caller, handle, purpose: PhantomData }
+    }
+
+    pub(crate) fn id(&self) -> TopicPartition {
+        self.handle.id()
+    }
+
+    pub(crate) fn config(&self) -> Arc<TopicConfig> {
+        self.handle.config()
+    }
+
+    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
+        self.handle.leader_epoch()
+    }
+
+    pub(crate) fn log_start(&self) -> Offset {
+        self.handle.reader().log_start()
+    }
+}
