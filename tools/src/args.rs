@@ -3,11 +3,13 @@
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quire_bench as bench;
+use quire_command::choice::{Choice, GLOBAL};
+use quire_drill as drill;
 
-use crate::choice::{Choice, GLOBAL};
 use crate::{
-    acl, bench, broker, cluster, completions, consume, demo, dev, drill, group, help, log, ping, produce,
-    profile, replay, topic,
+    acl, broker, cluster, completions, consume, demo, dev, group, help, log, ping, produce, profile, replay,
+    topic,
 };
 
 /// Quire: an event log whose acknowledgements are on disk.

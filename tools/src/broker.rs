@@ -10,16 +10,16 @@ use clap::Args;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
+use quire_command::embedded::{self, CLIENT_PROFILE};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::path;
+use quire_command::output;
+use quire_command::signals::{self, StopSignals};
 use quire_protocol::limits;
 use sd_notify::NotifyState;
 
 use crate::cluster;
-use crate::embedded::{self, CLIENT_PROFILE};
-use crate::failure::{Exit, Failure};
-use crate::flags::path;
-use crate::output;
 use crate::secret_file;
-use crate::signals::{self, StopSignals};
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN: &str = "join-token";

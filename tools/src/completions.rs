@@ -2,9 +2,8 @@
 
 use clap::Args;
 use clap_complete::Shell;
-
-use crate::failure::{Exit, Failure};
-use crate::output;
+use quire_command::failure::{Exit, Failure};
+use quire_command::output;
 
 /// Prints a completion script: bash: quire completions bash > ~/.local/share/bash-completion/completions/quire
 #[derive(Debug, Args)]

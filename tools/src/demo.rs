@@ -9,17 +9,17 @@ use flate2::read::GzDecoder;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Position, Record, Timestamp};
+use quire_command::embedded;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, thousands, thousands_signed};
+use quire_command::signals::StopSignals;
+use quire_command::time;
 use serde::Serialize;
 
-use crate::embedded;
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
 use crate::flights::{self, Tally, Totals};
-use crate::output::{self, Align, Palette, Table, thousands, thousands_signed};
 use crate::progress::{self, Progress};
 use crate::record_input::{LineFormat, RecordInput};
-use crate::signals::StopSignals;
-use crate::time;
 
 /// 11,045 departures of January 2013; `config/samples/README.md` says where they are from.
 const SAMPLE: &[u8] = include_bytes!("demo/flights.ndjson.gz");

@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use quire_client::{Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
+use quire_command::output::{self, Align, Palette, Table, counted};
 use serde::Serialize;
-
-use crate::output::{self, Align, Palette, Table, counted};
 
 /// More ranges than this are counted and not listed.
 const RANGES_SHOWN: usize = 4;

@@ -120,8 +120,9 @@ impl Expected {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::demo;
     use crate::record_input::{LineFormat, RecordInput};
-    use crate::{demo, time};
+    use quire_command::time;
 
     fn value(carrier: &str, delay: i64) -> String {
         format!(r#"{{"carrier":"{carrier}","flight":1,"delay_min":{delay}}}"#)

@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use quire_broker::config::listen_address;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quire_command::admin::get;
+use quire_command::embedded::from_here;
+use quire_command::failure::{Exit, Failure, describe_io};
+use quire_command::output;
 use tokio::time::timeout;
-
-use crate::embedded::from_here;
-use crate::failure::{Exit, Failure, describe_io};
-use crate::output;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 const CHECK_ADDRESS: &str = "check that the broker runs, and that --admin names its admin address";
@@ -42,16 +40,6 @@ pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
     judge(admin, &answer)?;
     output::print("ready\n")?;
     Ok(Exit::Done)
-}
-
-/// Gets a page of an admin server, with its status line and headers.
-pub(crate) async fn get(admin: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(admin).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
 fn judge(admin: SocketAddr, answer: &str) -> Result<(), Failure> {

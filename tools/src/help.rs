@@ -1,8 +1,7 @@
 //! The pages of `--help`: the first one with its commands in groups, and the text below the options of each command.
 
 use clap::Command;
-
-use crate::output;
+use quire_command::output;
 
 /// Where help goes to no terminal.
 const WIDTH_DEFAULT: usize = 100;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::output;
+use quire_command::output;
 
 /// An input that has to go through another program first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::failure::Failure;
+use quire_command::failure::Failure;
+
 use crate::input_kind::{Foreign, Invocation};
 
 const BUFFER_BYTES: usize = 256 * 1024;

@@ -5,34 +5,24 @@
 #![forbid(unsafe_code)]
 
 pub mod args;
-pub mod choice;
 mod election;
-pub mod failure;
-pub mod flags;
 pub mod flights;
 pub mod help;
 pub mod input_kind;
 pub mod input_source;
-pub mod output;
 pub mod position;
 pub mod progress;
-pub mod random;
 pub mod record_format;
 pub mod record_input;
-pub mod schedule;
 pub mod secret_file;
-pub mod signals;
-pub mod time;
 
 pub mod acl;
-pub mod bench;
 pub mod broker;
 pub mod cluster;
 pub mod completions;
 pub mod consume;
 pub mod demo;
 pub mod dev;
-pub mod drill;
 pub mod group;
 pub mod health;
 pub mod kafka;
@@ -45,13 +35,14 @@ pub mod replay;
 pub mod topic;
 pub mod user;
 
-mod connect;
-mod embedded;
 mod logging;
 mod obstacles;
 mod outlet;
-mod printable;
 mod question;
+
+pub use quire_bench as bench;
+pub use quire_command::{choice, failure, flags, output, random, schedule, signals, time};
+pub use quire_drill as drill;
 
 use args::{Cli, Command};
 use choice::Choice;

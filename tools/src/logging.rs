@@ -2,10 +2,10 @@
 
 use std::io::IsTerminal;
 
+use quire_command::output;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
-use crate::output;
 
 /// Starts logging to standard error as the command line and `RUST_LOG` say.
 pub fn start(cli: &Cli) {

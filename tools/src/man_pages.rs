@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Arg, Args, Command};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::path;
+use quire_command::output;
 
-use crate::failure::{Exit, Failure};
-use crate::flags::path;
 use crate::help::EXIT_CODES;
-use crate::output;
 
 /// Where the pages go.
 #[derive(Debug, Args)]

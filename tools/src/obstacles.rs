@@ -4,9 +4,8 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use quire_client::{Error, ErrorCode, Obstacle, Producer};
-
-use crate::connect;
-use crate::output::counted;
+use quire_command::connect;
+use quire_command::output::counted;
 
 /// So long something may stand in the way without a word: a leader is elected in less.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(2);

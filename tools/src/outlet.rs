@@ -5,12 +5,11 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use quire_command::signals::StopSignals;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-
-use crate::signals::StopSignals;
 
 /// What a pipe that has any room takes without blocking (bytes): `PIPE_BUF`.
 const PIECE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };

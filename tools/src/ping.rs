@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::join_all;
 use quire_client::{Broker, Client, Error, Profile};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted};
 use serde::Serialize;
 use tokio::time::timeout;
-
-use crate::choice::Choice;
-use crate::connect;
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted};
 
 /// Requests to each broker; the fastest counts.
 const ROUNDS: usize = 5;

@@ -3,9 +3,8 @@
 use std::str::FromStr;
 
 use quire_client::{Offset, Position, moment};
-
-use crate::failure::Failure;
-use crate::time;
+use quire_command::failure::Failure;
+use quire_command::time;
 
 /// A position from the command line. Ages count back from when the command line was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

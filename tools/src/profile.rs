@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quire_client::{PROFILE_VARIABLE, Profile, ProfileError};
+use quire_command::choice::{self, Choice};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table};
 use serde::Serialize;
 
-use crate::choice::{self, Choice};
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table};
 use crate::question;
 
 /// What to do with profiles.

@@ -2,8 +2,8 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
-use crate::failure::Failure;
-use crate::output;
+use quire_command::failure::Failure;
+use quire_command::output;
 
 /// Whether somebody can answer.
 pub fn can_be_asked() -> bool {
@@ -12,7 +12,7 @@ pub fn can_be_asked() -> bool {
 
 /// Asks, and returns whether the answer is yes.
 pub fn ask(question: &str) -> bool {
-    eprint!("{} [y/N] ", crate::printable::page(question));
+    eprint!("{} [y/N] ", quire_command::printable::page(question));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if !answer.ends_with('\n') {

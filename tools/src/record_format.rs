@@ -5,12 +5,11 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use quire_command::printable;
 use quire_protocol::batch::Header;
 use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
 use serde_json::value::RawValue;
-
-use crate::printable;
 
 /// What there is to show of one record.
 #[derive(Debug, Clone, Copy)]

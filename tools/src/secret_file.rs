@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::failure::Failure;
+use quire_command::failure::Failure;
 
 /// Writes a new file that its owner alone may read.
 ///

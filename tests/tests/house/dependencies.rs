@@ -17,6 +17,8 @@ struct Crate {
 const ASYNC_AND_NETWORK: &[&str] =
     &["tokio", "quinn", "rustls", "axum", "futures-util", "socket2", "memmap2", "rustix"];
 
+const BELOW_THE_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
+
 const CRATES: &[Crate] = &[
     Crate { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     Crate { folder: "protocol/quic", may_use: &["quire-protocol"], may_not_touch: &["socket2", "memmap2"] },
@@ -51,9 +53,39 @@ const CRATES: &[Crate] = &[
         may_not_touch: &["memmap2", "axum"],
     },
     Crate {
-        folder: "tools",
+        folder: "tools/command",
         may_use: &["quire-protocol", "quire-storage", "quire-broker", "quire-client"],
-        may_not_touch: &["memmap2", "quinn", "rustls"],
+        may_not_touch: BELOW_THE_TOOLS,
+    },
+    Crate {
+        folder: "tools/drill",
+        may_use: &["quire-protocol", "quire-storage", "quire-client", "quire-command"],
+        may_not_touch: BELOW_THE_TOOLS,
+    },
+    Crate {
+        folder: "tools/bench",
+        may_use: &[
+            "quire-protocol",
+            "quire-storage",
+            "quire-broker",
+            "quire-client",
+            "quire-command",
+            "quire-drill",
+        ],
+        may_not_touch: BELOW_THE_TOOLS,
+    },
+    Crate {
+        folder: "tools",
+        may_use: &[
+            "quire-protocol",
+            "quire-storage",
+            "quire-broker",
+            "quire-client",
+            "quire-command",
+            "quire-drill",
+            "quire-bench",
+        ],
+        may_not_touch: BELOW_THE_TOOLS,
     },
 ];
 

@@ -6,8 +6,19 @@ use quire_protocol::limits;
 use quire_tests::repository::{SourceFile, root, rust_files, shipped_files, tracked_files, tracked_paths};
 
 const FILE_LINES_MAX: usize = 900;
-const CRATE_FOLDERS: &[&str] =
-    &["protocol/", "broker/engine/", "broker/storage/", "broker/", "client/", "tools/", "benches/", "tests/"];
+const CRATE_FOLDERS: &[&str] = &[
+    "protocol/",
+    "broker/engine/",
+    "broker/storage/",
+    "broker/",
+    "client/",
+    "tools/",
+    "tools/command/",
+    "tools/drill/",
+    "tools/bench/",
+    "benches/",
+    "tests/",
+];
 
 /// What may stand at the top of the repository.
 const TOP: &[&str] = &[

@@ -4,13 +4,12 @@ pub mod spelling;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, quoted};
 use serde::Serialize;
-
-use crate::choice::Choice;
-use crate::connect;
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, quoted};
 
 /// What to do with permissions.
 #[derive(Debug, Subcommand)]

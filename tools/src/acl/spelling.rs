@@ -1,7 +1,7 @@
 //! Principals and prefixes as other systems spell them. Brokers compare both exactly, so such a permission would match nothing.
 
-use crate::failure::Failure;
-use crate::output::quoted;
+use quire_command::failure::Failure;
+use quire_command::output::quoted;
 
 /// Refuses Kafka's `User:alice`, a certificate's `CN=alice,O=shop`, and blanks around a name.
 ///

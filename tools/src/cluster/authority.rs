@@ -2,11 +2,12 @@
 
 use clap::{Args, Subcommand};
 use quire_client::{Authority, Client};
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::{output, time};
 use serde_json::json;
 
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::{output, question, time};
+use crate::question;
 
 /// What to do with the authority.
 #[derive(Debug, Subcommand)]

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use quire_client::Client;
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table};
 
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table};
 use crate::topic::setting;
 
 /// Changes to the defaults; without any they are only shown.

@@ -2,11 +2,10 @@
 //! brokers' findings.
 
 use quire_client::{BrokerDetails, BrokerId, ClusterReport, ClusterStatus, Finding};
+use quire_command::output::{self, Align, Palette, Table, counted};
+use quire_command::time;
 use quire_protocol::Timestamp;
 use serde::Serialize;
-
-use crate::output::{self, Align, Palette, Table, counted};
-use crate::time;
 
 #[derive(Serialize)]
 pub(super) struct DetailsJson<'a> {

@@ -6,13 +6,13 @@
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use quire_client::{BrokerState, Client, PartitionIndex};
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Palette, counted};
 use quire_protocol::ErrorCode;
 use serde::Serialize;
 
 use crate::election::{Election, ElectionJson};
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Palette, counted};
 use crate::question;
 
 /// So many partitions are planned at the same time.

@@ -16,16 +16,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::embedded::{self, CLIENT_PROFILE};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{JsonArg, path};
+use quire_command::output;
 use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
-
-use crate::choice::Choice;
-use crate::connect;
-use crate::embedded::{self, CLIENT_PROFILE};
-use crate::failure::{Exit, Failure};
-use crate::flags::{JsonArg, path};
-use crate::output;
 
 /// The profile that is written unless another is named.
 const NAME: &str = "cluster";

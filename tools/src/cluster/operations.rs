@@ -4,12 +4,11 @@ use clap::Args;
 use quire_client::{
     BrokerState, BrokerStatus, Client, ClusterReport, ClusterStatus, SuspectReplica, WrongClock,
 };
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::BrokerId;
 use serde::Serialize;
-
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 use super::details::{self, DetailsJson, FindingJson};
 use super::verdict::{Verdict, verdict};

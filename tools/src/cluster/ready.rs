@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quire_client::{Client, InSyncCheck};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::{output, time};
 use serde_json::json;
-
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::{output, time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

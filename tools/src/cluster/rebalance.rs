@@ -3,15 +3,14 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quire_bench::size;
 use quire_client::{
     BrokerId, BrokerLoad, Client, ErrorCode, PartitionDescription, PartitionMove, RebalancePlan,
 };
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
-
-use crate::bench::size;
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 /// How often progress is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,20 +7,19 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quire_broker::DataDirectoryError;
-use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
+use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery};
 use quire_client::{Client, Profile};
+use quire_command::embedded::CLIENT_PROFILE;
+use quire_command::failure::Failure;
+use quire_command::flags::{JsonArg, path};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::time;
 use quire_protocol::OFFSETS_TOPIC;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::embedded::CLIENT_PROFILE;
-use crate::failure::Failure;
-use crate::flags::{JsonArg, path};
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
-use crate::time;
 
 /// How long a broker that would be removed may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -230,24 +229,6 @@ impl Report {
             metadata_intact: recovery.is_metadata_whole(),
             removed: recovery.lost_brokers().iter().map(|lost| lost.id.0).collect(),
             topics: recovery.topics().iter().map(topic).collect(),
-        }
-    }
-}
-
-impl From<RecoveryError> for Failure {
-    fn from(error: RecoveryError) -> Failure {
-        let failure = Failure::failed(error.to_string());
-        match error {
-            RecoveryError::DataDirectory(DataDirectoryError::InUse { path }) => Failure::failed(format!(
-                "nothing changed: a broker runs in {}",
-                path.display()
-            ))
-            .hint("if its cluster works, there is nothing to recover: quire cluster status")
-            .hint("if half of the voters or more are lost for good, stop this one, then repeat the command"),
-            RecoveryError::Metadata { .. } => {
-                failure.hint("its records can still be read: quire log export DIR TOPIC")
-            }
-            _ => failure,
         }
     }
 }

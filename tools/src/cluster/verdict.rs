@@ -1,8 +1,7 @@
 //! The first sentence of `quire cluster status`: whether the cluster is well, and if not, what is wrong.
 
 use quire_client::{BrokerState, ClusterReport, ClusterStatus};
-
-use crate::output::{counted, list};
+use quire_command::output::{counted, list};
 
 /// How a cluster is.
 #[derive(Debug, Clone, PartialEq, Eq)]

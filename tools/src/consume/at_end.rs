@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::output;
+use quire_command::output;
 
 /// Between two looks whether everything was read.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);

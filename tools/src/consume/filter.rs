@@ -2,8 +2,7 @@
 
 use clap::Args;
 use quire_client::ConsumedRecord;
-
-use crate::flags::HeaderArg;
+use quire_command::flags::HeaderArg;
 
 /// As `quire replay` has it.
 #[derive(Debug, Default, Args)]

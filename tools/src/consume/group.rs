@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumeError, GroupConsumer, GroupPartition, Position};
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, counted};
+use quire_command::signals::StopSignals;
 use quire_protocol::ErrorCode;
 
-use crate::connect;
-use crate::failure::{Exit, Failure};
 use crate::outlet::Outlet;
-use crate::output::{self, counted};
 use crate::position::refuse_time_in_digits;
-use crate::signals::StopSignals;
 
 use super::at_end::AtEnd;
 use super::ends::Ends;

@@ -13,19 +13,19 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, Position};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::PartitionRange;
+use quire_command::output::{self, counted};
+use quire_command::printable;
+use quire_command::signals::StopSignals;
+use quire_command::time;
 use quire_protocol::limits;
 use tokio::time::timeout;
 
-use crate::choice::Choice;
-use crate::connect;
-use crate::failure::{Exit, Failure};
-use crate::flags::PartitionRange;
-use crate::output::{self, counted};
 use crate::position::PositionArg;
-use crate::printable;
 use crate::record_format::{self, Shown, Template};
-use crate::signals::StopSignals;
-use crate::time;
 
 use at_end::AtEnd;
 use filter::FilterArgs;

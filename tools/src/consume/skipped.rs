@@ -1,9 +1,8 @@
 //! Batches that a command could not read. It names each one, goes on behind it, and ends with exit code 1.
 
 use quire_client::ConsumeError;
-
-use crate::failure::{Exit, Failure};
-use crate::output::{self, thousands};
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, thousands};
 
 /// Counts them.
 #[derive(Debug, Default, Clone, Copy)]

@@ -11,10 +11,9 @@ use futures_util::{FutureExt, Stream};
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, Error, ErrorCode, PartitionIndex, TopicDescription,
 };
+use quire_command::output::{self, counted};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-
-use crate::output::{self, counted};
 
 /// Between two looks at the topic.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);

@@ -11,11 +11,11 @@ use std::time::Duration;
 use quire_broker::Builder;
 use quire_broker::config::HostPort;
 use quire_client::DEFAULT_PORT;
+use quire_command::embedded::{ADMIN_PORT, from_here};
+use quire_command::failure::Failure;
+use quire_command::output;
 
 use super::DevArgs;
-use crate::embedded::{ADMIN_PORT, from_here};
-use crate::failure::Failure;
-use crate::output;
 
 /// Where Kafka's clients look by default.
 pub(super) const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);

@@ -11,6 +11,10 @@ use futures_util::future::join_all;
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
 use quire_client::{BrokerState, Client, ClusterStatus, Profile};
+use quire_command::embedded::{self, from_here};
+use quire_command::failure::Failure;
+use quire_command::output::{self, counted};
+use quire_command::signals::StopSignals;
 use quire_protocol::limits;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -19,10 +23,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::addresses::{Addresses, host_port};
 use super::environment::Environment;
 use super::{DevArgs, short};
-use crate::embedded::{self, from_here};
-use crate::failure::Failure;
-use crate::output::{self, counted};
-use crate::signals::StopSignals;
 
 /// The most brokers in one process. They share its file descriptors.
 pub(super) const BROKERS_MAX: u8 = 9;

@@ -4,10 +4,10 @@ use std::num::NonZero;
 
 use quire_broker::config::cgroup::Cgroup;
 use quire_broker::{Broker, Builder, Config};
+use quire_command::failure::Failure;
+use quire_command::output;
 
 use super::DevArgs;
-use crate::failure::Failure;
-use crate::output;
 
 const USE_BROKER: &str = "use 'quire broker'";
 

@@ -5,10 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quire_client::Profile;
+use quire_command::failure::Failure;
 use quire_storage::disk::{Disk, OsDisk};
 use tokio::time::{Instant, sleep};
-
-use crate::failure::Failure;
 
 /// The file that a broker locks in its data folder.
 const LOCK: &str = "lock";

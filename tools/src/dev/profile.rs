@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use quire_client::{Profile, ProfileError};
+use quire_command::choice;
+use quire_command::failure::Failure;
 
 use super::NAME;
 use super::addresses::is_free_udp;
-use crate::choice;
-use crate::failure::Failure;
 
 /// Names tried where no name was given and the first are in use.
 const NAMES_TRIED: u32 = 100;
@@ -126,7 +126,7 @@ fn standing_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Exit;
+    use quire_command::failure::Exit;
 
     #[test]
     fn a_name_that_is_free_is_taken() {

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quire_client::Profile;
+use quire_command::failure::Failure;
+use quire_command::{choice, embedded, output};
 
 use super::cluster::Cluster;
 use super::profile;
-use crate::failure::Failure;
-use crate::{choice, embedded, output};
 
 /// How clients reach the broker. Dropping that of an ephemeral broker undoes the changes.
 pub(super) struct WrittenProfile {

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use quire_client::{GroupDescription, GroupMember};
-
-use crate::failure::Failure;
-use crate::output::{self, counted};
-use crate::time;
+use quire_command::failure::Failure;
+use quire_command::output::{self, counted};
+use quire_command::time;
 
 use super::explain::member_name;
 

@@ -11,16 +11,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use quire_client::{Client, Error, ErrorCode, GroupState, GroupSummary, Groups};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::time;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::choice::Choice;
-use crate::connect;
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
-use crate::time;
 
 use explain::{Finding, Look, Weight};
 

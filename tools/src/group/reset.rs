@@ -6,12 +6,12 @@ use clap::Args;
 use quire_client::{
     Client, ErrorCode, GroupDescription, Offset, PartitionIndex, PartitionOffset, Position, TopicPartition,
 };
+use quire_command::connect;
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-use crate::connect;
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::position::{PositionArg, refuse_time_in_digits};
 use crate::question;
 

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::time;
 use serde::Serialize;
-
-use crate::output::{self, Align, Palette, Table, counted, thousands};
-use crate::time;
 
 use super::explain::{Look, explain, member_name};
 use super::{state_name, total_lag};

@@ -11,14 +11,14 @@ use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
 use quire_broker::whole_file;
 use quire_client::DEFAULT_PORT;
+use quire_command::choice::Choice;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{JsonArg, path};
+use quire_command::output;
 use quire_protocol::limits;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::choice::Choice;
-use crate::failure::{Exit, Failure};
-use crate::flags::{JsonArg, path};
-use crate::output;
 use crate::user::password;
 use snippets::Library;
 

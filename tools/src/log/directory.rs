@@ -9,11 +9,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quire_command::failure::Failure;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 
 use super::unreadable;
-use crate::failure::Failure;
 use quire_broker::catalog::{self, Catalog};
 
 const METADATA: &str = "metadata";

@@ -4,15 +4,15 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{PartitionRange, path};
+use quire_command::output::{self, counted};
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 use quire_storage::disk::Disk;
 
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
 use crate::consume::{Form, RecordWriter};
-use crate::failure::{Exit, Failure};
-use crate::flags::{PartitionRange, path};
-use crate::output::{self, counted};
 use crate::position::{PositionArg, refuse_reversed, refuse_time_in_digits};
 use crate::record_format::Template;
 

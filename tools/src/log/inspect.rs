@@ -1,5 +1,8 @@
 //! `quire log inspect`: what a log's small files say.
 
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, Align, Palette, Table, thousands};
+use quire_command::time;
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{FileState, InspectError, LogReport, Point, SegmentReport, inspect};
 use serde::Serialize;
@@ -7,9 +10,6 @@ use serde::Serialize;
 use super::directory::FoundLog;
 use super::records::segment_at;
 use super::{hex, is_absent, missing, never_written, orphan, short_hex};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Align, Palette, Table, thousands};
-use crate::time;
 
 /// Shows each log, or one segment of it. Exit code 1 if a file that cannot be rebuilt is damaged or missing.
 pub(super) fn run(

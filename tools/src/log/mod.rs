@@ -9,13 +9,12 @@ mod verify;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quire_command::failure::{Exit, Failure, describe_io};
+use quire_command::flags::{JsonArg, path};
+use quire_command::output;
 use quire_protocol::frame::Chain;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::InspectError;
-
-use crate::failure::{Exit, Failure, describe_io};
-use crate::flags::{JsonArg, path};
-use crate::output;
 
 /// What to do with logs on this machine's disk. The broker need not run.
 #[derive(Debug, Subcommand)]
@@ -93,19 +92,6 @@ fn look(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> 
         output::note("a broker has this directory open: what it is just writing may look torn");
     }
     Ok(logs.found)
-}
-
-impl From<InspectError> for Failure {
-    fn from(error: InspectError) -> Failure {
-        match error {
-            InspectError::Io { path, source } => Failure::file(&path, &source),
-            InspectError::NoLog(path) => Failure::failed(format!(
-                "{} holds no log: it has no manifest and no segments",
-                path.display()
-            ))
-            .hint("give a broker's data directory, or the directory of one partition in it"),
-        }
-    }
 }
 
 /// A partition that was made and never opened, among others that are whole.

@@ -6,6 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use quire_broker::catalog;
 use quire_client::{ConsumeError, Position};
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, Palette, counted, thousands};
 use quire_protocol::batch::{BatchHeader, Records, RecordsError};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
@@ -16,8 +18,6 @@ use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, ver
 use super::directory::FoundLog;
 use super::{is_absent, missing, verify};
 use crate::consume::{Form, RecordWriter};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Palette, counted, thousands};
 use crate::record_format::Shown;
 
 /// Writes the records of each log, or those in one segment. Exit code 1 if a log is damaged or missing, or a batch is unreadable.

@@ -1,5 +1,7 @@
 //! `quire log verify`: every frame of a log, and the first bad byte.
 
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{Finding, FindingKind, InspectError, VerifyReport, verify};
 use quire_storage::is_aside_file;
@@ -7,8 +9,6 @@ use serde::Serialize;
 
 use super::directory::FoundLog;
 use super::{hex, is_absent, missing, never_written, orphan, short_hex};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::progress::Progress;
 
 /// Reads each log whole. Exit code 1 if any is damaged.

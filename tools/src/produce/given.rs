@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use clap::Args;
+use quire_command::flags::HeaderArg;
 use quire_protocol::batch::{Header, Record};
 
-use crate::flags::HeaderArg;
 use crate::record_input::InputRecord;
 
 /// The key and the headers of every record, unless its line has others.

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use quire_broker::traces::otlp::{KIND_PRODUCER, Span};
 use quire_broker::traces::{Exporter, TraceParent};
+use quire_command::output;
 use quire_protocol::batch::{Header, Record};
-
-use crate::output;
 
 /// How long the end of the command waits for the collector.
 const EXPORT_TIME_MAX: Duration = Duration::from_secs(3);

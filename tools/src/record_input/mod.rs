@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quire_client::moment;
+use quire_command::output::one_line;
 use quire_protocol::Timestamp;
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::limits;
@@ -16,7 +17,6 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::input_kind::Invocation;
-use crate::output::one_line;
 
 /// How a line becomes a record.
 #[derive(Debug, Clone, PartialEq, Eq)]

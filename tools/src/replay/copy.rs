@@ -4,10 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quire_client::{Client, ConsumedRecord, Delivery, Header, Producer, Record, RecordMetadata, SendError};
+use quire_command::connect;
+use quire_command::failure::Failure;
 use quire_protocol::limits;
-
-use crate::connect;
-use crate::failure::Failure;
 
 /// Headers that a replayed record has behind those it was recorded with. A record that is replayed again has one more of
 /// each, the latest replay's last.

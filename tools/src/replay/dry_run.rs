@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use quire_client::{ConsumeError, Extent, Rehearsal, ReplayBuilder, Timestamp};
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, counted};
+use quire_command::time;
 use serde::Serialize;
-
-use crate::failure::{Exit, Failure};
-use crate::output::{self, counted};
-use crate::time;
 
 use super::ReplayArgs;
 use super::status;

@@ -17,19 +17,19 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumedRecord, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{HeaderArg, PartitionRange};
+use quire_command::output::{self, counted, thousands};
+use quire_command::signals::StopSignals;
+use quire_command::time::{self, span};
 use quire_protocol::quantity;
 use serde::Serialize;
 
-use crate::choice::Choice;
-use crate::connect;
 use crate::consume::{self, Form, RECORDS_BETWEEN_LOOKS, RecordWriter};
-use crate::failure::{Exit, Failure};
-use crate::flags::{HeaderArg, PartitionRange};
-use crate::output::{self, counted, thousands};
 use crate::position::PositionArg;
 use crate::record_format::Template;
-use crate::signals::StopSignals;
-use crate::time::{self, span};
 
 use copy::Copy;
 use keyboard::{Key, Keyboard};

@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use quire_client::{Extent, ReplayPosition, Speed, Timestamp};
-
-use crate::output::{self, Palette, counted, thousands};
-use crate::time;
+use quire_command::output::{self, Palette, counted, thousands};
+use quire_command::time;
 
 /// How often the line on a terminal is drawn anew.
 pub const DRAW_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,12 +7,12 @@ use clap::Args;
 use quire_client::{
     BrokerId, BrokerState, BrokerStatus, Client, Error, PartitionDescription, PartitionIndex, TopicAlteration,
 };
+use quire_command::connect;
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Palette};
 
 use super::{TopicJson, headline, setting, setting_of};
-use crate::connect;
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Palette};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// A topic of at least so many replicas gets `min.insync.replicas` 2, as one that is created with them.

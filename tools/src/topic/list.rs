@@ -5,13 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use quire_client::{Client, TopicDescription, TopicSummary};
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-
-use crate::failure::Failure;
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 
 use super::{records, told_records_short};
 

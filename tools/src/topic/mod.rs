@@ -9,19 +9,20 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
+use quire_command::choice::Choice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+pub use quire_command::flags::setting;
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::time;
 use quire_protocol::topic_config::inert;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
-use crate::choice::Choice;
-use crate::connect;
 use crate::election::{Election, ElectionJson};
-use crate::failure::{Exit, Failure};
-use crate::flags::JsonArg;
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::question;
-use crate::time;
 
 /// Columns of a topic's page that need explaining.
 const EPOCHS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
@@ -142,13 +143,6 @@ pub struct ElectArgs {
     yes: bool,
     #[command(flatten)]
     output: JsonArg,
-}
-
-/// Reads `key=value`.
-pub fn setting(text: &str) -> Result<(String, String), String> {
-    let parted = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = parted.ok_or("write KEY=VALUE, e.g. retention.ms=3600000")?;
-    Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 /// Does it.

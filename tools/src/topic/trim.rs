@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quire_client::{Client, Offset, PartitionIndex, PartitionOffset, Position};
+use quire_command::connect;
+use quire_command::failure::Failure;
+use quire_command::flags::{JsonArg, PartitionRange};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-use crate::connect;
-use crate::failure::Failure;
-use crate::flags::{JsonArg, PartitionRange};
-use crate::output::{self, Align, Palette, Table, counted, thousands};
 use crate::position::{PositionArg, refuse_time_in_digits};
 use crate::question;
 

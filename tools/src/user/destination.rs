@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use quire_client::Profile;
+use quire_command::failure::Failure;
+use quire_command::output;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
-
-use crate::failure::Failure;
-use crate::output;
 
 /// A file, or standard output.
 pub(super) struct Destination<'a>(Option<&'a Path>);

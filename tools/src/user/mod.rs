@@ -7,14 +7,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client, Timestamp, User};
+use quire_command::choice::Choice;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{JsonArg, path};
+use quire_command::output::{self, Align, Palette, Table};
+use quire_command::{connect, time};
 use serde::Serialize;
 
 use crate::acl::{self, PermissionOperation, spelling};
-use crate::choice::Choice;
-use crate::failure::{Exit, Failure};
-use crate::flags::{JsonArg, path};
-use crate::output::{self, Align, Palette, Table};
-use crate::{connect, question, time};
+use crate::question;
 use destination::Destination;
 use password::Password;
 

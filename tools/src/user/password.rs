@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
+use quire_command::failure::Failure;
+use quire_command::flags::path;
 use quire_protocol::limits;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::failure::Failure;
-use crate::flags::path;
 use crate::question;
 
 /// A shorter password causes a warning.

@@ -6,9 +6,8 @@ use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
     RewoundOffset, Timestamp,
 };
-
-use crate::output::{counted, quoted, thousands};
-use crate::time;
+use quire_command::output::{counted, quoted, thousands};
+use quire_command::time;
 
 /// A member that is alive sends a heartbeat within this time.
 const SILENT_FROM: Duration = Duration::from_secs(8);
@@ -100,7 +99,7 @@ fn name(group: &Look) -> &str {
 
 /// A member as people know it.
 pub fn member_name(member: &GroupMember) -> String {
-    crate::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
+    quire_command::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
 }
 
 /// As much of a member's id as distinguishes it. That of a classic member is its client's name, which many share, and 32 drawn digits.

@@ -1,0 +1,16 @@
+//! The runtime of a `quire` subcommand: [`flags`] that several commands take, the [`choice`] of a profile, connections, signals,
+//! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
+#![forbid(unsafe_code)]
+
+pub mod admin;
+pub mod choice;
+pub mod connect;
+pub mod embedded;
+pub mod failure;
+pub mod flags;
+pub mod output;
+pub mod printable;
+pub mod random;
+pub mod schedule;
+pub mod signals;
+pub mod time;
