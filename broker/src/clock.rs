@@ -60,8 +60,8 @@ struct Known {
     lead_ms: AtomicI64,
     /// When it is looked at again even if it does not jump (ms since the origin): a clock may be trusted after a rest.
     next_look_ms: AtomicI64,
-    /// Whether every broker of the cluster is of a version that compares clocks, by the controller's last answer.
-    is_compared_by_all: AtomicBool,
+    /// Whether every broker can read logs whose append times decrease.
+    allows_set_back: AtomicBool,
 }
 
 /// Where the wall clock went on by more than this (ms) more or less than the other clock, it may have jumped.
@@ -88,7 +88,7 @@ impl SystemClock {
             awaits_verdict: AtomicBool::new(verdict == ClockVerdict::Pending),
             lead_ms: AtomicI64::new(Lead::NONE.0),
             next_look_ms: AtomicI64::new(0),
-            is_compared_by_all: AtomicBool::new(verdict == ClockVerdict::Alone),
+            allows_set_back: AtomicBool::new(verdict == ClockVerdict::Alone),
         };
         SystemClock { origin: Instant::now(), known: Arc::new(known), jumps: watch::Sender::new(()) }
     }
@@ -112,15 +112,9 @@ impl SystemClock {
         }
     }
 
-    /// Takes the controller's answer whether every broker of the cluster sends its wall clock. A broker may go back to a version
-    /// that does not.
-    pub(crate) fn compared_by_all(&self, is_compared_by_all: bool) {
-        self.known.is_compared_by_all.store(is_compared_by_all, Ordering::Relaxed);
-    }
-
-    /// Whether every broker of the cluster is of a version that compares clocks. All of these read everything that this one writes.
-    pub(crate) fn is_compared_by_all(&self) -> bool {
-        self.known.is_compared_by_all.load(Ordering::Relaxed)
+    /// Sets whether every broker can read logs whose append times decrease. A rollback can withdraw it.
+    pub(crate) fn allow_set_back(&self, is_allowed: bool) {
+        self.known.allows_set_back.store(is_allowed, Ordering::Relaxed);
     }
 
     /// How far the wall clock is ahead of the other brokers' clocks (ms), if it is wrong; less than 0 if it is behind.
@@ -205,7 +199,7 @@ impl Clock for SystemClock {
             true => known.is_trusted.load(Ordering::Relaxed),
             false => self.look(time, wall, ahead_ms),
         };
-        let may_set_back = is_trusted && known.is_compared_by_all.load(Ordering::Relaxed);
+        let may_set_back = is_trusted && known.allows_set_back.load(Ordering::Relaxed);
         let awaits_verdict = known.awaits_verdict.load(Ordering::Acquire);
         let timestamp = Lead(known.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
         Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }

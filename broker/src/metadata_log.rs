@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quire_engine::controller::{Image, Refusal, Request, Response};
+use quire_engine::controller::{Feature, Image, Refusal, Request, Response};
 use quire_protocol::{BrokerId, limits};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -25,6 +25,11 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 
     /// Who keeps the metadata, as far as this node knows. Cheap.
     fn quorum(&self) -> Quorum;
+
+    /// Whether every broker of the cluster can read the feature. Cheap.
+    fn supports(&self, feature: Feature) -> bool {
+        self.image().supports(feature)
+    }
 }
 
 /// Bounds the proposals of one kind that are under way, so that thousands of topics leave room for heartbeats and elections.

@@ -134,7 +134,7 @@ mod transport;
 
 pub use admin::{
     Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
-    ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan, Finding,
+    ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan, FeatureLevel, Finding,
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
     InSyncCheck, MemberPartition, NewTopic, PartitionDescription, PartitionMove, ProgressLog, RebalancePlan,
     RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use quire_engine::controller::Request;
 use quire_engine::controller::logins::{LoginRequest, Logins};
+use quire_engine::controller::{Feature, Request};
 use quire_protocol::{ErrorCode, Timestamp};
 
 use crate::clock::SystemClock;
@@ -34,9 +34,9 @@ pub(crate) struct Certificates {
     pub(crate) tls: Tls,
     /// With the newest certificates.
     pub(crate) member: ArcSwap<Member>,
-    pub(super) clock: SystemClock,
     pub(super) signer: Arc<Signer>,
     pub(super) metadata: Arc<dyn Metadata>,
+    pub(super) clock: SystemClock,
 }
 
 /// A client's new certificate.
@@ -99,14 +99,9 @@ impl Certificates {
         blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
     }
 
-    /// Has the controller decide. Brokers of the first release stop at these records, and could not revoke anything. So the first change
-    /// needs every broker to be newer, which shows in its heartbeats.
+    /// Proposes a change of users or of the rotation. The first one needs [`Feature::Users`]: older brokers stop at these records.
     pub(crate) async fn change(&self, request: LoginRequest) -> Result<(), RequestError> {
-        let image = self.metadata.image();
-        if **image.logins() == Logins::default()
-            && image.brokers().len() > 1
-            && !self.clock.is_compared_by_all()
-        {
+        if **self.metadata.image().logins() == Logins::default() && !self.metadata.supports(Feature::Users) {
             return Err(RequestError::unavailable(
                 "the first user, and a rotation, need every broker to be running and upgraded",
             ));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::peer::{self, ClockState, HeartbeatRequest, request, response};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -12,13 +13,14 @@ use tokio::time::Instant;
 use super::peers::Peers;
 use super::pulse::{Outcome, Pulse, Standing};
 use crate::clock::{Clock, Now, SystemClock, WrongBy};
+use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED;
 use crate::metadata_log::Metadata;
 use crate::shard::{DiskHealth, Trouble};
 
 /// What heartbeats are sent with.
 pub(super) struct Heartbeats {
-    pub(super) metadata: Arc<dyn Metadata>,
+    pub(super) metadata: RaftMetadata,
     pub(super) peers: Peers,
     pub(super) interval: Duration,
     pub(super) session: Duration,
@@ -207,7 +209,8 @@ impl Heartbeats {
             ClockState::Right => ClockVerdict::Right,
             ClockState::Wrong => ClockVerdict::Wrong { ahead_ms: answer.ahead_ms },
         });
-        self.clock.compared_by_all(answer.is_some_and(|answer| answer.is_sent_by_all));
+        self.metadata.set_reported_level(Level(answer.is_some_and(|answer| answer.is_sent_by_all).into()));
+        self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));
         let was_wrong = self.clock.wrong_by_ms().is_some();
         self.clock.judged(shown, verdict);
         match self.clock.wrong_by_ms() {

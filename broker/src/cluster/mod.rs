@@ -285,7 +285,7 @@ impl Cluster {
         let secret = config.additions().members.as_ref().map(|members| members.secret.clone());
         let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, book);
         let heartbeats = Heartbeats {
-            metadata: Arc::new(metadata.clone()),
+            metadata: metadata.clone(),
             peers: peers.clone(),
             interval: config.cluster.heartbeat,
             session: config.session(),

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
+use quire_engine::controller::Level;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::rpc::join::Seed;
@@ -145,10 +146,10 @@ async fn hear(metadata: &RaftMetadata, from: BrokerId, request: HeartbeatRequest
     let wall = wall_clock.map(Timestamp);
     let heartbeat = Heartbeat { broker: from, epoch: broker_epoch, applied, wants_drain, cannot_write, wall };
     match metadata.heartbeat(heartbeat).await {
-        HeartbeatAnswer::Heard { is_fenced, may_stop, clock, are_clocks_sent_by_all } => HeartbeatResponse {
+        HeartbeatAnswer::Heard { is_fenced, may_stop, clock } => HeartbeatResponse {
             is_fenced,
             may_stop,
-            clock: Some(write_verdict(clock, are_clocks_sent_by_all)),
+            clock: Some(write_verdict(clock, metadata.image().supported_level())),
             ..HeartbeatResponse::default()
         },
         HeartbeatAnswer::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },
@@ -160,7 +161,7 @@ async fn hear(metadata: &RaftMetadata, from: BrokerId, request: HeartbeatRequest
     }
 }
 
-fn write_verdict(clock: ClockVerdict, is_sent_by_all: bool) -> peer::ClockVerdict {
+fn write_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
     let (state, ahead_ms) = match clock {
         ClockVerdict::Pending => (ClockState::Pending, 0),
         ClockVerdict::Uncompared => (ClockState::Uncompared, 0),
@@ -168,7 +169,7 @@ fn write_verdict(clock: ClockVerdict, is_sent_by_all: bool) -> peer::ClockVerdic
         ClockVerdict::Right => (ClockState::Right, 0),
         ClockVerdict::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),
     };
-    peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all }
+    peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all: supported >= Level(1) }
 }
 
 /// Certifies a new key of a broker that proved who it is.

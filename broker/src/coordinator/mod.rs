@@ -204,8 +204,15 @@ impl Coordinators {
                         self.running().insert(id, asks);
                         let settings = self.settings.clone();
                         let (clock, departures) = (self.clock.clone(), self.departures.clone());
-                        let runner =
-                            run::Runner::new(id, settings, clock, asked, topics.subscribe(), departures);
+                        let runner = run::Runner::new(
+                            id,
+                            settings,
+                            clock,
+                            self.metadata.clone(),
+                            asked,
+                            topics.subscribe(),
+                            departures,
+                        );
                         let partitions = partitions.clone();
                         tasks.spawn(async move {
                             runner.run(partitions).await;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quire_engine::SplitMix64;
+use quire_engine::controller::Feature;
 use quire_engine::coordination::{self, Command, Driver, KeyValue, Load, Now, RequestId, Serial};
 use quire_engine::group::coordinator::{Coordinator, Input, Notice};
 use quire_engine::group::{Forgotten, GroupRefusal, GroupSettings, Topics};
@@ -17,6 +18,7 @@ use super::queue::{Ask, Reply};
 use super::recent::{Departure, Recent};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
+use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
 /// Pieces of the log that wait to be taken in.
@@ -31,6 +33,7 @@ pub(super) struct Runner {
     id: TopicPartition,
     driver: Driver<Coordinator>,
     clock: SystemClock,
+    metadata: Arc<dyn Metadata>,
     random: SplitMix64,
     asks: mpsc::Receiver<Ask>,
     topics: watch::Receiver<Arc<Topics>>,
@@ -54,6 +57,7 @@ impl Runner {
         id: TopicPartition,
         settings: GroupSettings,
         clock: SystemClock,
+        metadata: Arc<dyn Metadata>,
         asks: mpsc::Receiver<Ask>,
         topics: watch::Receiver<Arc<Topics>>,
         departures: Arc<Mutex<Recent<Departure>>>,
@@ -62,6 +66,7 @@ impl Runner {
             id,
             driver: Driver::new(Coordinator::new(settings)),
             clock,
+            metadata,
             random: SplitMix64::new(RandomState::new().hash_one(id.partition.0)),
             asks,
             topics,
@@ -155,7 +160,7 @@ impl Runner {
     /// Reports an event to the driver, and carries out its commands.
     async fn report(&mut self, handle: &PartitionHandle, event: Event) {
         let now = self.clock.now();
-        let has_older_brokers = !self.clock.is_compared_by_all();
+        let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
         let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
         let had_failed = self.driver.machine().failure().is_some();
         let mut next = Some(event);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quire_engine::controller::image::Operation;
-use quire_engine::controller::{Image, Request, TopicDefaults};
+use quire_engine::controller::{Feature, Image, Request, TopicDefaults};
 use quire_protocol::ErrorCode;
 use quire_protocol::topic_config::TopicConfig;
 
@@ -33,8 +33,7 @@ pub(crate) async fn change(
 ) -> Result<(), RequestError> {
     let context = &caller.context;
     access::authorize(caller, Operation::Administer, "")?;
-    // Every version that knows defaults compares clocks.
-    if context.metadata.image().brokers().len() > 1 && !context.clock.is_compared_by_all() {
+    if !context.metadata.supports(Feature::TopicDefaults) {
         let message =
             "defaults can be changed once every broker of the cluster runs a version that knows them";
         return Err(RequestError::new(ErrorCode::NotPossible, message));

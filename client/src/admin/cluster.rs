@@ -1,5 +1,6 @@
 //! What operators ask: how the cluster is, who is to leave, what is to move, who may do what.
 
+use std::iter::once;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -9,7 +10,7 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 use tokio::time::timeout;
 
 use super::each_broker::{EACH_BROKER_TIME, in_time};
-use super::reports::{BrokerDetails, BrokerLoad, Finding, InSyncCheck, RebalancePlan};
+use super::reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, other_answer};
 use crate::connection::Connection;
 use crate::error::Error;
@@ -63,6 +64,8 @@ pub struct ClusterReport {
     pub details: Vec<BrokerDetails>,
     /// Further conditions that an operator should know about.
     pub findings: Vec<Finding>,
+    /// The feature level; `None` if only brokers of 0.1.1 or earlier responded.
+    pub feature_level: Option<FeatureLevel>,
 }
 
 impl From<ClusterStatus> for ClusterReport {
@@ -222,6 +225,9 @@ impl Admin {
             asked.extend(others);
         }
         let mut report = ClusterReport::from(cluster_of(&connection, newest(&answers))?);
+        // During an upgrade, the broker with the newest metadata may report no level.
+        let levels = once(newest(&answers)).chain(answers.iter().map(|(answer, _)| answer));
+        report.feature_level = levels.filter_map(|it| it.feature_level.clone()).map(FeatureLevel::new).next();
         let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
         report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();

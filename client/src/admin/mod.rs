@@ -31,7 +31,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
-pub use reports::{BrokerDetails, BrokerLoad, Finding, InSyncCheck, RebalancePlan};
+pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
 pub use users::{Authority, User};
 

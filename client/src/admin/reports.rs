@@ -27,6 +27,26 @@ pub struct BrokerDetails {
     pub authority_expires_at: Timestamp,
 }
 
+/// Which features a cluster can use, and how far it can be rolled back.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FeatureLevel {
+    /// The highest level that every broker has.
+    pub supported: u32,
+    /// The level that a broker needs to read the current metadata.
+    pub required: u32,
+    /// The oldest release that the current metadata does not rule out; `None` if it rules out every rollback. Deleted users, groups and
+    /// records can still prevent one.
+    pub oldest_rollback: Option<String>,
+}
+
+impl FeatureLevel {
+    pub(super) fn new(level: control::FeatureLevel) -> FeatureLevel {
+        let control::FeatureLevel { supported, required, oldest_rollback } = level;
+        FeatureLevel { supported, required, oldest_rollback }
+    }
+}
+
 /// A condition that an operator should know about, such as a disk that fills up. The texts are for people and may change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use quire_client::{
-    BrokerState, BrokerStatus, Client, ClusterReport, ClusterStatus, SuspectReplica, WrongClock,
+    BrokerState, BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica, WrongClock,
 };
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -122,6 +122,7 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
         thousands(status.reassigning.into()),
         thousands(status.unbalanced.into()),
     );
+    page.extend(report.feature_level.as_ref().map(feature_level));
     for broker in &report.unwritable {
         let line = format!("! broker {} cannot write records: {}", broker.broker, broker.why);
         page.push_str(&format!(" {}\n", palette.warning(&line)));
@@ -149,6 +150,16 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
         page.push_str(&format!(" {}\n", palette.warning(&replacement(lost, successor))));
     }
     page
+}
+
+fn feature_level(level: &FeatureLevel) -> String {
+    let rollback = match &level.oldest_rollback {
+        Some(release) => {
+            format!("the current metadata allows a rollback as far as {release}; other data may not")
+        }
+        None => "a rollback is no longer possible".to_owned(),
+    };
+    format!(" feature level {}   {rollback}\n", level.supported)
 }
 
 /// How far a clock is from the other brokers' clocks, in a unit that fits.
@@ -248,6 +259,14 @@ struct StatusJson<'a> {
     /// Brokers whose replicas nobody could be asked about.
     not_asked: Vec<u32>,
     findings: Vec<FindingJson<'a>>,
+    feature_level: Option<FeatureLevelJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct FeatureLevelJson<'a> {
+    supported: u32,
+    required: u32,
+    oldest_rollback: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -324,6 +343,11 @@ impl<'a> StatusJson<'a> {
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
             findings: report.findings.iter().map(FindingJson::from).collect(),
+            feature_level: report.feature_level.as_ref().map(|level| FeatureLevelJson {
+                supported: level.supported,
+                required: level.required,
+                oldest_rollback: level.oldest_rollback.as_deref(),
+            }),
         }
     }
 }
@@ -406,5 +430,14 @@ mod tests {
         assert!(page(&report, Palette::PLAIN).ends_with("gone for good: quire cluster remove 2\n"));
         report.status.controller = None;
         assert!(page(&report, Palette::PLAIN).contains("! no controller: nothing can be changed\n"));
+    }
+
+    #[test]
+    fn feature_level_line_names_the_rollback_target() {
+        let mut level = FeatureLevel::default();
+        level.supported = 2;
+        assert_eq!(feature_level(&level), " feature level 2   a rollback is no longer possible\n");
+        level.oldest_rollback = Some("0.1.1".to_owned());
+        assert!(feature_level(&level).ends_with("a rollback as far as 0.1.1; other data may not\n"));
     }
 }

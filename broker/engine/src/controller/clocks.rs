@@ -106,12 +106,6 @@ impl Clocks {
         self.brokers.remove(&broker);
     }
 
-    /// Whether every broker of the cluster is of a version that sends its wall clock. One that is silent counts by its
-    /// registration: versions that keep their epoch send their clock too.
-    pub fn are_sent_by_all(&self, image: &Image) -> bool {
-        image.brokers().all(|broker| broker.is_remembered || self.brokers.contains_key(&broker.id))
-    }
-
     fn judge(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockVerdict {
         if self.brokers.len() == 1 {
             // After a loss of power the first broker that is back may have a wrong clock, and the others come later.

@@ -3,12 +3,15 @@
 //! Each broker registers with the highest level that it can read. A feature is *supported* once every registered broker has its level.
 //! It is *enabled* by its first use, which raises the cluster's level with a record. Until then every broker can be rolled back.
 //! Afterwards a broker with a lower level stops at that record, and cannot register.
+//!
+//! Level 1 is the exception: its brokers cannot read that record, so its features are used without one.
 
 use std::fmt;
 
 use quire_protocol::BrokerId;
 
 use super::image::{Broker, Image};
+use super::logins::Logins;
 use super::records::Record;
 use super::{Refusal, Request, brokers};
 
@@ -19,6 +22,16 @@ pub struct Level(pub u32);
 /// A form that brokers below its level cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
+    /// Users, and rotation of the certificate authority.
+    Users,
+    /// Cluster-wide defaults for new topics.
+    TopicDefaults,
+    /// Groups of Kafka's classic protocol.
+    ClassicGroups,
+    /// Append times that decrease after a wrong clock is corrected.
+    DecreasingAppendTimes,
+    /// The broker state `Relieved`. A controller of level 0 treats it as draining, and never ends it.
+    RelievedBrokers,
     /// Brokers report what their logs hold intact, and salvage them when they are elected uncleanly. Nothing new is stored for it.
     ElectionByContents,
 }
@@ -26,6 +39,14 @@ pub enum Feature {
 impl Level {
     /// The level of this version.
     pub const CURRENT: Level = Level(2);
+    /// The level of 0.1.1, the last one that is never recorded.
+    pub const UNRECORDED_MAX: Level = Level(1);
+
+    /// Returns the first release with this level; `None` for the current level, which has no earlier release to roll back to.
+    pub fn earlier_release(self) -> Option<&'static str> {
+        const RELEASES: [&str; Level::CURRENT.0 as usize] = ["0.1.0", "0.1.1"];
+        RELEASES.get(self.0 as usize).copied()
+    }
 }
 
 impl fmt::Display for Level {
@@ -38,6 +59,11 @@ impl Feature {
     /// The lowest level that can read it.
     pub fn level(self) -> Level {
         match self {
+            Feature::Users
+            | Feature::TopicDefaults
+            | Feature::ClassicGroups
+            | Feature::DecreasingAppendTimes
+            | Feature::RelievedBrokers => Level(1),
             Feature::ElectionByContents => Level(2),
         }
     }
@@ -56,12 +82,24 @@ impl Image {
         self.level
     }
 
-    /// Whether the feature is enabled, or every registered broker could read it.
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.broker_below(feature.level()).is_none()
+    /// Returns the highest level that every registered broker is known to have.
+    pub fn supported_level(&self) -> Level {
+        self.brokers().map(Broker::known_level).min().unwrap_or(Level::CURRENT).max(self.level)
     }
 
-    /// Whether the feature's form may be written.
+    /// Returns the level that a broker needs to read this image. It is a lower bound for a rollback: the image shows neither deleted
+    /// users, nor groups, nor the contents of partitions.
+    pub fn required_level(&self) -> Level {
+        let has_users = **self.logins() != Logins::default();
+        if has_users { self.level.max(Feature::Users.level()) } else { self.level }
+    }
+
+    /// Whether the feature is enabled, or every registered broker could read it.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.supported_level() >= feature.level()
+    }
+
+    /// Whether the feature's form may be written. Features of level 1 need only [`Image::supports`].
     pub fn is_enabled(&self, feature: Feature) -> bool {
         self.level >= feature.level()
     }
@@ -69,7 +107,7 @@ impl Image {
     /// The first broker that is not known to have this level. The cluster's level counts for all, because a copy of the metadata that an
     /// older broker wrote lacks the brokers' levels.
     fn broker_below(&self, level: Level) -> Option<&Broker> {
-        self.brokers().find(|broker| broker.level.max(self.level) < level)
+        self.brokers().find(|broker| broker.known_level().max(self.level) < level)
     }
 }
 
@@ -77,7 +115,8 @@ impl Image {
 pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal> {
     match image.broker_below(level) {
         Some(older) => Err(Refusal::OlderBroker { broker: older.id, level }),
-        None => Ok(Vec::from_iter((image.level < level).then_some(Record::LevelRaised { level }))),
+        None if level <= image.level.max(Level::UNRECORDED_MAX) => Ok(Vec::new()),
+        None => Ok(vec![Record::LevelRaised { level }]),
     }
 }
 

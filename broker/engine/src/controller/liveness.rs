@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use quire_protocol::BrokerId;
 
-use super::Request;
 use super::clocks::ClockVerdict;
 use super::image::{BrokerState, Image};
+use super::{Feature, Level, Request};
 use crate::Time;
 use crate::machine::Reactive;
 use crate::mutant::{self, Mutant};
@@ -32,9 +32,8 @@ pub struct Heartbeat {
     pub cannot_write: bool,
     /// What the controller found out about its wall clock.
     pub clock: ClockVerdict,
-    /// Whether every broker of the cluster is of a version that relieves brokers. A controller of an earlier version treats a
-    /// relieved broker as draining, and never ends that.
-    pub can_be_relieved: bool,
+    /// The feature level that the heartbeat proves.
+    pub level: Level,
 }
 
 /// Everything that can happen.
@@ -129,9 +128,15 @@ impl Liveness {
 
     /// A heartbeat of an earlier registration, or of one that the image does not show yet, begins no session.
     fn hear(&mut self, now: Time, heartbeat: Heartbeat, actions: &mut Vec<Action>) {
-        let Heartbeat { broker, epoch, is_caught_up, wants_drain, .. } = heartbeat;
+        let Heartbeat { broker, epoch, is_caught_up, wants_drain, level, .. } = heartbeat;
         let Some(known) = self.image.broker(broker).filter(|known| known.epoch == epoch) else { return };
-        let is_unfit = is_unfit(&heartbeat, known.state) && !mutant::is_on(Mutant::RelievedOfLeading);
+        if known.known_level() < level {
+            actions
+                .push(Action::Propose { broker, request: Request::AnnounceLevel { broker, epoch, level } });
+        }
+        let is_unfit = is_unfit(&heartbeat, known.state)
+            && self.image.supports(Feature::RelievedBrokers)
+            && !mutant::is_on(Mutant::RelievedOfLeading);
         let Some(session) = self.sessions.get_mut(&broker) else { return };
         session.ends = now + self.session;
         let wanted = match known.state {
@@ -183,7 +188,7 @@ fn is_unfit(heartbeat: &Heartbeat, state: BrokerState) -> bool {
         ClockVerdict::Pending | ClockVerdict::Uncompared => state == BrokerState::Relieved,
         ClockVerdict::Alone | ClockVerdict::Right => false,
     };
-    heartbeat.can_be_relieved && (heartbeat.cannot_write || is_clock_wrong)
+    heartbeat.cannot_write || is_clock_wrong
 }
 
 fn propose(broker: BrokerId, epoch: u64, wanted: BrokerState) -> Action {

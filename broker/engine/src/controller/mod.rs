@@ -19,6 +19,7 @@ pub mod image;
 mod in_sync;
 pub mod internal_topics;
 mod leadership;
+mod legacy;
 pub mod liveness;
 pub mod logins;
 mod placement;

@@ -1,16 +1,12 @@
 //! The records of the metadata log, between their stored form (`metadata.proto`) and the domain's types.
 //!
-//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. Kinds that must pass older brokers are
-//! stored as an *addition* to a record that changes nothing: the cluster's id, once more. Those brokers skip and drop the addition.
+//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. `legacy` has the exceptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
-use quire_protocol::rpc::metadata::{
-    self as stored,
-    metadata_record::{Addition, Body},
-};
+use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
@@ -222,51 +218,6 @@ impl Record {
             }
             (_, Some(_)) => Err(DecodeError::Field("addition")),
         }
-    }
-
-    fn to_addition(&self) -> Option<Addition> {
-        match self {
-            Record::KafkaAdvertised { broker, epoch, addresses, .. } => {
-                Some(Addition::KafkaAdvertised(stored::KafkaAdvertised {
-                    broker_id: broker.0,
-                    broker_epoch: *epoch,
-                    addresses: KafkaAddress::all_to_stored(addresses),
-                }))
-            }
-            Record::LevelAnnounced { broker, epoch, level, .. } => {
-                Some(Addition::LevelAnnounced(stored::BrokerLevel {
-                    broker_id: broker.0,
-                    broker_epoch: *epoch,
-                    level: level.0,
-                }))
-            }
-            Record::TopicDefaultsChanged { defaults, .. } => {
-                Some(Addition::TopicDefaultsChanged(stored::TopicDefaultsChanged {
-                    defaults: defaults.0.clone(),
-                }))
-            }
-            _ => None,
-        }
-    }
-
-    fn from_addition(cluster_id: Arc<str>, addition: Addition) -> Result<Record, DecodeError> {
-        Ok(match addition {
-            Addition::KafkaAdvertised(record) => Record::KafkaAdvertised {
-                cluster_id,
-                broker: BrokerId(record.broker_id),
-                epoch: record.broker_epoch,
-                addresses: KafkaAddress::all_from_stored(record.addresses)?,
-            },
-            Addition::LevelAnnounced(record) => Record::LevelAnnounced {
-                cluster_id,
-                broker: BrokerId(record.broker_id),
-                epoch: record.broker_epoch,
-                level: Level(record.level),
-            },
-            Addition::TopicDefaultsChanged(record) => {
-                Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }
-            }
-        })
     }
 
     fn to_stored(&self) -> Body {
@@ -513,27 +464,6 @@ impl ConfigNotes {
     pub(super) fn from_stored(stored: Option<stored::ConfigNotes>) -> ConfigNotes {
         let stored::ConfigNotes { inert, inherited } = stored.unwrap_or_default();
         ConfigNotes { inert, inherited: inherited.into_iter().collect() }
-    }
-}
-
-impl BrokerState {
-    /// Earlier versions do not know `Relieved`: they read it as `Draining`.
-    pub(super) fn to_stored(self) -> stored::BrokerState {
-        match self {
-            BrokerState::Unfenced => stored::BrokerState::Unfenced,
-            BrokerState::Draining | BrokerState::Relieved => stored::BrokerState::Draining,
-            BrokerState::Fenced => stored::BrokerState::Fenced,
-        }
-    }
-
-    pub(super) fn from_stored(stored: i32, is_relieved: bool) -> Result<BrokerState, DecodeError> {
-        match stored::BrokerState::try_from(stored) {
-            Ok(stored::BrokerState::Unfenced) => Ok(BrokerState::Unfenced),
-            Ok(stored::BrokerState::Draining) if is_relieved => Ok(BrokerState::Relieved),
-            Ok(stored::BrokerState::Draining) => Ok(BrokerState::Draining),
-            Ok(stored::BrokerState::Fenced) => Ok(BrokerState::Fenced),
-            Err(_) => Err(DecodeError::Field("broker state")),
-        }
     }
 }
 

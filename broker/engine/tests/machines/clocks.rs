@@ -113,18 +113,6 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     assert_eq!(shows(3_600_010, 2, DAY_MS), ClockVerdict::Right);
 }
 
-#[test]
-fn a_broker_that_goes_back_to_an_earlier_version_sends_no_clock_any_more() {
-    let image = image(2);
-    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
-    clocks.compare(at(10), &image, BrokerId(1), Timestamp(NOON));
-    assert!(!clocks.are_sent_by_all(&image));
-    clocks.compare(at(10), &image, BrokerId(2), Timestamp(NOON));
-    assert!(clocks.are_sent_by_all(&image));
-    clocks.forget(BrokerId(2));
-    assert!(!clocks.are_sent_by_all(&image));
-}
-
 /// After a machine slept, the first broker whose heartbeat arrived lost its leaderships: its clock had jumped, and the others
 /// seemed to be where they were.
 #[test]

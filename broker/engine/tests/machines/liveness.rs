@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
-use quire_engine::controller::{Controller, Image, RegisterBroker, Request};
+use quire_engine::controller::{Controller, Image, Level, RegisterBroker, Request};
 use quire_engine::machine::{Reactive, Replicated};
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{BrokerId, Timestamp};
@@ -54,7 +54,7 @@ impl Watched {
             wants_drain: false,
             cannot_write: false,
             clock: ClockVerdict::Right,
-            can_be_relieved: true,
+            level: Level(0),
         }
     }
 
@@ -101,6 +101,7 @@ fn registration(broker: BrokerId, incarnation: u8) -> Request {
         host: "127.0.0.1".into(),
         port: 9440,
         incarnation: [incarnation; 16],
+        level: Level::CURRENT,
         ..RegisterBroker::default()
     })
 }
@@ -248,13 +249,27 @@ fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
     let mut watched = Watched::new();
     watched.unfence_all();
     let full = Heartbeat { cannot_write: true, ..watched.heartbeat(ONE) };
-    let mixed = Heartbeat { can_be_relieved: false, ..full };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(mixed)), []);
+    let roll_back = |watched: &mut Watched, at, incarnation| {
+        let Request::RegisterBroker(current) = registration(TWO, incarnation) else { unreachable!() };
+        watched.commit(at, Request::RegisterBroker(RegisterBroker { level: Level(0), ..current }));
+    };
+    roll_back(&mut watched, seconds(1), 2);
+    assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), []);
+
+    // A broker of level 1 registers no level, but sends its clock.
+    let level = Level::of_heartbeat(Some(Timestamp(0)));
+    let with_clock = Heartbeat { level, is_caught_up: false, ..watched.heartbeat(TWO) };
+    let announce = Request::AnnounceLevel { broker: TWO, epoch: with_clock.epoch, level: Level(1) };
+    assert_eq!(watched.give(seconds(1), Input::Heartbeat(with_clock)), slice::from_ref(&announce));
+    watched.commit(seconds(1), announce);
+    assert_eq!(watched.give(seconds(1), Input::Heartbeat(with_clock)), []);
+
     let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
     assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
     watched.commit(seconds(1), relieve);
+    roll_back(&mut watched, seconds(2), 3);
     let unfence = watched.unfence(ONE);
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(mixed)), [unfence], "another went back to one");
+    assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), [unfence], "another broker was rolled back");
 }
 
 /// A broker whose clock was ten days ahead led, and stamped records with that time, while others could.

@@ -14,7 +14,7 @@ use quire_engine::controller::internal_topics::{self, InternalTopics};
 use quire_engine::controller::liveness::{self, Action, Input, Liveness};
 use quire_engine::controller::preferred::{self, Pace, PreferredLeaders};
 use quire_engine::controller::proposals::Leadership;
-use quire_engine::controller::{Image, Record, Request};
+use quire_engine::controller::{Image, Level, Record, Request};
 use quire_engine::machine::Reactive;
 use quire_protocol::{BrokerId, Timestamp, limits};
 use tokio::sync::mpsc;
@@ -39,8 +39,8 @@ pub struct Heartbeat {
     pub wall: Option<Timestamp>,
 }
 
-/// A heartbeat, what its wall clock was found to be, and whether every broker of the cluster sends its own.
-pub(super) type Judged = (Heartbeat, ClockVerdict, bool);
+/// A heartbeat and the verdict on its wall clock.
+pub(super) type Judged = (Heartbeat, ClockVerdict);
 
 /// What it is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,8 +53,6 @@ pub enum HeartbeatAnswer {
         may_stop: bool,
         /// What is known of its wall clock.
         clock: ClockVerdict,
-        /// Whether every broker of the cluster sends its own.
-        are_clocks_sent_by_all: bool,
     },
     /// The registration is not the broker's any more: it has to register anew.
     Stale,
@@ -104,7 +102,7 @@ impl RaftMetadata {
         else {
             return HeartbeatAnswer::Stale;
         };
-        let (clock, are_clocks_sent_by_all) = node.compare_clock(&heartbeat, &image);
+        let clock = node.compare_clock(&heartbeat, &image);
         let Heartbeat { broker, epoch, wants_drain, .. } = heartbeat;
         node.presence.lock().expect("nobody panics while holding it").note(
             node.now(),
@@ -113,14 +111,13 @@ impl RaftMetadata {
             wants_drain,
         );
         // If the queue is full there is no lack of heartbeats: the next one is as good.
-        let _ = node.heartbeats.try_send((heartbeat, clock, are_clocks_sent_by_all));
+        let _ = node.heartbeats.try_send((heartbeat, clock));
         HeartbeatAnswer::Heard {
             is_fenced: known.state == BrokerState::Fenced,
             may_stop: heartbeat.wants_drain
                 && known.state != BrokerState::Unfenced
                 && !leads_for_others(&image, heartbeat.broker),
             clock,
-            are_clocks_sent_by_all,
         }
     }
 }
@@ -322,7 +319,7 @@ impl Node {
 
     /// Compares a broker's wall clock with those that arrived in this leadership. A broker of a version that sends none is
     /// treated as right.
-    fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> (ClockVerdict, bool) {
+    fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
         let (leadership, now) = (self.driver().deciding(), self.now());
         let mut heard = self.clocks.lock().expect("nobody panics while holding it");
         if heard.as_ref().is_none_or(|(heard_in, _)| Some(*heard_in) != leadership) {
@@ -330,19 +327,16 @@ impl Node {
             *heard = leadership.map(|leadership| (leadership, clocks));
         }
         match (&mut *heard, heartbeat.wall) {
-            (Some((_, clocks)), Some(wall)) => {
-                let verdict = clocks.compare(now, image, heartbeat.broker, wall);
-                (verdict, clocks.are_sent_by_all(image))
-            }
+            (Some((_, clocks)), Some(wall)) => clocks.compare(now, image, heartbeat.broker, wall),
             (Some((_, clocks)), None) => {
                 clocks.forget(heartbeat.broker);
-                (ClockVerdict::Alone, false)
+                ClockVerdict::Alone
             }
-            (None, _) => (ClockVerdict::Pending, false),
+            (None, _) => ClockVerdict::Pending,
         }
     }
 
-    fn judge(&self, (heartbeat, clock, are_clocks_sent_by_all): Judged) -> liveness::Heartbeat {
+    fn judge(&self, (heartbeat, clock): Judged) -> liveness::Heartbeat {
         liveness::Heartbeat {
             broker: heartbeat.broker,
             epoch: heartbeat.epoch,
@@ -350,8 +344,7 @@ impl Node {
             wants_drain: heartbeat.wants_drain,
             cannot_write: heartbeat.cannot_write,
             clock,
-            // Both came with the same version.
-            can_be_relieved: are_clocks_sent_by_all,
+            level: Level::of_heartbeat(heartbeat.wall),
         }
     }
 }

@@ -34,6 +34,7 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
 use quire_engine::controller::presence::Presence;
 use quire_engine::controller::proposals::{self, Input, Leadership, NotDone};
-use quire_engine::controller::{Image, Request, Response};
+use quire_engine::controller::{Feature, Image, Level, Request, Response};
 use quire_protocol::rpc::raft as wire_form;
 use quire_protocol::{BrokerId, limits};
 use quire_storage::CloseError;
@@ -277,6 +278,8 @@ struct Node {
     patience: active::Patience,
     /// Brokers' wall clocks, as heard in the leadership in which this node decides.
     clocks: Mutex<Option<(Leadership, Clocks)>>,
+    /// The level that all brokers have, according to the last heartbeat response.
+    reported_level: AtomicU32,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -326,6 +329,7 @@ impl RaftMetadata {
             led_by: Mutex::new(None),
             patience: active::Patience { session, leader_return, clock_offset_max },
             clocks: Mutex::new(None),
+            reported_level: AtomicU32::new(0),
             tasks: Mutex::new(Vec::new()),
         });
         let tasks = vec![
@@ -592,7 +596,20 @@ impl Attempt {
     }
 }
 
+impl RaftMetadata {
+    /// Records the level that the active controller reports for all brokers. The image can show a lower one during an upgrade, because
+    /// a controller of level 1 writes no levels to the log.
+    pub(crate) fn set_reported_level(&self, level: Level) {
+        self.node.reported_level.store(level.0, Ordering::Relaxed);
+    }
+}
+
 impl Metadata for RaftMetadata {
+    fn supports(&self, feature: Feature) -> bool {
+        Level(self.node.reported_level.load(Ordering::Relaxed)) >= feature.level()
+            || self.image().supports(feature)
+    }
+
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
         let node = self.node.clone();
         Box::pin(async move { node.propose(request).await })

@@ -348,7 +348,7 @@ impl World {
             Some(_) => active.clocks.compare(now, &image, broker, wall),
             None => ClockVerdict::Pending,
         };
-        let can_be_relieved = active.clocks.are_sent_by_all(&image);
+        let level = quire_engine::controller::Level::of_heartbeat(Some(wall));
         let is_caught_up = controller
             .registered
             .get(&broker)
@@ -370,8 +370,7 @@ impl World {
                 false => drop(active.heard.insert(broker, (epoch, now))),
             }
         }
-        let heartbeat =
-            Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, clock, can_be_relieved };
+        let heartbeat = Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, clock, level };
         self.stir(at, now, None, Some(heartbeat))
     }
 

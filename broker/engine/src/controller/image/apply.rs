@@ -25,7 +25,8 @@ impl Image {
                 self.registered(*broker, *epoch)?.kafka.clone_from(addresses);
             }
             Record::LevelAnnounced { broker, epoch, level, .. } => {
-                self.registered(*broker, *epoch)?.level = *level
+                let known = self.registered(*broker, *epoch)?;
+                known.level = known.level.max(*level);
             }
             Record::LevelRaised { level } => self.level = self.level.max(*level),
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),

@@ -1,6 +1,7 @@
 //! Feature levels during upgrades and rollbacks.
 
 use prost::Message;
+use quire_engine::controller::logins::{Issued, LoginRequest, Series, UserChange};
 use quire_engine::controller::records::DecodeError;
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
@@ -78,4 +79,37 @@ fn a_broker_stops_at_a_level_above_its_own() {
     assert_eq!(raised(Level::CURRENT), Ok(Record::LevelRaised { level: Level::CURRENT }));
     let next = Level(Level::CURRENT.0 + 1);
     assert_eq!(raised(next), Err(DecodeError::Level(next)));
+}
+
+#[test]
+fn level_1_is_inferred_from_the_stored_epoch_and_never_recorded() {
+    let mut cluster = Cluster::upgraded();
+    for (remembered_epoch, supported) in [(None, Level(0)), (Some(3), Level(1))] {
+        let older = RegisterBroker { level: Level(0), remembered_epoch, ..cluster.registration(1) };
+        cluster.ask(Request::RegisterBroker(older));
+        assert_eq!(cluster.image().supported_level(), supported);
+        assert_eq!(cluster.image().supports(Feature::Users), supported == Level(1));
+    }
+    let records = cluster.log.len();
+    cluster.ask(Request::enable(Feature::Users));
+    assert_eq!(cluster.log.len(), records, "brokers of level 1 would stop at the record");
+}
+
+#[test]
+fn late_announcement_does_not_lower_a_level() {
+    let mut cluster = Cluster::upgraded();
+    cluster.ask(Request::AnnounceLevel { broker: BrokerId(0), epoch: 2, level: Level(1) });
+    assert_eq!(cluster.image().supported_level(), Level::CURRENT);
+}
+
+#[test]
+fn rollback_target_follows_what_the_metadata_holds() {
+    let mut cluster = Cluster::upgraded();
+    let target = |cluster: &Cluster| cluster.image().required_level().earlier_release();
+    assert_eq!(target(&cluster), Some("0.1.0"));
+    let issued = Issued { series: Series(1), expires_at: Timestamp(i64::MAX) };
+    cluster.ask(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
+    assert_eq!(target(&cluster), Some("0.1.1"));
+    cluster.ask(Request::enable(FEATURE));
+    assert_eq!(target(&cluster), None);
 }

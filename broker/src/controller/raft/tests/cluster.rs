@@ -276,8 +276,7 @@ async fn brokers_that_are_heard_are_unfenced_and_those_that_fall_silent_are_fenc
     assert_eq!(cluster.nodes[0].heartbeat(stale).await, HeartbeatAnswer::Stale);
     let behind = Heartbeat { epoch: 1, ..stale };
     let heard = cluster.nodes[0].heartbeat(behind).await;
-    let (clock, are_clocks_sent_by_all) = (ClockVerdict::Alone, false);
-    let expected = HeartbeatAnswer::Heard { is_fenced: true, may_stop: false, clock, are_clocks_sent_by_all };
+    let expected = HeartbeatAnswer::Heard { is_fenced: true, may_stop: false, clock: ClockVerdict::Alone };
     assert_eq!(heard, expected);
 
     let beating = async {

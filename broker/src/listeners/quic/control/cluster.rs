@@ -74,6 +74,11 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
         clock_ahead_ms,
         details: Some(details(&caller.context, disk.unwrap_or_default())),
         findings: findings.into_iter().map(finding).collect(),
+        feature_level: Some(control::FeatureLevel {
+            supported: image.supported_level().0,
+            required: image.required_level().0,
+            oldest_rollback: image.required_level().earlier_release().map(str::to_owned),
+        }),
     })
 }
 
