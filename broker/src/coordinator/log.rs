@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use quire_engine::coordination::KeyValue;
-use quire_engine::group::records::note;
+use quire_engine::coordination::{KeyValue, note};
 use quire_engine::producer::Unknown;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
@@ -109,7 +108,16 @@ impl Appender {
     ///
     /// # Errors
     /// If they are too many for one batch, or the shard has ended: nothing was appended.
-    pub(super) async fn append(&self, now: Timestamp, entries: &[KeyValue]) -> Result<(), RequestError> {
+    pub(super) async fn append(
+        &self,
+        subject: &str,
+        now: Timestamp,
+        entries: &[KeyValue],
+    ) -> Result<(), RequestError> {
+        let too_large = |what: &str| {
+            let message = format!("one change of the {subject} does not fit into one batch: {what}");
+            RequestError::new(quire_protocol::ErrorCode::LimitExceeded, message)
+        };
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in entries {
             builder
@@ -147,11 +155,6 @@ fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
         }
     }
     record
-}
-
-fn too_large(what: &str) -> RequestError {
-    let message = format!("one change of the group does not fit into one batch: {what}");
-    RequestError::new(quire_protocol::ErrorCode::LimitExceeded, message)
 }
 
 #[cfg(test)]

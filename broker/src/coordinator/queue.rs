@@ -2,107 +2,89 @@
 
 use std::sync::Arc;
 
-use quire_engine::group::classic::request::ClassicRequest;
-use quire_engine::group::description::GroupPosition;
-use quire_engine::group::request::{Commit, ResetOffsets};
-use quire_engine::group::{GroupRefusal, Request, Response};
+use quire_engine::coordination::{Coordinator, Rejection, Reply};
 use quire_protocol::limits;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::hosted::Hosted;
 use crate::budget::{Budget, Held};
 
-/// A commit takes another place for so many bytes: all places together fill the appends that may wait.
-const PLACE_BYTES: usize =
-    limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
-/// The record of an offset without its texts, approximately (bytes).
-const OFFSET_BYTES: usize = 48;
-
 /// A message to a coordinator.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all are requests, which a box would cost an allocation each"
-)]
-pub(super) enum Ask {
-    Request { request: Request, answer: Reply },
-    Positions(oneshot::Sender<Vec<GroupPosition>>),
+pub(super) enum Ask<M: Hosted> {
+    Request {
+        request: M::Request,
+        answer: Responder<M>,
+    },
+    /// Reads the in-memory state. Dropped unless the coordinator is active.
+    Inspect(Inspector<M>),
 }
 
-/// Where a request is answered. It keeps its places until then, also if its client has left.
-pub(super) struct Reply {
-    sender: oneshot::Sender<Result<Response, GroupRefusal>>,
+type Inspector<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
+
+/// Sends the response to a request. Holds the request's queue slots until then, even if the client has disconnected.
+pub(super) struct Responder<M: Hosted> {
+    sender: oneshot::Sender<Reply<M>>,
     _places: Option<Held>,
 }
 
-/// The sending side.
-#[derive(Clone)]
-pub(super) struct Queue {
-    pub(super) asks: mpsc::Sender<Ask>,
+/// The sending side of the queue.
+pub(super) struct Queue<M: Hosted> {
+    pub(super) asks: mpsc::Sender<Ask<M>>,
     places: Arc<Budget>,
 }
 
-impl Reply {
-    pub(super) fn send(self, result: Result<Response, GroupRefusal>) {
+impl<M: Hosted> Responder<M> {
+    pub(super) fn send(self, result: Reply<M>) {
         let _ = self.sender.send(result);
     }
 }
 
-impl Queue {
-    pub(super) fn new() -> (Queue, mpsc::Receiver<Ask>) {
+impl<M: Hosted> Queue<M> {
+    pub(super) fn new() -> (Arc<Queue<M>>, mpsc::Receiver<Ask<M>>) {
         let (asks, asked) = mpsc::channel(limits::GROUP_REQUESTS_MAX);
-        (Queue { asks, places: Budget::new(limits::GROUP_REQUESTS_MAX, 1) }, asked)
+        (Arc::new(Queue { asks, places: Budget::new(limits::GROUP_REQUESTS_MAX, 1) }), asked)
     }
 
     /// Waits for a place of this user, and then for the answer.
-    pub(super) async fn ask(&self, principal: &str, request: Request) -> Result<Response, GroupRefusal> {
-        let places = match places(&request) {
+    pub(super) async fn ask(&self, principal: &str, request: M::Request) -> Reply<M> {
+        let places = match M::queue_slots(&request) {
             Some(count) => {
                 let account = self.places.account(principal);
                 let taken = timeout(limits::GROUP_ANSWER_TIME_MAX, account.take(count)).await;
-                Some(taken.map_err(|_| GroupRefusal::Busy)?)
+                Some(taken.map_err(|_| Rejection::Busy)?)
             }
             None => None,
         };
         let (sender, answered) = oneshot::channel();
-        let (patience, answer) = (request.patience(), Reply { sender, _places: places });
+        let (patience, answer) = (M::timeout(&request), Responder { sender, _places: places });
         self.asks.try_send(Ask::Request { request, answer }).map_err(|refused| match refused {
-            TrySendError::Full(_) => GroupRefusal::Busy,
+            TrySendError::Full(_) => Rejection::Busy,
             // The coordinator is restarting.
-            TrySendError::Closed(_) => GroupRefusal::Loading,
+            TrySendError::Closed(_) => Rejection::Loading,
         })?;
         match timeout(patience, answered).await {
             Ok(Ok(answer)) => answer,
             // It ended without an answer: the partition is not held here any more, or the broker is stopping.
-            Ok(Err(_)) => Err(GroupRefusal::NotCoordinator),
-            Err(_) => Err(GroupRefusal::Unknown),
+            Ok(Err(_)) => Err(Rejection::NotCoordinator.into()),
+            Err(_) => Err(Rejection::Unknown.into()),
         }
-    }
-}
-
-/// `None` for a request that waits for other members. It is parked outside the queue, and its member takes room of the group.
-fn places(request: &Request) -> Option<usize> {
-    match request {
-        Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,
-        Request::Commit(Commit { group, offsets, .. })
-        | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
-            let bytes = offsets.iter().map(|offset| OFFSET_BYTES + group.len() + offset.metadata.len());
-            Some(1 + bytes.sum::<usize>() / PLACE_BYTES)
-        }
-        _ => Some(1),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use quire_engine::group::classic::request::JoinGroup;
+    use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
+    use quire_engine::group::coordinator::GroupMachine;
+    use quire_engine::group::{GroupRefusal, Request};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn one_user_does_not_fill_the_queue_and_parked_joins_take_no_place() {
-        let (queue, mut asked) = Queue::new();
+        let (queue, mut asked) = Queue::<GroupMachine>::new();
         let mut parked = Vec::new();
         for _ in 0..2 * limits::GROUP_REQUESTS_MAX {
             let join = Request::Classic(ClassicRequest::Join(JoinGroup::default()));

@@ -2,20 +2,21 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::Feature;
-use quire_engine::coordination::{self, Command, Driver, KeyValue, Load, Now, RequestId, Serial};
-use quire_engine::group::coordinator::{Coordinator, Input, Notice};
-use quire_engine::group::{Forgotten, GroupRefusal, GroupSettings, Topics};
-use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition, limits};
+use quire_engine::coordination::{
+    Command, Driver, Event, Input, KeyValue, Load, Now, Rejection, RequestId, Serial,
+};
+use quire_engine::group::Topics;
+use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::{mpsc, watch};
 
+use super::hosted::Hosted;
 use super::log::{self, Appender, LogError};
-use super::queue::{Ask, Reply};
-use super::recent::{Departure, Recent};
+use super::queue::{Ask, Responder};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
@@ -26,23 +27,21 @@ const PIECES_AHEAD: usize = 4;
 /// Before the log is read again that could not be read.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type Event = coordination::Event<Coordinator>;
-
 /// One partition's coordinator.
-pub(super) struct Runner {
+pub(super) struct Runner<M: Hosted> {
     id: TopicPartition,
-    driver: Driver<Coordinator>,
+    driver: Driver<M>,
     clock: SystemClock,
     metadata: Arc<dyn Metadata>,
     random: SplitMix64,
-    asks: mpsc::Receiver<Ask>,
+    asks: mpsc::Receiver<Ask<M>>,
     topics: watch::Receiver<Arc<Topics>>,
     /// Of requests that are not answered yet. A classic member can wait for others for minutes.
-    answers: HashMap<RequestId, Reply>,
+    answers: HashMap<RequestId, Responder<M>>,
     asked: u64,
     appending: Option<Appending>,
-    loading: Option<mpsc::Receiver<Event>>,
-    departures: Arc<Mutex<Recent<Departure>>>,
+    loading: Option<mpsc::Receiver<Event<M>>>,
+    context: M::Context,
 }
 
 /// Appends under way, in order.
@@ -52,19 +51,18 @@ struct Appending {
     serials: VecDeque<Serial>,
 }
 
-impl Runner {
+impl<M: Hosted> Runner<M> {
     pub(super) fn new(
         id: TopicPartition,
-        settings: GroupSettings,
         clock: SystemClock,
         metadata: Arc<dyn Metadata>,
-        asks: mpsc::Receiver<Ask>,
+        asks: mpsc::Receiver<Ask<M>>,
         topics: watch::Receiver<Arc<Topics>>,
-        departures: Arc<Mutex<Recent<Departure>>>,
-    ) -> Runner {
+        context: M::Context,
+    ) -> Runner<M> {
         Runner {
             id,
-            driver: Driver::new(Coordinator::new(settings)),
+            driver: Driver::new(M::create(&context)),
             clock,
             metadata,
             random: SplitMix64::new(RandomState::new().hash_one(id.partition.0)),
@@ -74,7 +72,7 @@ impl Runner {
             asked: 0,
             appending: None,
             loading: None,
-            departures,
+            context,
         }
     }
 
@@ -108,7 +106,7 @@ impl Runner {
                 handle = &mut opened => return handle,
                 ask = self.asks.recv() => {
                     if let Ask::Request { answer, .. } = ask? {
-                        answer.send(Err(GroupRefusal::Loading));
+                        answer.send(Err(Rejection::Loading.into()));
                     }
                 }
             }
@@ -120,8 +118,9 @@ impl Runner {
         &mut self,
         handle: &PartitionHandle,
         changes: &mut watch::Receiver<Watermarks>,
-    ) -> Option<Event> {
-        let deadline = self.driver.machine().deadline().map(|deadline| deadline.since(self.clock.now().time));
+    ) -> Option<Event<M>> {
+        let deadline =
+            self.driver.coordinator().deadline().map(|deadline| deadline.since(self.clock.now().time));
         tokio::select! {
             ask = self.asks.recv() => ask.map(|ask| self.asked(ask)),
             changed = self.topics.changed() => {
@@ -138,7 +137,7 @@ impl Runner {
         }
     }
 
-    fn asked(&mut self, ask: Ask) -> Event {
+    fn asked(&mut self, ask: Ask<M>) -> Event<M> {
         match ask {
             Ask::Request { request, answer } => {
                 self.asked += 1;
@@ -146,11 +145,9 @@ impl Runner {
                 self.answers.insert(id, answer);
                 Event::Input(Input::Asked { id, request })
             }
-            Ask::Positions(answer) => {
-                let machine = self.driver.machine();
-                if machine.deciding().is_some() {
-                    // One more than is shown, so that the excess is reported.
-                    let _ = answer.send(machine.groups().positions(limits::METRIC_SERIES_MAX + 1));
+            Ask::Inspect(inspect) => {
+                if self.driver.coordinator().deciding().is_some() {
+                    inspect(self.driver.coordinator());
                 }
                 Event::Input(Input::TimePassed)
             }
@@ -158,11 +155,11 @@ impl Runner {
     }
 
     /// Reports an event to the driver, and carries out its commands.
-    async fn report(&mut self, handle: &PartitionHandle, event: Event) {
+    async fn report(&mut self, handle: &PartitionHandle, event: Event<M>) {
         let now = self.clock.now();
         let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
         let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
-        let had_failed = self.driver.machine().failure().is_some();
+        let had_failed = self.driver.coordinator().failure().is_some();
         let mut next = Some(event);
         while let Some(event) = next.take() {
             for command in self.driver.handle(now, event, &mut self.random) {
@@ -186,38 +183,12 @@ impl Runner {
                             answer.send(result);
                         }
                     }
-                    Command::Notice(notice) => self.note(now, notice),
+                    Command::Notice(notice) => M::on_notice(&self.context, now, notice),
                 }
             }
         }
-        if let Some(failure) = self.driver.machine().failure().filter(|_| !had_failed) {
-            tracing::error!(partition = %handle, %failure, "the groups of this partition cannot be read");
-        }
-    }
-
-    fn note(&self, now: Now, notice: Notice) {
-        match notice {
-            Notice::Removed { group, member, why } => {
-                tracing::info!(group = %group.escape_debug(), %member, ?why, "a member was removed from its group");
-                let departure = Departure { member, why, at: Instant::now() };
-                self.departures.lock().expect("nobody panics while holding it").add(group, departure);
-            }
-            Notice::Unassigned { group, partitions } => {
-                tracing::warn!(
-                    group = %group.escape_debug(), partitions,
-                    "partitions of a group are unassigned: its members can read no more partitions of one broker; start \
-                     more members"
-                );
-            }
-            Notice::Forgotten(Forgotten { group, owner, unused_since, offsets }) => {
-                let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
-                tracing::warn!(
-                    group = %group.escape_debug(), %owner, offsets, unused_for_days = days,
-                    "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups of \
-                     this user, and this one was unused for longest",
-                    OFFSETS_TOPIC
-                );
-            }
+        if let Some(failure) = self.driver.coordinator().failure().filter(|_| !had_failed) {
+            tracing::error!(partition = %handle, %failure, "the {}s of this partition cannot be read", M::SUBJECT);
         }
     }
 
@@ -232,18 +203,18 @@ impl Runner {
             let (appender, replies) = Appender::new(handle.clone(), leader_epoch, limits::GROUP_APPENDS_MAX);
             Appending { appender, replies, serials: VecDeque::new() }
         });
-        let appended = appending.appender.append(self.clock.now().timestamp, records).await;
+        let appended = appending.appender.append(M::SUBJECT, self.clock.now().timestamp, records).await;
         match &appended {
             Ok(()) => appending.serials.push_back(serial),
             Err(error) => {
-                tracing::error!(partition = %handle, %error, "a change of a group cannot be appended");
+                tracing::error!(partition = %handle, %error, "a change of a {} cannot be appended", M::SUBJECT);
             }
         }
         appended
     }
 
     /// Where the next task that drains or reads reports. An earlier one ends when it has something to report.
-    fn replace_loading(&mut self) -> mpsc::Sender<Event> {
+    fn replace_loading(&mut self) -> mpsc::Sender<Event<M>> {
         let (events, loading) = mpsc::channel(PIECES_AHEAD);
         self.loading = Some(loading);
         events
@@ -251,11 +222,14 @@ impl Runner {
 }
 
 /// The outcome of the oldest append; `None` if there is no stream.
-async fn appended(handle: &PartitionHandle, appending: &mut Option<Appending>) -> Option<Event> {
+async fn appended<M: Hosted>(
+    handle: &PartitionHandle,
+    appending: &mut Option<Appending>,
+) -> Option<Event<M>> {
     let appending = appending.as_mut()?;
     let reply = appending.replies.recv().await?;
     if let Err(error) = &reply {
-        tracing::info!(partition = %handle, %error, "a change of a group was not appended, or its outcome is unknown");
+        tracing::info!(partition = %handle, %error, "a change of a {} was not appended, or its outcome is unknown", M::SUBJECT);
     }
     Some(Event::Appended(appending.serials.pop_front()?, reply.map(drop).map_err(|error| error.code)))
 }
@@ -268,11 +242,11 @@ async fn sleep(time: Option<Duration>) {
 }
 
 /// Waits for the end of a closed stream. Each batch holds a sender until it is answered, or dropped behind one that was refused.
-async fn drain(
+async fn drain<M: Hosted>(
     handle: PartitionHandle,
     load: Load,
     replies: Option<mpsc::Receiver<ProduceReply>>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<Event<M>>,
 ) {
     if let Some(mut replies) = replies {
         while replies.recv().await.is_some() {}
@@ -281,7 +255,12 @@ async fn drain(
 }
 
 /// Reads everything below `end`. Gives up if the log cannot be read and the leadership is over.
-async fn read_log(handle: PartitionHandle, load: Load, end: Offset, pieces: mpsc::Sender<Event>) {
+async fn read_log<M: Hosted>(
+    handle: PartitionHandle,
+    load: Load,
+    end: Offset,
+    pieces: mpsc::Sender<Event<M>>,
+) {
     loop {
         let (raw, mut taken) = mpsc::channel(1);
         let reading = {
@@ -308,7 +287,7 @@ async fn read_log(handle: PartitionHandle, load: Load, end: Offset, pieces: mpsc
             Ok(Err(LogError::Disk(error))) if is_wanted => {
                 // Where it is damaged another replica leads soon; what is read twice means the same twice.
                 let error = handle.read_failed(error).await;
-                tracing::warn!(partition = %handle, %error, "the log of the groups cannot be read; trying again");
+                tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::SUBJECT);
                 tokio::time::sleep(READ_RETRY_INTERVAL).await;
             }
             _ => return,

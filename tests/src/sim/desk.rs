@@ -8,7 +8,7 @@ use quire_broker::simulation::{Now, PartitionHandle, ProduceReply, ProduceReques
 use quire_engine::coordination::{
     self, Command, Driver, Event, KeyValue, Leadership, Load, RequestId, Serial,
 };
-use quire_engine::group::coordinator::{Coordinator, Input, Notice};
+use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response, Topics};
 use quire_engine::producer::Unknown;
 use quire_engine::{Random, SplitMix64, Time};
@@ -41,7 +41,7 @@ pub enum Want {
 #[derive(Debug)]
 pub struct Desk {
     settings: GroupSettings,
-    driver: Driver<Coordinator>,
+    driver: Driver<GroupMachine>,
     random: SplitMix64,
     asks: Vec<(RequestId, Request)>,
     appending: Option<Appending>,
@@ -70,7 +70,7 @@ impl Desk {
     /// Of a replica that does not lead.
     pub fn new(settings: GroupSettings, seed: u64) -> Desk {
         Desk {
-            driver: Driver::new(Coordinator::new(settings.clone())),
+            driver: Driver::new(GroupMachine::new(settings.clone())),
             settings,
             random: SplitMix64::new(seed),
             asks: Vec::new(),
@@ -97,7 +97,7 @@ impl Desk {
         if matches!(self.loading, Some(Loading::Reading(..))) {
             Some(now)
         } else {
-            self.driver.machine().deadline()
+            self.driver.coordinator().deadline()
         }
     }
 
@@ -141,10 +141,10 @@ impl Desk {
         self.report(now, Event::Input(input));
     }
 
-    fn report(&mut self, now: Now, event: Event<Coordinator>) {
+    fn report(&mut self, now: Now, event: Event<GroupMachine>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
         let present = coordination::Now { time, wall, is_trusted, has_older_brokers: false };
-        let deciding = self.driver.machine().deciding();
+        let deciding = self.driver.coordinator().deciding();
         for command in self.driver.handle(present, event, &mut self.random) {
             match command {
                 Command::Append { leader_epoch, serial, records } => {
@@ -160,7 +160,8 @@ impl Desk {
                 Command::Notice(Notice::Unassigned { .. } | Notice::Forgotten(_)) => {}
             }
         }
-        if let Some(leader_epoch) = self.driver.machine().deciding().filter(|epoch| Some(*epoch) != deciding)
+        if let Some(leader_epoch) =
+            self.driver.coordinator().deciding().filter(|epoch| Some(*epoch) != deciding)
         {
             self.wants.push(Want::Loaded(leader_epoch));
         }
@@ -219,8 +220,9 @@ impl Desk {
                 self.tell(now, Input::LoadEnd(load));
                 // Unless it had to bring something in line at once.
                 let has_decided = self.wants.iter().any(|want| matches!(want, Want::Append(_)));
-                let is_told = self.driver.machine().deciding().is_some() && leadership.has_enough_replicas;
-                if is_told && !has_decided && expected.as_ref() != Ok(self.driver.machine().groups()) {
+                let is_told =
+                    self.driver.coordinator().deciding().is_some() && leadership.has_enough_replicas;
+                if is_told && !has_decided && expected.as_ref() != Ok(self.driver.coordinator().groups()) {
                     self.wants.push(Want::Differs);
                 }
             }

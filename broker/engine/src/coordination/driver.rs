@@ -6,7 +6,8 @@
 
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
 
-use super::machine::{Action, Coordinating, Input, KeyValue, Load, Now, RequestId, Serial};
+use super::coordinator::Coordinator;
+use super::machine::{Action, Input, KeyValue, Load, Now, Reply, RequestId, Serial, StateMachine};
 use crate::Random;
 
 /// The state of a partition that this node leads.
@@ -21,7 +22,7 @@ pub struct Leadership {
 }
 
 /// What the owner reports.
-pub enum Event<M: Coordinating> {
+pub enum Event<M: StateMachine> {
     /// A request, the topics, the time, or a result of [`Command::Read`].
     Input(Input<M::Request, M::Topics>),
     /// The partition's state; `None` if this node does not lead it. Cheap to repeat.
@@ -33,7 +34,7 @@ pub enum Event<M: Coordinating> {
 }
 
 /// What the owner has to do.
-pub enum Command<M: Coordinating> {
+pub enum Command<M: StateMachine> {
     /// Append one batch. All appends between two drains go through one produce stream.
     Append {
         /// The leader epoch of the stream.
@@ -48,35 +49,35 @@ pub enum Command<M: Coordinating> {
     /// Read the log below this offset. Report [`Input::Loaded`] for each piece, then [`Input::LoadEnd`] or [`Input::Unreadable`].
     Read(Load, Offset),
     /// Answer a request.
-    Answer(RequestId, M::Answer),
+    Answer(RequestId, Reply<M>),
     /// Report something to people.
     Notice(M::Notice),
 }
 
 /// Drives the machine of one partition.
 #[derive(Debug)]
-pub struct Driver<M> {
-    machine: M,
+pub struct Driver<M: StateMachine> {
+    coordinator: Coordinator<M>,
     leadership: Option<Leadership>,
     /// The load whose reading has not started, with the log's end once it is drained.
     load: Option<(Load, Option<Offset>)>,
 }
 
-impl<M: Coordinating> Driver<M> {
+impl<M: StateMachine> Driver<M> {
     /// The driver of a node that does not lead.
     pub fn new(machine: M) -> Driver<M> {
-        Driver { machine, leadership: None, load: None }
+        Driver { coordinator: Coordinator::new(machine), leadership: None, load: None }
     }
 
-    /// The machine.
-    pub fn machine(&self) -> &M {
-        &self.machine
+    /// Returns the coordinator.
+    pub fn coordinator(&self) -> &Coordinator<M> {
+        &self.coordinator
     }
 
     /// Handles an event. The owner carries out the commands in order.
     pub fn handle(&mut self, now: Now, event: Event<M>, random: &mut dyn Random) -> Vec<Command<M>> {
         let mut actions = Vec::new();
-        let mut give = |input| self.machine.handle(now, input, random, &mut actions);
+        let mut give = |input| self.coordinator.handle(now, input, random, &mut actions);
         match event {
             Event::Input(input) => give(input),
             Event::Partition(leadership) => {
@@ -108,7 +109,7 @@ impl<M: Coordinating> Driver<M> {
         commands
     }
 
-    fn command(&mut self, action: Action<M::Answer, M::Notice>) -> Command<M> {
+    fn command(&mut self, action: Action<Reply<M>, M::Notice>) -> Command<M> {
         match action {
             Action::Load(load) => {
                 self.load = Some((load, None));

@@ -1,32 +1,102 @@
-//! A machine that keeps its state in a partition: its inputs and actions.
+//! The trait of a coordinator's state machine, and the coordinator's inputs and actions.
+
+use std::fmt::{Debug, Display};
 
 use bytes::Bytes;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
+use super::output::Output;
 use crate::{Random, Time};
 
-/// A machine that decides while its node leads a partition, and stores its decisions there.
-pub trait Coordinating {
-    /// What it can be asked.
+/// State that is stored as keyed records in one partition of a compacted topic.
+///
+/// The machine applies its own records as it decides them. If they are not committed, it is reset and the log is replayed.
+pub trait StateMachine: Debug + Sized {
+    /// A client's request.
     type Request;
-    /// What it answers.
-    type Answer;
-    /// What it needs to know of the cluster's topics.
+    /// The response to a successful request.
+    type Response: Debug;
+    /// The response to a failed request.
+    type Error: Debug + Clone + From<Rejection> + From<Self::DecodeError>;
+    /// Why the log cannot be decoded.
+    type DecodeError: Debug + Display + Clone;
+    /// The topic metadata that decisions depend on.
     type Topics;
-    /// What it reports to people.
-    type Notice;
+    /// An event that is reported to the operator.
+    type Notice: Debug;
 
-    /// The key of records that it skips when it loads.
+    /// The key of the no-op record that confirms leadership. It is not replayed.
     const MARK_KEY: &'static [u8];
 
-    /// Handles an event, and appends the resulting actions to `actions`.
-    fn handle(
+    /// Returns the maximum number of appends in flight.
+    fn appends_max(&self) -> usize;
+
+    /// Applies a committed record during a load. Records may be replayed twice.
+    ///
+    /// # Errors
+    /// If the record cannot be decoded.
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Self::DecodeError>;
+
+    /// Returns the error for an intact batch whose records cannot be parsed.
+    fn unreadable_batch(at: Offset) -> Self::DecodeError;
+
+    /// Discards all timers and all state that the log contains.
+    fn reset(&mut self);
+
+    /// Restarts the timers, after a load or when the ISR is large enough again. The topics are set before.
+    fn resume(&mut self, now: Now, output: &mut Output<Self>);
+
+    /// Stores the cluster's topics. `output` is `None` while no records can be committed.
+    fn set_topics(&mut self, now: Now, topics: Self::Topics, output: Option<&mut Output<Self>>);
+
+    /// Decides a request. The machine responds through `output`, or parks the request and responds in a later call.
+    fn decide(
         &mut self,
         now: Now,
-        input: Input<Self::Request, Self::Topics>,
+        id: RequestId,
+        request: Self::Request,
         random: &mut dyn Random,
-        actions: &mut Vec<Action<Self::Answer, Self::Notice>>,
+        output: &mut Output<Self>,
     );
+
+    /// Returns when the next timer fires.
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+
+    /// Fires the timers that are due. Called after every input while records can be committed.
+    fn tick(&mut self, _now: Now, _output: &mut Output<Self>) {}
+
+    /// Removes and returns the parked requests, which the coordinator then rejects.
+    fn take_parked(&mut self) -> Vec<RequestId> {
+        Vec::new()
+    }
+
+    /// Returns notices about the state that an input has left. Called last for every input.
+    fn take_notices(&mut self) -> Vec<Self::Notice> {
+        Vec::new()
+    }
+}
+
+/// The response to a request, or its error.
+pub type Reply<M> = Result<<M as StateMachine>::Response, <M as StateMachine>::Error>;
+
+/// Why a coordinator fails a request, whichever machine it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejection {
+    /// This broker does not lead the partition.
+    NotCoordinator,
+    /// The log is still being loaded.
+    Loading,
+    /// Too many requests wait for a commit.
+    Busy,
+    /// The partition rejected the append. Nothing has changed.
+    NotAppended {
+        /// The partition's error.
+        code: ErrorCode,
+    },
+    /// The request's records may or may not be committed.
+    Unknown,
 }
 
 /// A record as it is stored: its key, and its value unless it is a tombstone.

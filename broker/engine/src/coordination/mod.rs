@@ -1,24 +1,29 @@
-//! Running a machine on a partition of an internal topic.
+//! Runs a state machine on a partition of an internal topic.
 //!
 //! ```text
-//!          Event             Input
-//!  owner ─────────► Driver ────────► machine
-//!        ◄─────────        ◄────────
-//!         Command            Action
+//!          Event             Input                   calls
+//!  owner ─────────► Driver ────────► Coordinator ───────────► StateMachine
+//!        ◄─────────        ◄────────             ◄───────────
+//!         Command            Action                  Output
 //! ```
-//! The machine is [`Coordinating`]. The [`Driver`] decides when it leads, when the log may be read, and what the outcome of an
-//! append means. The owner only moves bytes: it is a task in the broker, and a model in simulations.
+//! The [`StateMachine`] decides requests and applies records. The [`Coordinator`] loads it, appends its records, and holds
+//! responses back until those are committed. The [`Driver`] tracks the partition's leadership and decides when the log may be
+//! read. The owner only does I/O: it is a task in the broker, and a model in simulations.
 //!
-//! The driver and its owner guarantee to the machine:
-//! - An append enters the log only while this node leads in the leader epoch of the append, and after all earlier ones. If one
+//! The driver and its owner guarantee:
+//! - An append enters the log only while this broker leads in the append's leader epoch, and after all earlier appends. If one
 //!   does not enter the log, no later one does before the next `Load`.
-//! - `Confirm` is answered as committed only if no other node had committed anything in a later leader epoch at the time of the
-//!   action.
-//! - `Load` reads the committed log, after everything that the log contained at the time of the action is committed. An earlier
-//!   append is part of that, or never enters the log.
+//! - `Confirm` succeeds only if no other broker had committed in a later leader epoch at the time of the action.
+//! - `Load` reads the log after everything that it contained at the time of the action is committed. An earlier append is part
+//!   of that, or never enters the log.
 
+mod coordinator;
 mod driver;
 mod machine;
+pub mod note;
+mod output;
 
+pub use coordinator::Coordinator;
 pub use driver::{Command, Driver, Event, Leadership};
-pub use machine::{Action, Coordinating, Input, KeyValue, Load, Now, RequestId, Serial};
+pub use machine::{Action, Input, KeyValue, Load, Now, Rejection, Reply, RequestId, Serial, StateMachine};
+pub use output::Output;

@@ -7,6 +7,7 @@ use quire_protocol::group_name::GroupNameError;
 
 use super::records::{DecodeError, Generation};
 use super::request::CommitOutcome;
+use crate::coordination::Rejection;
 
 /// Why a request is refused. Nothing changed, except perhaps after [`GroupRefusal::Unknown`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -175,6 +176,18 @@ impl GroupRefusal {
             | GroupRefusal::ControlCharacter { .. }
             | GroupRefusal::TooLong { .. } => ErrorCode::InvalidRequest,
             GroupRefusal::TooMany { .. } => ErrorCode::LimitExceeded,
+        }
+    }
+}
+
+impl From<Rejection> for GroupRefusal {
+    fn from(rejection: Rejection) -> GroupRefusal {
+        match rejection {
+            Rejection::NotCoordinator => GroupRefusal::NotCoordinator,
+            Rejection::Loading => GroupRefusal::Loading,
+            Rejection::Busy => GroupRefusal::Busy,
+            Rejection::NotAppended { code } => GroupRefusal::NotAppended { code },
+            Rejection::Unknown => GroupRefusal::Unknown,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod clocks;
 mod cluster;
 mod controller;
+mod coordination;
 mod groups;
 mod internal_topics;
 mod leader;

@@ -17,7 +17,6 @@
 //! Every key's latest value is all that counts, so that compaction and a second reading change nothing.
 
 mod classic;
-pub mod note;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, To
 use super::assignment::Assignor;
 use super::topics::Partitions;
 pub use crate::coordination::KeyValue;
+use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 
 const VERSION: u8 = 1;

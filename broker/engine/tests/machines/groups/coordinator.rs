@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quire_engine::coordination::{Coordinating, Now, RequestId};
-use quire_engine::group::coordinator::{Action, Coordinator, Input};
+use quire_engine::coordination::{Now, RequestId};
+use quire_engine::group::coordinator::{Action, Coordinator, GroupMachine, Input};
 use quire_engine::group::records;
 use quire_engine::group::request::CommitOutcome;
 use quire_engine::group::{
@@ -97,7 +97,8 @@ fn a_failed_append_is_as_if_nothing_was_decided() {
 #[test]
 fn a_node_that_does_not_lead_or_has_not_loaded_says_so() {
     let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true, has_older_brokers: false };
-    let (mut coordinator, mut random) = (Coordinator::new(GroupSettings::default()), SplitMix64::new(1));
+    let (mut coordinator, mut random) =
+        (Coordinator::new(GroupMachine::new(GroupSettings::default())), SplitMix64::new(1));
     let mut give = |input| {
         let mut actions = Vec::new();
         coordinator.handle(now, input, &mut random, &mut actions);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, RequestId, Serial};
-use quire_engine::group::coordinator::{Coordinator, Input, Notice};
+use quire_engine::group::coordinator::{Coordinator, GroupMachine, Input, Notice};
 use quire_engine::group::records::{KeyValue, MARK_KEY};
 use quire_engine::group::request::{
     Asker, Commit, CommitOutcome, FetchOffsets, HeartbeatAnswer, OffsetChange, OffsetToCommit,
@@ -93,7 +93,7 @@ pub type Answered = (u64, Result<Response, GroupRefusal>);
 
 /// A coordinator in charge, its log, and its clocks.
 pub struct Desk {
-    driver: Driver<Coordinator>,
+    driver: Driver<GroupMachine>,
     pub log: Vec<KeyValue>,
     pub now: Now,
     pub random: SplitMix64,
@@ -123,7 +123,7 @@ impl Desk {
             has_older_brokers: false,
         };
         let mut desk = Desk {
-            driver: Driver::new(Coordinator::new(settings)),
+            driver: Driver::new(GroupMachine::new(settings)),
             log: Vec::new(),
             now,
             random: SplitMix64::new(1),
@@ -152,7 +152,7 @@ impl Desk {
         self.report(Event::Input(input))
     }
 
-    fn report(&mut self, event: Event<Coordinator>) -> Vec<Answered> {
+    fn report(&mut self, event: Event<GroupMachine>) -> Vec<Answered> {
         let mut answers = Vec::new();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -190,7 +190,7 @@ impl Desk {
     }
 
     pub fn coordinator(&self) -> &Coordinator {
-        self.driver.machine()
+        self.driver.coordinator()
     }
 
     /// Commits what was held back, one append.
@@ -277,7 +277,7 @@ impl Desk {
 }
 
 /// The node leads a log that holds committed records only.
-pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<Coordinator> {
+pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
     Event::Partition(Some(Leadership {
         leader_epoch: LeaderEpoch(epoch),
         has_enough_replicas,

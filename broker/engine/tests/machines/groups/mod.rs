@@ -5,7 +5,6 @@ mod classic;
 mod client;
 mod coordinator;
 mod desk;
-mod driver;
 mod log;
 mod members;
 mod offsets;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quire_engine::coordination::note;
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
-use quire_engine::group::records::{MemberProtocol, note};
+use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::{Commit, CommitOutcome, OffsetToCommit};
 use quire_engine::group::{GroupRefusal, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, limits};

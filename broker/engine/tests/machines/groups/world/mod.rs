@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::coordination::{self, Command, Driver, Load, Now, RequestId, Serial};
-use quire_engine::group::coordinator::{Coordinator, Input, Notice};
+use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::records::KeyValue;
 use quire_engine::group::request::{Asker, Commit, CommitOutcome, FetchOffsets};
 use quire_engine::group::{
@@ -49,7 +49,7 @@ pub struct Coverage {
 }
 
 /// What a node reports to its driver.
-type Report = coordination::Event<Coordinator>;
+type Report = coordination::Event<GroupMachine>;
 
 enum Event {
     Tell { node: usize, incarnation: u32, report: Report },
@@ -73,7 +73,7 @@ struct Handed {
 }
 
 struct Node {
-    driver: Driver<Coordinator>,
+    driver: Driver<GroupMachine>,
     incarnation: u32,
     is_up: bool,
     handed: VecDeque<Handed>,
@@ -141,7 +141,7 @@ impl World {
         let settings =
             || GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
         let node = |_| Node {
-            driver: Driver::new(Coordinator::new(settings())),
+            driver: Driver::new(GroupMachine::new(settings())),
             incarnation: 0,
             is_up: true,
             handed: VecDeque::new(),
@@ -287,7 +287,7 @@ impl World {
                 }
             }
         }
-        let deadline = self.nodes[node].driver.machine().deadline();
+        let deadline = self.nodes[node].driver.coordinator().deadline();
         if let Some(at) = deadline.filter(|at| self.nodes[node].timer.is_none_or(|timer| *at < timer)) {
             let at = at.max(self.now);
             self.nodes[node].timer = Some(at);
@@ -491,7 +491,7 @@ impl World {
         let settings = GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
         let incarnation = self.nodes[node].incarnation + 1;
         self.nodes[node] = Node {
-            driver: Driver::new(Coordinator::new(settings)),
+            driver: Driver::new(GroupMachine::new(settings)),
             incarnation,
             is_up: false,
             handed: VecDeque::new(),
@@ -830,7 +830,7 @@ impl World {
                 return Err(format!("client {} has what is another's", client.number));
             }
         }
-        let leader = self.nodes[self.log.leader].driver.machine();
+        let leader = self.nodes[self.log.leader].driver.coordinator();
         if leader.deciding().is_none() || !leader.groups().is_stable(GROUP) {
             return Err("the group is not stable".to_owned());
         }

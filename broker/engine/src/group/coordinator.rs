@@ -1,0 +1,313 @@
+//! The group coordinator's [`StateMachine`]: the groups of one partition of the internal topic, and their members' timers.
+//!
+//! Timers are not in the log: after a load, or after the ISR was too small, every member gets a full session. They use the
+//! monotonic clock. Stored times are wall-clock times, which may go back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
+use std::sync::Arc;
+
+use quire_protocol::{Offset, TopicId, limits};
+
+use super::classic::{Outcome, Rounds};
+use super::description::{GroupDescription, GroupState, MemberState};
+use super::records::{DecodeError, MARK_KEY, Record};
+use super::request::Request;
+use super::sessions::Sessions;
+use super::topics::{Added, Additions};
+use super::{Forgotten, GroupRefusal, GroupSettings, Groups, Overdue, Response, Topics};
+use crate::coordination::{self, Now, Reply, RequestId, StateMachine};
+use crate::machine::Replicated;
+use crate::mutant::{self, Mutant};
+use crate::{Random, Time};
+
+/// The coordinator of one partition's groups.
+pub type Coordinator = coordination::Coordinator<GroupMachine>;
+/// An input of the group coordinator.
+pub type Input = coordination::Input<Request, Arc<Topics>>;
+/// An action of the group coordinator.
+pub type Action = coordination::Action<Reply<GroupMachine>, Notice>;
+type Output = coordination::Output<GroupMachine>;
+
+/// An event that is reported to the operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// A member timed out and was removed.
+    Removed {
+        /// The group id.
+        group: Arc<str>,
+        /// The member id.
+        member: Arc<str>,
+        /// The deadline that it missed.
+        why: Overdue,
+    },
+    /// Partitions stay unassigned, because all members are at their read limit.
+    Unassigned {
+        /// The group id.
+        group: Arc<str>,
+        /// The number of unassigned partitions.
+        partitions: usize,
+    },
+    /// An empty group was evicted with its offsets, because its owner exceeded its quota.
+    Forgotten(Forgotten),
+}
+
+/// Decides the requests for the groups of one partition.
+#[derive(Debug, Default)]
+pub struct GroupMachine {
+    groups: Groups,
+    /// The latest topics. `groups` gets them only while records can be committed.
+    topics: Option<Arc<Topics>>,
+    /// Recently added partitions, each with the time until which it counts as recent. The previous coordinator may have missed
+    /// them.
+    added: BTreeMap<TopicId, (Time, Added)>,
+    /// The timers of native members.
+    sessions: Sessions,
+    /// The timers and parked requests of classic members.
+    rounds: Rounds,
+    next_offset_expiry: Option<Time>,
+    /// Groups that started a generation during the current input.
+    reassigned: BTreeSet<Arc<str>>,
+}
+
+impl Coordinator {
+    /// Returns the groups, including uncommitted changes.
+    pub fn groups(&self) -> &Groups {
+        &self.machine().groups
+    }
+}
+
+impl StateMachine for GroupMachine {
+    type Request = Request;
+    type Response = Response;
+    type Error = GroupRefusal;
+    type DecodeError = DecodeError;
+    type Topics = Arc<Topics>;
+    type Notice = Notice;
+
+    const MARK_KEY: &'static [u8] = MARK_KEY;
+
+    fn appends_max(&self) -> usize {
+        self.groups.settings.appends_max
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
+        Record::decode(key, value).map(|record| self.groups.put(&record))
+    }
+
+    fn unreadable_batch(at: Offset) -> DecodeError {
+        DecodeError::Batch(at)
+    }
+
+    fn reset(&mut self) {
+        if !mutant::is_on(Mutant::GroupsFromTheLog) {
+            self.groups.discard_pending();
+        }
+        self.sessions.clear();
+        self.next_offset_expiry = None;
+    }
+
+    fn resume(&mut self, now: Now, output: &mut Output) {
+        self.next_offset_expiry.get_or_insert(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
+        self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
+        self.track_added(now, &Additions::new());
+        let added = self.added.iter().map(|(topic, (_, added))| (*topic, added.clone())).collect();
+        self.refresh(now, &added, output);
+        self.sessions.clear();
+        for id in self.groups.ids() {
+            self.sessions.follow(now.time, id, self.groups.group(id));
+        }
+        let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
+        let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
+        for group in classic {
+            let outcome = self.rounds.resume(&mut self.groups, now, &group);
+            self.emit_classic(now, &group, None, outcome, output);
+        }
+    }
+
+    fn set_topics(&mut self, now: Now, topics: Arc<Topics>, output: Option<&mut Output>) {
+        let has_changed = self.topics.as_ref() != Some(&topics);
+        let added = match self.topics.replace(topics.clone()) {
+            Some(before) if has_changed => topics.added_since(&before, now.wall),
+            _ => Additions::new(),
+        };
+        self.track_added(now, &added);
+        if let Some(output) = output.filter(|_| has_changed) {
+            self.groups.set_topics(topics);
+            self.refresh(now, &added, output);
+        }
+    }
+
+    fn decide(
+        &mut self,
+        now: Now,
+        id: RequestId,
+        request: Request,
+        random: &mut dyn Random,
+        output: &mut Output,
+    ) {
+        let principal = request.principal().cloned();
+        let (group, committer) = match request {
+            Request::Classic(request) => {
+                let group = request.group().clone();
+                let outcome = self.rounds.ask(&mut self.groups, now, random, id, request);
+                return self.emit_classic(now, &group, principal.as_ref(), outcome, output);
+            }
+            Request::Heartbeat(ref heartbeat) => (Some(heartbeat.group.clone()), None),
+            Request::Commit(ref commit) => (Some(commit.group.clone()), commit.asker.clone()),
+            _ => (None, None),
+        };
+        let (records, mut result) = match self.groups.decide(now.wall, random, request) {
+            Ok(decision) => (decision.records, Ok(decision.response)),
+            Err(error) => (Vec::new(), Err(error)),
+        };
+        self.append(now, &records, output);
+        if let Some((changed, principal)) = records.first().map(Record::group).zip(principal) {
+            self.enforce_quota(now, changed, &principal, output);
+        }
+        if let (Ok(_), Some(group), Some(committer)) = (&result, &group, committer) {
+            self.rounds.hear(now.time, group, &committer.member);
+        }
+        match &mut result {
+            Ok(Response::Heartbeat(response)) => {
+                let group = group.expect("a heartbeat names its group");
+                self.sessions.hear(now.time, &group, &response.member);
+                response.revoke_within = self.sessions.revoke_within(now.time, &group, &response.member);
+            }
+            Ok(Response::Description(description)) => self.describe_timers(now.time, description),
+            _ => {}
+        }
+        output.respond(id, result, !records.is_empty());
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        [self.sessions.deadline(), self.rounds.deadline(), self.next_offset_expiry]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn tick(&mut self, now: Now, output: &mut Output) {
+        while let Some((group, members)) = self.sessions.overdue(now.time) {
+            let records = self.groups.remove_overdue(now.wall, &group, members.keys());
+            assert!(!records.is_empty(), "every session belongs to a member");
+            self.append(now, &records, output);
+            for (member, why) in members {
+                output.notify(Notice::Removed { group: group.clone(), member, why });
+            }
+        }
+        while let Some((group, outcome)) = self.rounds.expire(&mut self.groups, now) {
+            self.emit_classic(now, &group, None, outcome, output);
+        }
+        if self.next_offset_expiry.is_some_and(|at| at <= now.time) {
+            self.next_offset_expiry = Some(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
+            let ids: Vec<Arc<str>> = self.groups.ids().filter(|_| now.is_trusted).cloned().collect();
+            for id in ids {
+                let records = self.groups.expire_offsets(now.wall, &id);
+                self.append(now, &records, output);
+            }
+        }
+    }
+
+    fn take_parked(&mut self) -> Vec<RequestId> {
+        self.rounds.clear()
+    }
+
+    fn take_notices(&mut self) -> Vec<Notice> {
+        let notices = std::mem::take(&mut self.reassigned).into_iter().filter_map(|group| {
+            let partitions = self.groups.unassigned(&group);
+            (partitions > 0).then_some(Notice::Unassigned { group, partitions })
+        });
+        notices.collect()
+    }
+}
+
+impl GroupMachine {
+    /// Creates a machine without groups.
+    pub fn new(settings: GroupSettings) -> GroupMachine {
+        GroupMachine { groups: Groups::new(settings, Arc::default()), ..GroupMachine::default() }
+    }
+
+    fn track_added(&mut self, now: Now, added: &Additions) {
+        self.added.retain(|_, (until, _)| now.time < *until);
+        let until = now.time + limits::GROUP_SUCCESSION_TIME_MAX;
+        for (topic, Added { partitions, at }) in added {
+            let known = self.added.get(topic).map_or(partitions.start, |(_, known)| known.partitions.start);
+            let all = Added { partitions: known..partitions.end, at: *at };
+            self.added.insert(*topic, (until, all));
+        }
+    }
+
+    fn refresh(&mut self, now: Now, added: &Additions, output: &mut Output) {
+        let ids: Vec<Arc<str>> = self.groups.ids().cloned().collect();
+        for id in ids {
+            let records = self.groups.refresh(now.wall, &id, added);
+            self.append(now, &records, output);
+        }
+    }
+
+    /// Charges a changed group to its owner, and evicts unused groups of `principal` while it exceeds its quota.
+    fn enforce_quota(&mut self, now: Now, changed: &Arc<str>, principal: &Arc<str>, output: &mut Output) {
+        let claimed = self.groups.claim(now.wall, changed, principal);
+        self.append(now, &claimed, output);
+        while let Some((evicted, records)) = self.groups.make_room(now.wall, changed, principal) {
+            self.append(now, &records, output);
+            output.notify(Notice::Forgotten(evicted));
+        }
+    }
+
+    /// Queues one group's records, and updates its sessions.
+    fn append(&mut self, now: Now, records: &[Record], output: &mut Output) {
+        let Some(first) = records.first() else { return };
+        if records.iter().any(|record| !matches!(record, Record::Offset { .. })) {
+            let id = first.group().clone();
+            self.sessions.follow(now.time, &id, self.groups.group(&id));
+            if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
+                self.reassigned.insert(id);
+            }
+        }
+        output.append(records.iter().map(Record::encode));
+    }
+
+    /// Queues the outcome of a classic group's event. `principal` is set if the request can make the group larger.
+    fn emit_classic(
+        &mut self,
+        now: Now,
+        group: &Arc<str>,
+        principal: Option<&Arc<str>>,
+        Outcome { records, answers, removed }: Outcome,
+        output: &mut Output,
+    ) {
+        // One by one, because a group's assignments together may not fit into one append.
+        for record in &records {
+            self.append(now, slice::from_ref(record), output);
+        }
+        if let Some(principal) = principal.filter(|_| !records.is_empty()) {
+            self.enforce_quota(now, group, principal, output);
+        }
+        for (id, result) in answers {
+            output.respond(id, result.map(Response::Classic), !records.is_empty());
+        }
+        for (member, why) in removed {
+            output.notify(Notice::Removed { group: group.clone(), member, why });
+        }
+    }
+
+    /// Fills in the durations that are not in the log.
+    fn describe_timers(&self, now: Time, description: &mut GroupDescription) {
+        let group = &description.summary.group;
+        let classic_since =
+            self.rounds.since(group).filter(|_| description.summary.state == GroupState::Rebalancing);
+        description.rebalancing_for =
+            self.sessions.rebalancing_for(now, group).or(classic_since.map(|since| now.since(since)));
+        for member in &mut description.members {
+            member.silent_for = match member.classic {
+                Some(_) => self.rounds.heard(now, group, &member.member).map(|at| now.since(at)),
+                None => self.sessions.silent_for(now, group, &member.member),
+            };
+            if let MemberState::Revoking { revoking_for, .. } = &mut member.state {
+                *revoking_for = self.sessions.revoking_for(now, group, &member.member);
+            }
+        }
+    }
+}

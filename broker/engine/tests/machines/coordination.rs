@@ -1,0 +1,132 @@
+//! The driver and the coordinator, with a counter as their state machine.
+
+use quire_engine::coordination::{
+    Command, Driver, Event, Input, KeyValue, Leadership, Load, Now, Output, Rejection, RequestId,
+    StateMachine,
+};
+use quire_engine::{Random, SplitMix64, Time};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
+
+/// Adds each request to its value, and responds with the sum.
+#[derive(Debug)]
+struct Counter(u8);
+
+#[derive(Debug, Clone, PartialEq)]
+enum Error {
+    Rejected(Rejection),
+    Corrupt,
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        Error::Rejected(rejection)
+    }
+}
+
+impl From<&'static str> for Error {
+    fn from(_: &'static str) -> Error {
+        Error::Corrupt
+    }
+}
+
+impl StateMachine for Counter {
+    type Request = u8;
+    type Response = u8;
+    type Error = Error;
+    type DecodeError = &'static str;
+    type Topics = ();
+    type Notice = ();
+
+    const MARK_KEY: &'static [u8] = b"mark";
+
+    fn appends_max(&self) -> usize {
+        1
+    }
+
+    fn replay(&mut self, _: &[u8], value: Option<&[u8]>) -> Result<(), &'static str> {
+        self.0 = *value.and_then(<[u8]>::first).ok_or("no value")?;
+        Ok(())
+    }
+
+    fn unreadable_batch(_: Offset) -> &'static str {
+        "no records"
+    }
+
+    fn reset(&mut self) {
+        self.0 = 0;
+    }
+
+    fn resume(&mut self, _: Now, _: &mut Output<Self>) {}
+
+    fn set_topics(&mut self, _: Now, (): (), _: Option<&mut Output<Self>>) {}
+
+    fn decide(&mut self, _: Now, id: RequestId, add: u8, _: &mut dyn Random, output: &mut Output<Self>) {
+        self.0 += add;
+        output.append([sum(self.0)]);
+        output.respond(id, Ok(self.0), true);
+    }
+}
+
+fn sum(value: u8) -> KeyValue {
+    ("sum".into(), Some(vec![value].into()))
+}
+
+fn driver() -> impl FnMut(Event<Counter>) -> Vec<Command<Counter>> {
+    let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true, has_older_brokers: false };
+    let mut driver = Driver::new(Counter(0));
+    move |event| driver.handle(now, event, &mut SplitMix64::new(1))
+}
+
+fn replay(
+    report: &mut impl FnMut(Event<Counter>) -> Vec<Command<Counter>>,
+    load: Load,
+    records: Vec<KeyValue>,
+) {
+    for input in [Input::Topics(()), Input::Loaded { load, records }, Input::LoadEnd(load)] {
+        assert!(report(Event::Input(input)).is_empty());
+    }
+}
+
+fn leads(epoch: u32, committed: Option<u64>) -> Event<Counter> {
+    let (leader_epoch, committed) = (LeaderEpoch(epoch), committed.map(Offset));
+    Event::Partition(Some(Leadership { leader_epoch, has_enough_replicas: true, committed }))
+}
+
+#[test]
+fn the_log_is_read_once_after_all_of_it_is_committed() {
+    let mut report = driver();
+    let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("it drains") };
+    assert!(report(Event::Drained(load, Offset(7))).is_empty());
+    assert!(report(leads(1, Some(6))).is_empty());
+    assert!(matches!(report(leads(1, Some(7)))[..], [Command::Read(read, Offset(7))] if read == load));
+    assert!(report(leads(1, Some(8))).is_empty());
+}
+
+#[test]
+fn nothing_is_read_for_a_leadership_that_is_over() {
+    let mut report = driver();
+    let [Command::Drain(first)] = report(leads(1, Some(7)))[..] else { panic!("it only drains") };
+    let [Command::Drain(second)] = report(leads(2, Some(7)))[..] else { panic!("it drains again") };
+    assert!(report(Event::Drained(first, Offset(7))).is_empty());
+    assert!(report(Event::Partition(None)).is_empty());
+    assert!(report(Event::Drained(second, Offset(7))).is_empty());
+}
+
+#[test]
+fn any_machine_is_loaded_responds_after_commit_and_is_reloaded_after_a_failed_append() {
+    let mut report = driver();
+    let add = |request| Event::Input(Input::Asked { id: RequestId(1), request });
+    let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("no load") };
+    assert!(matches!(report(add(1))[..], [Command::Answer(_, Err(Error::Rejected(Rejection::Loading)))]));
+    replay(&mut report, load, vec![sum(5), ("mark".into(), None)]);
+    let [Command::Append { serial, ref records, .. }] = report(add(2))[..] else { panic!("no append") };
+    assert_eq!(*records, [sum(7)]);
+    assert!(matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Answer(_, Ok(7))]));
+
+    let [Command::Append { serial, .. }] = report(add(1))[..] else { panic!("no append") };
+    let failed = report(Event::Appended(serial, Err(ErrorCode::TimedOut)));
+    let [Command::Answer(_, Err(ref error)), Command::Drain(load)] = failed[..] else { panic!("no reload") };
+    assert_eq!(*error, Error::Rejected(Rejection::Unknown));
+    replay(&mut report, load, vec![sum(7), ("sum".into(), None)]);
+    assert!(matches!(report(add(1))[..], [Command::Answer(_, Err(Error::Corrupt))]));
+}

@@ -1,0 +1,81 @@
+//! Hosts the group state machine on `__consumer_offsets`.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use quire_engine::coordination::Now;
+use quire_engine::group::classic::request::ClassicRequest;
+use quire_engine::group::coordinator::{GroupMachine, Notice};
+use quire_engine::group::request::{Commit, ResetOffsets};
+use quire_engine::group::{Forgotten, GroupSettings, Request};
+use quire_protocol::{OFFSETS_TOPIC, limits};
+
+use super::hosted::Hosted;
+use super::recent::{Departure, Recent};
+
+/// A commit takes another place for so many bytes: all places together fill the appends that may wait.
+const PLACE_BYTES: usize =
+    limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
+/// The record of an offset without its texts, approximately (bytes).
+const OFFSET_BYTES: usize = 48;
+
+/// Shared by the group coordinators of this broker.
+#[derive(Clone, Default)]
+pub(super) struct GroupContext {
+    pub(super) settings: GroupSettings,
+    pub(super) departures: Arc<Mutex<Recent<Departure>>>,
+}
+
+impl Hosted for GroupMachine {
+    type Context = GroupContext;
+
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    const SUBJECT: &'static str = "group";
+
+    fn create(context: &GroupContext) -> GroupMachine {
+        GroupMachine::new(context.settings.clone())
+    }
+
+    fn timeout(request: &Request) -> Duration {
+        request.patience()
+    }
+
+    /// `None` for a request that waits for other members. It is parked outside the queue, and its member takes room of the group.
+    fn queue_slots(request: &Request) -> Option<usize> {
+        match request {
+            Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,
+            Request::Commit(Commit { group, offsets, .. })
+            | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
+                let bytes = offsets.iter().map(|offset| OFFSET_BYTES + group.len() + offset.metadata.len());
+                Some(1 + bytes.sum::<usize>() / PLACE_BYTES)
+            }
+            _ => Some(1),
+        }
+    }
+
+    fn on_notice(context: &GroupContext, now: Now, notice: Notice) {
+        match notice {
+            Notice::Removed { group, member, why } => {
+                tracing::info!(group = %group.escape_debug(), %member, ?why, "a member was removed from its group");
+                let departure = Departure { member, why, at: Instant::now() };
+                context.departures.lock().expect("the lock is not poisoned").add(group, departure);
+            }
+            Notice::Unassigned { group, partitions } => {
+                tracing::warn!(
+                    group = %group.escape_debug(), partitions,
+                    "partitions of a group are unassigned: its members can read no more partitions of one broker; start \
+                     more members"
+                );
+            }
+            Notice::Forgotten(Forgotten { group, owner, unused_since, offsets }) => {
+                let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
+                tracing::warn!(
+                    group = %group.escape_debug(), %owner, offsets, unused_for_days = days,
+                    "a group was removed with its committed offsets: one partition of \"{}\" keeps no more groups of \
+                     this user, and this one was unused for longest",
+                    OFFSETS_TOPIC
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Runs a state machine on every local replica of its internal topic, and routes requests to it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::coordination::{Now, Rejection, Reply, StateMachine};
+use quire_engine::group::Topics;
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicPartition};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::queue::Queue;
+use super::run::Runner;
+use super::topic;
+use crate::clock::SystemClock;
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+use crate::shard::Partitions;
+use crate::shutdown::Stopping;
+
+/// A state machine that the broker can run on an internal topic.
+pub(super) trait Hosted:
+    StateMachine<
+        Topics = Arc<Topics>,
+        Request: Send,
+        Response: Send,
+        Error: Send,
+        DecodeError: Send,
+        Notice: Send,
+    > + Send
+    + 'static
+{
+    /// Settings and state that the machines of all partitions share.
+    type Context: Clone + Send + Sync;
+
+    /// The name of the internal topic.
+    const TOPIC: &'static str;
+    /// The noun for the coordinated thing in log and error messages, such as "group".
+    const SUBJECT: &'static str;
+
+    fn create(context: &Self::Context) -> Self;
+
+    /// Returns how long to wait for the response.
+    fn timeout(request: &Self::Request) -> Duration;
+
+    /// Returns how many of its user's queue slots a request holds until its response.
+    fn queue_slots(request: &Self::Request) -> Option<usize>;
+
+    fn on_notice(context: &Self::Context, now: Now, notice: Self::Notice);
+}
+
+/// The [`Runner`]s of one internal topic on this broker.
+pub(super) struct Runners<M: Hosted> {
+    pub(super) metadata: Arc<dyn Metadata>,
+    pub(super) broker: BrokerId,
+    pub(super) context: M::Context,
+    running: Mutex<HashMap<TopicPartition, Arc<Queue<M>>>>,
+}
+
+/// Where a group is coordinated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) partition: TopicPartition,
+    pub(crate) leader: BrokerId,
+    pub(crate) leader_epoch: LeaderEpoch,
+}
+
+impl<M: Hosted> Runners<M> {
+    pub(super) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
+        Arc::new(Runners { metadata, broker, context, running: Mutex::default() })
+    }
+
+    /// Returns the partition of a key, such as a group id, and its leader.
+    pub(super) fn locate(&self, key: &str) -> Result<Place, RequestError> {
+        let image = self.metadata.image();
+        let topic = image.topic_named(M::TOPIC).ok_or_else(|| {
+            let message = format!("this broker has no metadata yet for \"{}\"", M::TOPIC);
+            RequestError::new(ErrorCode::NotCoordinator, message)
+        })?;
+        let index = topic::partition_of(key, topic.partitions.len());
+        let partition = topic.partition(index).expect("its number is below their count");
+        let leader = partition.leader.ok_or_else(|| {
+            let message = format!(
+                "the {}'s partition {index} of \"{}\" has no leader at the moment",
+                M::SUBJECT,
+                M::TOPIC
+            );
+            RequestError::new(ErrorCode::NotCoordinator, message)
+        })?;
+        let id = TopicPartition { topic: topic.id, partition: index };
+        Ok(Place { partition: id, leader, leader_epoch: partition.leader_epoch })
+    }
+
+    pub(super) async fn ask_at(
+        &self,
+        principal: &str,
+        partition: TopicPartition,
+        request: M::Request,
+    ) -> Reply<M> {
+        let queue = self.running().get(&partition).cloned();
+        queue.ok_or(Rejection::Loading)?.ask(principal, request).await
+    }
+
+    pub(super) fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
+        self.running.lock().expect("the lock is not poisoned")
+    }
+
+    /// Has a coordinator beside every replica of the internal topic that is held here; each finds out by itself when it is
+    /// to decide.
+    pub(super) async fn supervise(
+        self: Arc<Self>,
+        clock: SystemClock,
+        partitions: Partitions,
+        mut stopping: Stopping,
+    ) {
+        let mut image = self.metadata.changes();
+        let topics = watch::Sender::new(Arc::new(Topics::default()));
+        let mut tasks = JoinSet::new();
+        loop {
+            let current = image.borrow_and_update().clone();
+            if let Some(topic) = current.topic_named(M::TOPIC).map(|topic| topic.id) {
+                let known = Arc::new(Topics::from_image(&current));
+                topics.send_if_modified(|topics| {
+                    let is_other = *topics != known;
+                    if is_other {
+                        *topics = known;
+                    }
+                    is_other
+                });
+                for id in held(&current, topic, self.broker) {
+                    if !self.running().contains_key(&id) {
+                        let (asks, asked) = Queue::new();
+                        self.running().insert(id, asks);
+                        let runner = Runner::new(
+                            id,
+                            clock.clone(),
+                            self.metadata.clone(),
+                            asked,
+                            topics.subscribe(),
+                            self.context.clone(),
+                        );
+                        let partitions = partitions.clone();
+                        tasks.spawn(async move {
+                            runner.run(partitions).await;
+                            id
+                        });
+                    }
+                }
+            }
+            tokio::select! {
+                changed = image.changed() => if changed.is_err() { return },
+                // What they hold is let go of with them.
+                () = stopping.requested() => return tasks.shutdown().await,
+                Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
+                    let id = ended.expect("a coordinator does not panic");
+                    self.running().remove(&id);
+                }
+            }
+        }
+    }
+}
+
+fn held(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> {
+    let Some(known) = image.topic(topic) else { return Vec::new() };
+    let held = known.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
+    held.map(|partition| TopicPartition { topic, partition: partition.index }).collect()
+}
