@@ -162,15 +162,15 @@ impl Group {
             let is_stable = protocol.phase == Phase::Stable;
             return if is_stable { GroupState::Stable } else { GroupState::Rebalancing };
         }
-        let is_settled = self.members.keys().all(|member| self.is_settled(member));
+        let is_settled = self.native().members.keys().all(|member| self.is_settled(member));
         if is_settled { GroupState::Stable } else { GroupState::Rebalancing }
     }
 
     pub(super) fn describe(&self, group: &Arc<str>, topics: &Topics) -> GroupDescription {
         let record = self.record.as_ref();
-        let native = self.members.iter().map(|(id, about)| self.describe_member(id, about));
+        let native = self.native().members.iter().map(|(id, about)| self.describe_member(id, about));
         let classic = self.classic_protocol().into_iter().flat_map(|protocol| {
-            self.classic.iter().map(|(id, member)| self.describe_classic(id, member, protocol, topics))
+            self.classic().iter().map(|(id, member)| self.describe_classic(id, member, protocol, topics))
         });
         GroupDescription {
             summary: self.summary(group),
@@ -249,7 +249,7 @@ impl Group {
             return MemberState::Stable;
         }
         let held = |partition: &TopicPartition| {
-            let owner = self.owners.get(partition).filter(|owner| *owner != member)?;
+            let owner = self.native().owners.get(partition).filter(|owner| *owner != member)?;
             Some((*partition, owner.clone()))
         };
         let partitions: Vec<_> = self.target(member).iter().filter_map(held).collect();

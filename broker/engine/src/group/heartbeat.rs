@@ -10,6 +10,7 @@ use quire_protocol::{Timestamp, limits};
 use super::assignment::assign;
 use super::records::{Current, Generation, GroupRecord, MemberRecord, Protocol, Record};
 use super::request::{Heartbeat, HeartbeatAnswer, Response};
+use super::state::GroupKind;
 use super::{Change, GroupRefusal, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
@@ -48,7 +49,7 @@ impl Groups {
         let mut change = Change::of(self, &request.group, now);
         let before = match predecessor {
             Some(predecessor) => change.replace_member(&predecessor, &request.member),
-            None => change.state().members.get(&request.member).cloned(),
+            None => change.state().native().members.get(&request.member).cloned(),
         };
         let assigns_anew = before.as_ref().is_none_or(|before| before.is_assigned_unlike(&record));
         change.put_member(&request.member, before, record);
@@ -72,7 +73,7 @@ impl Groups {
             self.check_partitions(request, topics)?;
             return Ok(None);
         };
-        if !state.classic.is_empty() {
+        if let GroupKind::Classic(_) = state.kind {
             let have = "classic".into();
             return Err(GroupRefusal::OtherProtocol { group: request.group.clone(), have });
         }
@@ -82,13 +83,13 @@ impl Groups {
         let predecessor = holder.filter(|holder| **holder != request.member);
         if let (Some(instance), Some(member)) = (&request.instance, predecessor)
             && (state.current(member).epoch != Generation::PAUSES
-                || !state.members[member].is_spoken_for_by(&request.principal))
+                || !state.native().members[member].is_spoken_for_by(&request.principal))
         {
             return Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: member.clone() });
         }
-        let is_more = predecessor.is_none() && !state.members.contains_key(&request.member);
-        if is_more && state.members.len() >= self.settings.members_max {
-            return Err(too_many("members", state.members.len() + 1, self.settings.members_max));
+        let is_more = predecessor.is_none() && !state.native().members.contains_key(&request.member);
+        if is_more && state.native().members.len() >= self.settings.members_max {
+            return Err(too_many("members", state.native().members.len() + 1, self.settings.members_max));
         }
         Ok(predecessor.cloned())
     }
@@ -100,7 +101,7 @@ impl Groups {
         member: &Arc<str>,
         principal: &str,
     ) -> Result<(), GroupRefusal> {
-        let known = self.groups.get(group).and_then(|state| state.members.get(member));
+        let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         if known.is_some_and(|known| !known.is_spoken_for_by(principal)) {
             return Err(GroupRefusal::NotItsPrincipal { group: group.clone(), member: member.clone() });
         }
@@ -114,7 +115,7 @@ impl Groups {
         member: &Arc<str>,
         record: &MemberRecord,
     ) -> Result<(), GroupRefusal> {
-        let known = self.groups.get(group).and_then(|state| state.members.get(member));
+        let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);
         let principal = record.principal.as_deref().unwrap_or_default();
         self.check_room(group, principal, record.stored_bytes().saturating_sub(known))
@@ -122,7 +123,7 @@ impl Groups {
 
     /// Checks that a group's assignment can be stored and sent.
     fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<(), GroupRefusal> {
-        let members = self.groups.get(&request.group).map(|state| &state.members);
+        let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
         let known = names.into_iter().filter_map(|name| self.topics.named(name));
@@ -220,7 +221,8 @@ impl Groups {
         member: &Arc<str>,
     ) -> Result<(&MemberRecord, &Current), GroupRefusal> {
         let state = self.groups.get(group);
-        let known = state.and_then(|state| Some((state.members.get(member)?, state.current(member))));
+        let known =
+            state.and_then(|state| Some((state.native().members.get(member)?, state.current(member))));
         known.ok_or_else(|| GroupRefusal::UnknownMember { group: group.clone(), member: member.clone() })
     }
 }
@@ -242,7 +244,7 @@ impl MemberRecord {
 
 impl Change<'_> {
     fn put_member(&mut self, member: &Arc<str>, before: Option<MemberRecord>, record: MemberRecord) {
-        if before.as_ref() != Some(&record) || !self.state().members.contains_key(member) {
+        if before.as_ref() != Some(&record) || !self.state().native().members.contains_key(member) {
             let (group, member) = (self.id.clone(), member.clone());
             self.add(Record::Member { group, member, value: Some(record) });
         }
@@ -263,8 +265,8 @@ impl Change<'_> {
     /// Replaces a static member by another one, which gets the same target.
     fn replace_member(&mut self, before: &Arc<str>, after: &Arc<str>) -> Option<MemberRecord> {
         let state = self.state();
-        let (record, target) = (state.members.get(before).cloned(), state.target(before).clone());
-        let is_new = !state.members.contains_key(after);
+        let (record, target) = (state.native().members.get(before).cloned(), state.target(before).clone());
+        let is_new = !state.native().members.contains_key(after);
         self.remove_member(before);
         if !is_new {
             return None;
@@ -285,9 +287,9 @@ impl Change<'_> {
     /// Removes records of members that do not exist. The log has such records only if a change was written incompletely.
     pub(super) fn drop_orphans(&mut self) {
         let state = self.state();
-        let known = state.targets.keys().chain(state.currents.keys());
+        let known = state.native().targets.keys().chain(state.native().currents.keys());
         let orphans: BTreeSet<Arc<str>> =
-            known.filter(|member| !state.members.contains_key(*member)).cloned().collect();
+            known.filter(|member| !state.native().members.contains_key(*member)).cloned().collect();
         for member in orphans {
             self.remove_member(&member);
         }
@@ -298,9 +300,14 @@ impl Change<'_> {
     pub(super) fn drop_others(&mut self) -> bool {
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
-        let native = state.members.keys().chain(state.targets.keys()).chain(state.currents.keys());
+        let native = state
+            .native()
+            .members
+            .keys()
+            .chain(state.native().targets.keys())
+            .chain(state.native().currents.keys());
         let native: BTreeSet<Arc<str>> = native.filter(|_| is_classic).cloned().collect();
-        let classic: Vec<Arc<str>> = state.classic.keys().filter(|_| !is_classic).cloned().collect();
+        let classic: Vec<Arc<str>> = state.classic().keys().filter(|_| !is_classic).cloned().collect();
         native.iter().for_each(|member| self.remove_member(member));
         for member in classic {
             self.add(Record::Classic { group: self.id.clone(), member, value: None });
@@ -316,9 +323,10 @@ impl Change<'_> {
         let state = self.state();
         let is_contradicted = |(member, current): (&Arc<str>, &Current)| {
             current.epoch > state.generation()
-                || current.held().any(|partition| state.owners.get(partition) != Some(member))
+                || current.held().any(|partition| state.native().owners.get(partition) != Some(member))
         };
         let members: Vec<Arc<str>> = state
+            .native()
             .currents
             .iter()
             .filter(|current| is_contradicted(*current))
@@ -340,6 +348,7 @@ impl Change<'_> {
             assignor: state.preferred_assignor(),
             created_at: record.map_or(self.now, |record| record.created_at),
             empty_since: state
+                .native()
                 .members
                 .is_empty()
                 .then(|| record.and_then(|record| record.empty_since).unwrap_or(self.now)),
@@ -348,7 +357,7 @@ impl Change<'_> {
         let topics = &self.groups.topics;
         let subscribers = state.subscribers(topics);
         let mut targets = assign(next.assignor, &subscribers, topics, &state.kept_targets(&subscribers));
-        targets.retain(|member, target| state.targets.get(member) != Some(target));
+        targets.retain(|member, target| state.native().targets.get(member) != Some(target));
         let group = self.id.clone();
         self.add(Record::Group { group: group.clone(), value: Some(next) });
         for (member, target) in targets {
@@ -360,7 +369,7 @@ impl Change<'_> {
     fn reconcile(&mut self, member: &Arc<str>, has_given_up: bool) {
         let state = self.state();
         let is_free = |partition: &_| {
-            let owner = state.owners.get(partition);
+            let owner = state.native().owners.get(partition);
             owner.is_none_or(|owner| owner == member) || mutant::is_on(Mutant::RevokeBeforeAssign)
         };
         let current = state.current(member);
@@ -373,7 +382,8 @@ impl Change<'_> {
     fn answer(&self, request: &Heartbeat, tells_assignment: bool) -> Response {
         let state = self.state();
         let current = state.current(&request.member);
-        let session = state.members.get(&request.member).map_or(Duration::ZERO, |member| member.session);
+        let session =
+            state.native().members.get(&request.member).map_or(Duration::ZERO, |member| member.session);
         let calm = self.groups.settings.heartbeat_interval.min(session / 3);
         let is_stable = self.groups.is_stable(&self.id);
         Response::Heartbeat(HeartbeatAnswer {

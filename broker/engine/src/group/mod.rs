@@ -149,7 +149,7 @@ impl Groups {
     ) -> Vec<Record> {
         let mut change = Change::of(self, group, now);
         for member in members {
-            if change.state().members.contains_key(member) {
+            if change.state().native().members.contains_key(member) {
                 change.remove_member(member);
             }
         }
@@ -173,7 +173,7 @@ impl Groups {
 
     /// Whether every member of a group has reached its target. True for a group that does not exist.
     pub fn is_stable(&self, group: &str) -> bool {
-        let is_settled = |group: &Group| group.members.keys().all(|member| group.is_settled(member));
+        let is_settled = |group: &Group| group.native().members.keys().all(|member| group.is_settled(member));
         self.groups.get(group).is_none_or(is_settled)
     }
 

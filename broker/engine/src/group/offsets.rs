@@ -14,6 +14,7 @@ use super::request::{
     Asker, Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, OffsetChange, OffsetToCommit,
     ResetOffsets, Response,
 };
+use super::state::GroupKind;
 use super::{Additions, Change, GroupRefusal, Groups};
 use crate::mutant::{self, Mutant};
 
@@ -28,7 +29,8 @@ impl Groups {
             false => group_name::check(&request.group)?,
         }
         check_count(request.offsets.len())?;
-        let is_classic = self.groups.get(&request.group).is_some_and(|state| !state.classic.is_empty());
+        let is_classic =
+            self.groups.get(&request.group).is_some_and(|state| matches!(state.kind, GroupKind::Classic(_)));
         match &request.asker {
             Some(asker) if is_classic => self.check_classic_asker(&request.group, asker)?,
             Some(asker) => self.check_asker(&request.group, asker)?,

@@ -57,9 +57,9 @@ impl Sessions {
         for (member, session) in &watched.members {
             self.due.remove(&(session.ends(), id.clone(), member.clone()));
         }
-        let Some(group) = group.filter(|group| !group.members.is_empty()) else { return };
-        watched.members.retain(|member, _| group.members.contains_key(member));
-        for (member, record) in &group.members {
+        let Some(group) = group.filter(|group| !group.native().members.is_empty()) else { return };
+        watched.members.retain(|member, _| group.native().members.contains_key(member));
+        for (member, record) in &group.native().members {
             let fresh = Session { heard: now, session: record.session, revoking: None };
             let session = watched.members.entry(member.clone()).or_insert(fresh);
             session.session = record.session;
@@ -70,7 +70,7 @@ impl Sessions {
                 (!current.revoking.is_empty()).then(|| known.unwrap_or(Revoking { revision, since, until }));
             self.due.insert((session.ends(), id.clone(), member.clone()));
         }
-        let is_stable = group.members.keys().all(|member| group.is_settled(member));
+        let is_stable = group.native().members.keys().all(|member| group.is_settled(member));
         watched.rebalancing_since = (!is_stable).then(|| watched.rebalancing_since.unwrap_or(now));
         self.groups.insert(id.clone(), watched);
     }

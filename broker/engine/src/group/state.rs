@@ -26,18 +26,22 @@ static NO_CURRENT: Current = Current {
     revoking: Partitions::new(),
 };
 
-/// A group that does not exist.
-pub(super) static NO_GROUP: Group = Group {
-    record: None,
+static NO_NATIVE: NativeMembers = NativeMembers {
     members: BTreeMap::new(),
     targets: BTreeMap::new(),
     currents: BTreeMap::new(),
-    classic: BTreeMap::new(),
+    owners: BTreeMap::new(),
+    reads_max: ReadsMax(BTreeMap::new()),
+};
+static NO_CLASSIC: ClassicMembers = ClassicMembers::new();
+
+/// A group that does not exist.
+pub(super) static NO_GROUP: Group = Group {
+    record: None,
+    kind: GroupKind::Empty,
+    instances: BTreeMap::new(),
     offsets: BTreeMap::new(),
     commits: BTreeMap::new(),
-    instances: BTreeMap::new(),
-    reads_max: ReadsMax(BTreeMap::new()),
-    owners: BTreeMap::new(),
     bytes: 0,
 };
 
@@ -50,20 +54,39 @@ const PARTITION_BYTES: usize = 24;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) record: Option<GroupRecord>,
+    pub(super) kind: GroupKind,
+    /// The member id for each instance id.
+    pub(super) instances: BTreeMap<Arc<str>, Arc<str>>,
+    pub(super) offsets: BTreeMap<TopicPartition, Committed>,
+    /// The number of offsets for each commit time.
+    commits: BTreeMap<Timestamp, usize>,
+    /// The estimated memory of the whole group.
+    pub(super) bytes: usize,
+}
+
+/// A group's members, by protocol. A variant has at least one member record of each protocol that it holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum GroupKind {
+    /// Members of either protocol may join.
+    #[default]
+    Empty,
+    Native(NativeMembers),
+    Classic(ClassicMembers),
+    /// The log has records of both protocols, because it is being replayed twice or this replica missed tombstones.
+    /// [`Groups::refresh`](super::Groups::refresh) repairs that before any request is decided.
+    Mixed(NativeMembers, ClassicMembers),
+}
+
+pub(super) type ClassicMembers = BTreeMap<Arc<str>, ClassicMember>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct NativeMembers {
     pub(super) members: BTreeMap<Arc<str>, MemberRecord>,
     pub(super) targets: Targets,
     pub(super) currents: BTreeMap<Arc<str>, Current>,
-    pub(super) classic: BTreeMap<Arc<str>, ClassicMember>,
-    pub(super) offsets: BTreeMap<TopicPartition, Committed>,
-    /// How many of the offsets have each commit time.
-    commits: BTreeMap<Timestamp, usize>,
-    /// The member of each instance id.
-    pub(super) instances: BTreeMap<Arc<str>, Arc<str>>,
-    reads_max: ReadsMax,
-    /// The member that owns each partition, or has not given it up yet.
+    /// The member that owns each partition, or is still revoking it.
     pub(super) owners: BTreeMap<TopicPartition, Arc<str>>,
-    /// Memory of all of it, approximately.
-    pub(super) bytes: usize,
+    reads_max: ReadsMax,
 }
 
 /// Most partitions of one broker that each member can read at once. Every heartbeat contains it, and the log does not: groups
@@ -79,14 +102,52 @@ impl PartialEq for ReadsMax {
 
 impl Eq for ReadsMax {}
 
+impl GroupKind {
+    /// Changes the members, and selects the variant for those that remain.
+    fn update(&mut self, change: impl FnOnce(&mut NativeMembers, &mut ClassicMembers)) {
+        let (mut native, mut classic) = match std::mem::take(self) {
+            GroupKind::Empty => Default::default(),
+            GroupKind::Native(native) => (native, ClassicMembers::new()),
+            GroupKind::Classic(classic) => (NativeMembers::default(), classic),
+            GroupKind::Mixed(native, classic) => (native, classic),
+        };
+        change(&mut native, &mut classic);
+        let has_native =
+            !(native.members.is_empty() && native.targets.is_empty() && native.currents.is_empty());
+        *self = match (has_native, !classic.is_empty()) {
+            (false, false) => GroupKind::Empty,
+            (true, false) => GroupKind::Native(native),
+            (false, true) => GroupKind::Classic(classic),
+            (true, true) => GroupKind::Mixed(native, classic),
+        };
+    }
+}
+
 impl Group {
-    /// Applies a record of this group.
+    /// Returns the native members; none for a group of another kind.
+    pub(super) fn native(&self) -> &NativeMembers {
+        match &self.kind {
+            GroupKind::Native(native) | GroupKind::Mixed(native, _) => native,
+            GroupKind::Empty | GroupKind::Classic(_) => &NO_NATIVE,
+        }
+    }
+
+    /// Returns the classic members; none for a group of another kind.
+    pub(super) fn classic(&self) -> &ClassicMembers {
+        match &self.kind {
+            GroupKind::Classic(classic) | GroupKind::Mixed(_, classic) => classic,
+            GroupKind::Empty | GroupKind::Native(_) => &NO_CLASSIC,
+        }
+    }
+
     pub(super) fn apply(&mut self, record: &Record) {
         self.bytes -= self.stored_bytes(record);
         match record {
             Record::Group { value, .. } => self.record = value.clone(),
             Record::Member { member, value, .. } => self.apply_member(member, value.as_ref()),
-            Record::Target { member, value, .. } => put(&mut self.targets, member, value.as_ref()),
+            Record::Target { member, value, .. } => {
+                self.kind.update(|native, _| put(&mut native.targets, member, value.as_ref()));
+            }
             Record::Current { member, value, .. } => self.apply_current(member, value.as_ref()),
             Record::Classic { member, value, .. } => self.apply_classic(member, value.as_ref()),
             Record::Offset { partition, value, .. } => self.apply_offset(partition, value.as_ref()),
@@ -99,31 +160,38 @@ impl Group {
         let partitions = |count: usize| RECORD_BYTES + count * PARTITION_BYTES;
         let bytes = match record {
             Record::Group { .. } => self.record.as_ref().map(|_| RECORD_BYTES),
-            Record::Member { member, .. } => self.members.get(member).map(MemberRecord::stored_bytes),
-            Record::Target { member, .. } => self.targets.get(member).map(|target| partitions(target.len())),
+            Record::Member { member, .. } => {
+                self.native().members.get(member).map(MemberRecord::stored_bytes)
+            }
+            Record::Target { member, .. } => {
+                self.native().targets.get(member).map(|target| partitions(target.len()))
+            }
             Record::Current { member, .. } => self
+                .native()
                 .currents
                 .get(member)
                 .map(|current| partitions(current.assigned.len() + current.revoking.len())),
-            Record::Classic { member, .. } => self.classic.get(member).map(ClassicMember::stored_bytes),
+            Record::Classic { member, .. } => self.classic().get(member).map(ClassicMember::stored_bytes),
             Record::Offset { partition, .. } => self.offsets.get(partition).map(Committed::stored_bytes),
         };
         bytes.unwrap_or(0)
     }
 
     fn apply_member(&mut self, member: &Arc<str>, value: Option<&MemberRecord>) {
-        let before = self.members.get(member).and_then(|before| before.instance.clone());
+        let before = self.native().members.get(member).and_then(|before| before.instance.clone());
         self.apply_instance(member, before, value.and_then(|value| value.instance.clone()));
-        if value.is_none() {
-            self.reads_max.0.remove(member);
-        }
-        put(&mut self.members, member, value);
+        self.kind.update(|native, _| {
+            if value.is_none() {
+                native.reads_max.0.remove(member);
+            }
+            put(&mut native.members, member, value);
+        });
     }
 
     fn apply_classic(&mut self, member: &Arc<str>, value: Option<&ClassicMember>) {
-        let before = self.classic.get(member).and_then(|before| before.instance.clone());
+        let before = self.classic().get(member).and_then(|before| before.instance.clone());
         self.apply_instance(member, before, value.and_then(|value| value.instance.clone()));
-        put(&mut self.classic, member, value);
+        self.kind.update(|_, classic| put(classic, member, value));
     }
 
     fn apply_instance(&mut self, member: &Arc<str>, before: Option<Arc<str>>, after: Option<Arc<str>>) {
@@ -138,15 +206,17 @@ impl Group {
     }
 
     fn apply_current(&mut self, member: &Arc<str>, value: Option<&Current>) {
-        for partition in self.currents.get(member).into_iter().flat_map(Current::held) {
-            if self.owners.get(partition) == Some(member) {
-                self.owners.remove(partition);
+        self.kind.update(|NativeMembers { currents, owners, .. }, _| {
+            for partition in currents.get(member).into_iter().flat_map(Current::held) {
+                if owners.get(partition) == Some(member) {
+                    owners.remove(partition);
+                }
             }
-        }
-        for partition in value.into_iter().flat_map(Current::held) {
-            self.owners.insert(*partition, member.clone());
-        }
-        put(&mut self.currents, member, value);
+            for partition in value.into_iter().flat_map(Current::held) {
+                owners.insert(*partition, member.clone());
+            }
+            put(currents, member, value);
+        });
     }
 
     fn apply_offset(&mut self, partition: &TopicPartition, value: Option<&Committed>) {
@@ -180,7 +250,7 @@ impl Group {
 
     /// How many members it has, of either protocol.
     pub(super) fn member_count(&self) -> usize {
-        self.members.len() + self.classic.len()
+        self.native().members.len() + self.classic().len()
     }
 
     /// The state of the classic protocol, if the group is of that kind.
@@ -209,11 +279,7 @@ impl Group {
 
     /// Whether the group does not exist any more.
     pub(super) fn is_gone(&self) -> bool {
-        self.record.is_none()
-            && self.member_count() == 0
-            && self.targets.is_empty()
-            && self.currents.is_empty()
-            && self.offsets.is_empty()
+        self.record.is_none() && self.kind == GroupKind::Empty && self.offsets.is_empty()
     }
 
     pub(super) fn generation(&self) -> Generation {
@@ -221,11 +287,11 @@ impl Group {
     }
 
     pub(super) fn target(&self, member: &str) -> &Partitions {
-        self.targets.get(member).unwrap_or(&NOTHING)
+        self.native().targets.get(member).unwrap_or(&NOTHING)
     }
 
     pub(super) fn current(&self, member: &str) -> &Current {
-        self.currents.get(member).unwrap_or(&NO_CURRENT)
+        self.native().currents.get(member).unwrap_or(&NO_CURRENT)
     }
 
     /// Whether a member has reached its target. A member that left for a while counts as settled.
@@ -240,7 +306,7 @@ impl Group {
     /// The assignor that most members prefer, or the first of several. The default if no member has a preference.
     pub(super) fn preferred_assignor(&self) -> Assignor {
         let votes = |assignor: Assignor| {
-            self.members.values().filter(|member| member.assignor == Some(assignor)).count()
+            self.native().members.values().filter(|member| member.assignor == Some(assignor)).count()
         };
         let first_of_most = Assignor::ALL.into_iter().rev().max_by_key(|assignor| votes(*assignor));
         first_of_most.filter(|assignor| votes(*assignor) > 0).unwrap_or_default()
@@ -250,13 +316,15 @@ impl Group {
     /// read what it was assigned: it would lose partitions otherwise, and get them back.
     fn reads_max(&self, member: &str) -> usize {
         let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target(member).len());
-        self.reads_max.0.get(member).copied().unwrap_or_else(assumed)
+        self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
     /// Stores how many partitions of one broker a member can read. Returns whether that differs from what was assumed.
     pub(super) fn set_reads_max(&mut self, member: &Arc<str>, given: usize) -> bool {
         let before = self.reads_max(member);
-        self.reads_max.0.insert(member.clone(), given);
+        if let GroupKind::Native(native) = &mut self.kind {
+            native.reads_max.0.insert(member.clone(), given);
+        }
         before != given
     }
 
@@ -269,21 +337,22 @@ impl Group {
             let reads_max = self.reads_max(id);
             (id.clone(), Subscriber { order, rack: member.rack.clone(), topics, reads_max })
         };
-        self.members.iter().map(subscriber).collect()
+        self.native().members.iter().map(subscriber).collect()
     }
 
     /// Names of the topics that its members subscribe to, existing or not.
     pub(super) fn subscribed_names(&self) -> BTreeSet<Arc<str>> {
-        let native = self.members.values().flat_map(|member| member.topics.iter().cloned());
+        let native = self.native().members.values().flat_map(|member| member.topics.iter().cloned());
         let classic = self.classic_protocol().into_iter();
         let classic =
-            classic.flat_map(|protocol| self.classic.values().flat_map(|member| member.topics(protocol)));
+            classic.flat_map(|protocol| self.classic().values().flat_map(|member| member.topics(protocol)));
         native.chain(classic).collect()
     }
 
     /// The topics that its native members subscribe to.
     fn subscribed(&self, topics: &Topics) -> BTreeSet<TopicId> {
-        let names: BTreeSet<&Arc<str>> = self.members.values().flat_map(|member| &member.topics).collect();
+        let names: BTreeSet<&Arc<str>> =
+            self.native().members.values().flat_map(|member| &member.topics).collect();
         names.into_iter().filter_map(|name| topics.named(name)).map(|topic| topic.id).collect()
     }
 
@@ -294,13 +363,13 @@ impl Group {
 
     /// Partitions that its members subscribe to and that are assigned to no member.
     pub(super) fn unassigned(&self, topics: &Topics) -> Partitions {
-        let given: usize = self.targets.values().map(BTreeSet::len).sum();
+        let given: usize = self.native().targets.values().map(BTreeSet::len).sum();
         if given >= self.subscribed_partitions(topics) {
             return Partitions::new();
         }
         let all = self.subscribed(topics).into_iter().filter_map(|id| topics.topic(id));
         let mut left: Partitions = all.flat_map(|topic| topic.all()).collect();
-        self.targets.values().flatten().for_each(|partition| _ = left.remove(partition));
+        self.native().targets.values().flatten().for_each(|partition| _ = left.remove(partition));
         left
     }
 
@@ -310,7 +379,8 @@ impl Group {
         let subscribers = self.subscribers(topics);
         let expected = self.subscribed_partitions(topics);
         let mut given = Partitions::new();
-        let mut is_right = self.targets.keys().all(|member| self.members.contains_key(member));
+        let mut is_right =
+            self.native().targets.keys().all(|member| self.native().members.contains_key(member));
         for (id, member) in &subscribers {
             for partition in self.target(id) {
                 is_right &= topics.has(*partition)
@@ -320,14 +390,14 @@ impl Group {
         }
         let members: Vec<_> = subscribers.iter().collect();
         match is_right && capacity::is_scarce(&members, topics) {
-            true => capacity::is_used(&members, topics, &self.targets),
+            true => capacity::is_used(&members, topics, &self.native().targets),
             false => is_right && given.len() == expected,
         }
     }
 
     /// The previous targets. A member whose target exceeds what it can read keeps only the partitions that it has.
     pub(super) fn kept_targets(&self, subscribers: &BTreeMap<Arc<str>, Subscriber>) -> Cow<'_, Targets> {
-        let mut kept = Cow::Borrowed(&self.targets);
+        let mut kept = Cow::Borrowed(&self.native().targets);
         for (member, subscriber) in subscribers {
             if self.target(member).len() > subscriber.reads_max {
                 let has = self.target(member) & &self.current(member).assigned;
@@ -339,12 +409,16 @@ impl Group {
 
     /// Panics if a partition belongs to several members.
     pub(super) fn check(&self) {
-        let held: usize = self.currents.values().map(|current| current.held().count()).sum();
-        assert!(held == self.owners.len(), "{held} partitions are held, {} have an owner", self.owners.len());
-        for (member, current) in &self.currents {
+        let held: usize = self.native().currents.values().map(|current| current.held().count()).sum();
+        assert!(
+            held == self.native().owners.len(),
+            "{held} partitions are held, {} have an owner",
+            self.native().owners.len()
+        );
+        for (member, current) in &self.native().currents {
             assert!(current.epoch <= self.generation(), "{member} is not ahead of its group");
             for partition in current.held() {
-                assert!(self.owners.get(partition) == Some(member), "{partition} has one owner");
+                assert!(self.native().owners.get(partition) == Some(member), "{partition} has one owner");
             }
         }
     }
@@ -382,11 +456,7 @@ impl Committed {
 
 fn put<K: Ord + Clone, V: Clone>(map: &mut BTreeMap<K, V>, key: &K, value: Option<&V>) {
     match value {
-        Some(value) => {
-            map.insert(key.clone(), value.clone());
-        }
-        None => {
-            map.remove(key);
-        }
-    }
+        Some(value) => map.insert(key.clone(), value.clone()),
+        None => map.remove(key),
+    };
 }

@@ -13,6 +13,7 @@ use crate::coordination::RequestId;
 use crate::group::GroupRefusal;
 use crate::group::heartbeat::{check_text, too_many, whole};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
+use crate::group::state::GroupKind;
 use crate::mutant::{self, Mutant};
 
 /// Bytes of a member id behind the name that it starts with.
@@ -83,7 +84,7 @@ impl Turn<'_> {
     fn check_group(&self, request: &JoinGroup) -> Result<(), GroupRefusal> {
         let state = self.change.state();
         let group = &request.group;
-        if !state.members.is_empty() {
+        if let GroupKind::Native(_) = state.kind {
             return Err(GroupRefusal::OtherProtocol { group: group.clone(), have: "native".into() });
         }
         let Some(protocol) = self.protocol() else {
@@ -95,7 +96,7 @@ impl Turn<'_> {
                 false => Ok(()),
             };
         };
-        if !state.classic.is_empty() && protocol.protocol_type != request.protocol_type {
+        if !state.classic().is_empty() && protocol.protocol_type != request.protocol_type {
             let have = protocol.protocol_type.clone();
             return Err(GroupRefusal::OtherProtocol { group: group.clone(), have });
         }

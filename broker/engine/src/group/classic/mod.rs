@@ -34,6 +34,7 @@ use quire_protocol::limits;
 
 use super::asker::Asker;
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
+use super::state::ClassicMembers;
 use super::{Change, GroupRefusal, Groups, Overdue};
 use crate::coordination::{Now, RequestId};
 use crate::mutant::{self, Mutant};
@@ -201,10 +202,10 @@ impl<'a> Turn<'a> {
         let state = self.change.state();
         // Signs of life alone only move deadlines away, and the known one is as good.
         if self.may_be_due_earlier || !self.change.records.is_empty() {
-            self.round.members.retain(|member, _| state.classic.contains_key(member));
-            self.round.due = self.round.next_due(self.now.time, &state.classic, self.phase());
+            self.round.members.retain(|member, _| state.classic().contains_key(member));
+            self.round.due = self.round.next_due(self.now.time, state.classic(), self.phase());
         }
-        if !state.classic.is_empty() {
+        if !state.classic().is_empty() {
             let id = self.change.id.clone();
             self.due.extend(self.round.due.map(|due| (due, id.clone())));
             self.rounds.insert(id, self.round);
@@ -213,8 +214,8 @@ impl<'a> Turn<'a> {
         self.outcome
     }
 
-    fn members(&self) -> &BTreeMap<Arc<str>, ClassicMember> {
-        &self.change.state().classic
+    fn members(&self) -> &ClassicMembers {
+        self.change.state().classic()
     }
 
     /// The state of the protocol; `None` if the group is not a classic one.
@@ -234,7 +235,7 @@ impl<'a> Turn<'a> {
         let state = self.change.state();
         let known = state.record.as_ref();
         let empty_since = known.and_then(|record| record.empty_since).unwrap_or(self.now.wall);
-        let is_empty = state.classic.is_empty() && protocol.phase == Phase::Stable;
+        let is_empty = state.classic().is_empty() && protocol.phase == Phase::Stable;
         let record = GroupRecord {
             generation,
             protocol: Protocol::Classic(protocol),
@@ -378,7 +379,7 @@ impl Groups {
         {
             return Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: holder.clone() });
         }
-        let known = state.and_then(|state| state.classic.get(&asker.member));
+        let known = state.and_then(|state| state.classic().get(&asker.member));
         let Some(known) = known else {
             return Err(GroupRefusal::UnknownMember { group: group.clone(), member: asker.member.clone() });
         };

@@ -15,6 +15,7 @@ use crate::Time;
 use crate::coordination::RequestId;
 use crate::group::Overdue;
 use crate::group::records::{ClassicMember, Phase};
+use crate::group::state::ClassicMembers;
 
 /// A request that a later event answers.
 #[derive(Debug, Clone, Copy)]
@@ -113,7 +114,7 @@ impl Round {
     }
 
     /// When the next generation begins at the latest, if any member has joined.
-    pub(super) fn joins_deadline(&self, members: &BTreeMap<Arc<str>, ClassicMember>) -> Time {
+    pub(super) fn joins_deadline(&self, members: &ClassicMembers) -> Time {
         (self.joins_since + longest(members)).max(self.joins_until)
     }
 
@@ -139,7 +140,7 @@ impl Round {
     pub(super) fn overdue(
         &self,
         now: Time,
-        members: &BTreeMap<Arc<str>, ClassicMember>,
+        members: &ClassicMembers,
         phase: Phase,
     ) -> BTreeMap<Arc<str>, Overdue> {
         let longest = longest(members);
@@ -151,12 +152,7 @@ impl Round {
     }
 
     /// When to look at the group next.
-    pub(super) fn next_due(
-        &self,
-        now: Time,
-        members: &BTreeMap<Arc<str>, ClassicMember>,
-        phase: Phase,
-    ) -> Option<Time> {
+    pub(super) fn next_due(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
         let longest = longest(members);
         let of_members = self.members.iter().filter_map(|(member, presence)| {
             presence.due(members.get(member)?, phase, self.joins_since, longest).map(|(due, _)| due)
@@ -192,6 +188,6 @@ impl Presence {
 }
 
 /// The longest rebalance timeout: clients wait for others at least as long as they may take themselves.
-fn longest(members: &BTreeMap<Arc<str>, ClassicMember>) -> Duration {
+fn longest(members: &ClassicMembers) -> Duration {
     members.values().map(|member| member.rebalance).max().unwrap_or_default()
 }
