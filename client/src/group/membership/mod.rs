@@ -82,308 +82,359 @@ pub(super) enum Action {
     Fail(Error),
 }
 
-/// One member.
+/// The state machine of one group member.
+///
+/// ```text
+///   Away ── polled ──► Joining ── response ──► Member
+///     ▲                   ▲                      │
+///     │                   └─ fenced, timed out ──┘
+///  not polled, in either state; an error that no retry fixes leads to Failed
+/// ```
 #[derive(Debug)]
 pub(super) struct Membership {
     settings: Settings,
     member: String,
-    /// As last reported by the coordinator; 0 before it has joined.
-    epoch: i32,
-    heartbeat_interval: Duration,
-    /// When the heartbeat under way was sent, and in which life.
-    asked: Option<(Instant, Life)>,
-    /// When the last answered heartbeat was sent.
-    heard_of_at: Option<Instant>,
-    due: Instant,
-    failures: u32,
-    /// Whether the coordinator may count it as a member.
+    life: Life,
+    state: State,
+    heartbeats: Heartbeats,
+    /// Whether the coordinator may have it as a member. A join may have succeeded although no response arrived.
     may_be_member: bool,
-    /// Since when the coordinator reports that another member has its instance id.
+}
+
+#[derive(Debug)]
+enum State {
+    Joining,
+    Member(Session),
+    /// It has left, and rejoins only after [`Input::Returned`].
+    Away,
+    /// It sends no more heartbeats. After a malformed assignment it keeps its session, so that it can still commit.
+    Failed(Option<Session>),
+}
+
+/// The schedule of heartbeats. It outlasts sessions.
+#[derive(Debug)]
+struct Heartbeats {
+    interval: Duration,
+    due: Instant,
+    /// When the heartbeat in flight was sent, and in which life.
+    in_flight: Option<(Instant, Life)>,
+    /// Consecutive errors, for the backoff.
+    failures: u32,
+    /// Since when the coordinator has been reporting that another member has the instance id.
     instance_taken_since: Option<Instant>,
-    /// Whether the coordinator has its current subscription and partitions.
-    is_known: bool,
+}
+
+/// The state of a member that has joined.
+#[derive(Debug)]
+struct Session {
+    epoch: i32,
+    /// The revision of the assignment.
+    revision: u32,
+    /// Counted from when the last successful heartbeat was sent: the coordinator may have received no later one.
+    expires_at: Instant,
+    /// Whether the last heartbeat failed, so that the next one repeats the subscription and the owned partitions.
+    must_resend: bool,
+    /// Whether partitions were given up since the last heartbeat.
     has_changed: bool,
     assigned: Partitions,
-    /// Partitions that are read, or being given up.
-    owned: BTreeSet<TopicPartition>,
-    releasing: BTreeSet<TopicPartition>,
-    /// When it is fenced unless it has given them up.
+    owned: BTreeMap<TopicPartition, Ownership>,
+    /// When the member is fenced if it is still releasing partitions.
     release_by: Option<Instant>,
-    /// The revision of the assignment.
-    seen: Option<u32>,
-    session_timeout: Duration,
-    /// Partitions that are being prepared. They count as owned, because reading may start at any time.
-    taking: BTreeSet<TopicPartition>,
-    life: Life,
-    /// It has left, and joins again only after [`Input::Returned`].
-    is_away: bool,
-    has_failed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ownership {
+    /// The start offset is being looked up. The partition counts as owned, because reading may start at any time.
+    Taking,
+    Reading,
+    Releasing,
+}
+
+impl State {
+    fn session(&self) -> Option<&Session> {
+        match self {
+            State::Member(session) | State::Failed(Some(session)) => Some(session),
+            State::Joining | State::Away | State::Failed(None) => None,
+        }
+    }
+
+    fn session_mut(&mut self) -> Option<&mut Session> {
+        match self {
+            State::Member(session) | State::Failed(Some(session)) => Some(session),
+            State::Joining | State::Away | State::Failed(None) => None,
+        }
+    }
+
+    fn sends_heartbeats(&self) -> bool {
+        matches!(self, State::Joining | State::Member(_))
+    }
+}
+
+impl Session {
+    /// Returns when the member must consider itself fenced.
+    fn deadline(&self) -> Instant {
+        self.release_by.map_or(self.expires_at, |at| at.min(self.expires_at))
+    }
+
+    fn is_releasing(&self) -> bool {
+        self.owned.values().any(|ownership| *ownership == Ownership::Releasing)
+    }
+
+    /// Releases and takes partitions according to the assignment.
+    fn reconcile(&mut self, life: Life, actions: &mut Vec<Action>) {
+        let mut revoked = BTreeSet::new();
+        for (id, ownership) in &mut self.owned {
+            if *ownership == Ownership::Reading && !self.assigned.contains_key(id) {
+                *ownership = Ownership::Releasing;
+                revoked.insert(*id);
+            }
+        }
+        if !revoked.is_empty() {
+            actions.push(Action::Release(life, revoked));
+        }
+        let mut missing = self.assigned.clone();
+        missing.retain(|id, _| !self.owned.contains_key(id));
+        if !missing.is_empty() {
+            self.owned.extend(missing.keys().map(|id| (*id, Ownership::Taking)));
+            actions.push(Action::Take(life, missing));
+        }
+    }
 }
 
 impl Membership {
-    /// A member that is about to join, with an unused member id.
+    /// Creates a member that is about to join. The member id must be unused.
     pub(super) fn new(now: Instant, settings: Settings, member: String) -> Membership {
-        Membership {
-            settings,
-            member,
-            epoch: 0,
-            heartbeat_interval: Duration::from_secs(3),
-            asked: None,
-            heard_of_at: None,
-            due: now,
-            failures: 0,
-            may_be_member: false,
-            instance_taken_since: None,
-            is_known: false,
-            has_changed: false,
-            assigned: Partitions::new(),
-            owned: BTreeSet::new(),
-            releasing: BTreeSet::new(),
-            release_by: None,
-            seen: None,
-            session_timeout: Duration::ZERO,
-            taking: BTreeSet::new(),
-            life: 0,
-            is_away: false,
-            has_failed: false,
-        }
+        let interval = Duration::from_secs(3);
+        let heartbeats =
+            Heartbeats { interval, due: now, in_flight: None, failures: 0, instance_taken_since: None };
+        Membership { settings, member, life: 0, state: State::Joining, heartbeats, may_be_member: false }
     }
 
     pub(super) fn member(&self) -> &str {
         &self.member
     }
 
-    /// The current life.
     pub(super) fn life(&self) -> Life {
         self.life
     }
 
-    /// The epoch to commit in; `None` while it is not a member.
+    /// Returns the member epoch for commits; `None` while it is not a member.
     pub(super) fn epoch(&self) -> Option<i32> {
-        (self.epoch > 0).then_some(self.epoch)
+        self.state.session().map(|session| session.epoch)
     }
 
-    /// Whether it is about to join.
     pub(super) fn is_joining(&self) -> bool {
-        self.epoch == 0 && !self.is_away && !self.has_failed
+        matches!(self.state, State::Joining)
     }
 
-    /// Whether it is a member and has exactly the partitions that it is assigned.
+    /// Returns whether it is a member and reads exactly its assigned partitions.
     #[cfg(test)]
     pub(super) fn is_settled(&self) -> bool {
-        self.epoch > 0
-            && self.releasing.is_empty()
-            && self.taking.is_empty()
-            && self.owned.iter().eq(self.assigned.keys())
+        self.state.session().is_some_and(|Session { owned, assigned, .. }| {
+            owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == Ownership::Reading)
+        })
     }
 
-    /// When to act, if nothing happens before.
+    /// Returns whether it may commit offsets of this partition.
+    pub(super) fn owns(&self, id: TopicPartition) -> bool {
+        self.state.session().is_some_and(|session| session.owned.contains_key(&id))
+    }
+
+    /// Returns when to send [`Input::TimePassed`], unless another input comes first.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        if self.has_failed || self.is_away {
-            return None;
+        let due = self.heartbeats.in_flight.is_none().then_some(self.heartbeats.due);
+        match &self.state {
+            State::Joining => due,
+            State::Member(session) => due.into_iter().chain([session.deadline()]).min(),
+            State::Away | State::Failed(_) => None,
         }
-        let due = self.asked.is_none().then_some(self.due);
-        [due, self.session_end(), self.release_by].into_iter().flatten().min()
-    }
-
-    /// When its session ends: the coordinator may have received no heartbeat since the last answered one.
-    fn session_end(&self) -> Option<Instant> {
-        self.heard_of_at.filter(|_| self.epoch > 0).map(|at| at + self.session_timeout)
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
-        match input {
-            Input::Answered(Ok(answer)) => self.answered(now, answer, &mut actions),
-            Input::Answered(Err(error)) => self.refused(now, error, &mut actions),
-            Input::Released(life, partitions) if life == self.life => {
-                for id in &partitions {
-                    self.owned.remove(id);
-                    self.releasing.remove(id);
+        match (input, self.state.session_mut()) {
+            (Input::Answered(result), _) => {
+                // A response from an earlier life is ignored: the member has lost its partitions since, and rejoins next.
+                match (self.heartbeats.in_flight.take().filter(|(_, life)| *life == self.life), result) {
+                    (Some((sent_at, _)), Ok(response)) => {
+                        self.on_response(now, sent_at, &response, &mut actions)
+                    }
+                    (Some(_), Err(error)) => self.on_error(now, error, &mut actions),
+                    (None, _) => {}
                 }
-                self.has_changed = true;
             }
-            Input::Taken(life, partitions) if life == self.life => {
-                self.taking.retain(|id| !partitions.contains(id));
-                self.owned.extend(partitions);
-                self.reconcile(&mut actions);
+            (Input::Released(life, partitions), Some(session)) if life == self.life => {
+                session.owned.retain(|id, it| *it == Ownership::Taking || !partitions.contains(id));
+                session.has_changed = true;
             }
-            Input::NotTaken(life, partitions) if life == self.life => {
-                self.taking.retain(|id| !partitions.contains(id));
-                self.has_changed = true;
-                self.reconcile(&mut actions);
+            (Input::Taken(life, partitions), Some(session)) if life == self.life => {
+                session.owned.extend(partitions.into_iter().map(|id| (id, Ownership::Reading)));
+                session.reconcile(life, &mut actions);
             }
-            Input::Released(..) | Input::Taken(..) | Input::NotTaken(..) | Input::TimePassed => {}
-            Input::Abandoned => {
-                self.lose(&mut actions);
-                self.asked = None;
+            (Input::NotTaken(life, partitions), Some(session)) if life == self.life => {
+                session.owned.retain(|id, it| *it != Ownership::Taking || !partitions.contains(id));
+                session.has_changed = true;
+                session.reconcile(life, &mut actions);
+            }
+            (Input::Released(..) | Input::Taken(..) | Input::NotTaken(..) | Input::TimePassed, _) => {}
+            (Input::Abandoned, _) => {
+                self.end_session(&mut actions);
+                self.heartbeats.in_flight = None;
                 self.may_be_member = false;
-                self.is_away = true;
+                if self.is_joining() {
+                    self.state = State::Away;
+                }
             }
-            Input::Returned => {
-                self.is_away = false;
-                self.due = now;
+            (Input::Returned, _) => {
+                self.heartbeats.due = now;
+                if let State::Away = self.state {
+                    self.state = State::Joining;
+                }
             }
         }
-        if self.releasing.is_empty() {
-            self.release_by = None;
-        }
-        if [self.session_end(), self.release_by].into_iter().flatten().any(|end| end <= now) {
-            self.lose(&mut actions);
-            self.due = now;
+        if let Some(session) = self.state.session_mut() {
+            session.release_by = session.release_by.filter(|_| session.is_releasing());
+            if session.deadline() <= now {
+                self.end_session(&mut actions);
+                self.heartbeats.due = now;
+            }
         }
         self.heartbeat(now, &mut actions);
         actions
     }
 
-    /// The request with which it leaves; `None` if the coordinator does not count it as a member. An unanswered join may have
-    /// made it one.
+    /// Returns the request to leave the group; `None` if the coordinator cannot have it as a member.
     pub(super) fn leaving(&self) -> Option<GroupHeartbeatRequest> {
         let epoch = if self.settings.instance_id.is_empty() { LEAVES } else { LEAVES_FOR_A_WHILE };
         self.may_be_member.then(|| GroupHeartbeatRequest { member_epoch: epoch, ..self.request() })
     }
 
-    /// When the answered heartbeat was sent. `None` if it was sent in an earlier life: the member has lost all partitions since,
-    /// and joins next.
-    fn take_asked(&mut self) -> Option<Instant> {
-        self.asked.take().filter(|(_, life)| *life == self.life).map(|(at, _)| at)
-    }
-
-    fn answered(&mut self, now: Instant, answer: GroupHeartbeatResponse, actions: &mut Vec<Action>) {
-        let Some(asked_at) = self.take_asked() else { return };
-        self.heard_of_at = Some(asked_at);
-        self.failures = 0;
-        self.instance_taken_since = None;
-        self.is_known = true;
-        self.epoch = answer.member_epoch;
-        self.seen = Some(answer.revision);
-        self.session_timeout = match answer.session_timeout_ms {
-            0 => self.settings.session_timeout,
-            millis => Duration::from_millis(millis.into()),
+    fn on_response(
+        &mut self,
+        now: Instant,
+        sent_at: Instant,
+        response: &GroupHeartbeatResponse,
+        actions: &mut Vec<Action>,
+    ) {
+        let millis = |millis: u32| Duration::from_millis(millis.into());
+        let nonzero = |ms: u32| (ms > 0).then(|| millis(ms));
+        let interval = nonzero(response.heartbeat_interval_ms).unwrap_or(self.heartbeats.interval);
+        self.heartbeats = Heartbeats {
+            interval,
+            due: now + interval,
+            in_flight: None,
+            failures: 0,
+            instance_taken_since: None,
         };
-        if answer.heartbeat_interval_ms > 0 {
-            self.heartbeat_interval = Duration::from_millis(answer.heartbeat_interval_ms.into());
-        }
-        self.due = now + self.heartbeat_interval;
-        if answer.has_assignment {
-            match read(&answer.assignment) {
-                Ok(assigned) => self.assigned = assigned,
+        let (has_changed, assigned, owned, release_by) =
+            match std::mem::replace(&mut self.state, State::Joining) {
+                State::Member(before) => {
+                    (before.has_changed, before.assigned, before.owned, before.release_by)
+                }
+                _ => Default::default(),
+            };
+        let (epoch, revision) = (response.member_epoch, response.revision);
+        let expires_at =
+            sent_at + nonzero(response.session_timeout_ms).unwrap_or(self.settings.session_timeout);
+        let mut session = Session {
+            epoch,
+            revision,
+            expires_at,
+            must_resend: false,
+            has_changed,
+            assigned,
+            owned,
+            release_by,
+        };
+        if response.has_assignment {
+            match read(&response.assignment) {
+                Ok(assigned) => session.assigned = assigned,
                 Err(error) => {
-                    self.has_failed = true;
-                    actions.push(Action::Fail(error));
-                    return;
+                    self.state = State::Failed(Some(session));
+                    return actions.push(Action::Fail(error));
                 }
             }
-            self.reconcile(actions);
+            session.reconcile(self.life, actions);
         }
-        self.release_by = match answer.revoke_within_ms {
-            Some(millis) if !self.releasing.is_empty() => {
-                Some(asked_at + Duration::from_millis(millis.into()))
-            }
-            _ => None,
-        };
+        session.release_by = response.revoke_within_ms.map(|ms| sent_at + millis(ms));
+        self.state = State::Member(session);
     }
 
-    /// Whether it may commit offsets of this partition: the partition is assigned to it, or being released.
-    pub(super) fn owns(&self, id: TopicPartition) -> bool {
-        self.owned.contains(&id) || self.taking.contains(&id)
-    }
-
-    /// Releases and takes partitions according to the assignment.
-    fn reconcile(&mut self, actions: &mut Vec<Action>) {
-        let surplus: BTreeSet<_> = (self.owned.iter())
-            .filter(|id| !self.assigned.contains_key(id) && !self.releasing.contains(id))
-            .copied()
-            .collect();
-        if !surplus.is_empty() {
-            self.releasing.extend(&surplus);
-            actions.push(Action::Release(self.life, surplus));
-        }
-        let missing: Partitions = (self.assigned.iter())
-            .filter(|(id, _)| !self.owned.contains(id) && !self.taking.contains(id))
-            .map(|(id, name)| (*id, Arc::clone(name)))
-            .collect();
-        if !missing.is_empty() {
-            self.taking.extend(missing.keys());
-            actions.push(Action::Take(self.life, missing));
-        }
-    }
-
-    fn refused(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
-        if self.take_asked().is_none() {
-            return;
-        }
-        // The coordinator may not have received the request.
-        self.is_known = false;
+    fn on_error(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         match error.code() {
             Some(ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember) => {
                 self.may_be_member = false;
-                self.lose(actions);
-                self.due = now;
+                self.end_session(actions);
+                self.heartbeats.due = now;
             }
             code if error.is_retriable() || self.waits_for_instance(now, code) => {
-                self.failures = self.failures.saturating_add(1);
-                let pause = Duration::from_millis(50) * (1 << self.failures.min(5));
-                self.due = now + pause.min(self.heartbeat_interval);
+                if let Some(session) = self.state.session_mut() {
+                    session.must_resend = true;
+                }
+                let Heartbeats { interval, due, failures, .. } = &mut self.heartbeats;
+                *failures = failures.saturating_add(1);
+                *due = now + (Duration::from_millis(50) * (1 << (*failures).min(5))).min(*interval);
             }
             code => {
-                // A member without the permission can still leave the group.
-                let is_member = self.epoch > 0 && code == Some(ErrorCode::NotAuthorized);
+                // A member that has lost its permission can still leave the group.
+                let is_member = self.epoch().is_some() && code == Some(ErrorCode::NotAuthorized);
                 self.may_be_member &= code.is_none() || is_member;
-                self.lose(actions);
-                self.has_failed = true;
+                self.end_session(actions);
+                self.state = State::Failed(None);
                 actions.push(Action::Fail(error));
             }
         }
     }
 
-    /// Another member has its instance id. That may be this one before a crash, which stays in the group until its session ends.
-    /// A member that is alive stays longer.
+    /// Returns whether to retry a join whose instance id is in use. The holder may be this consumer before a crash, which stays in
+    /// the group for one session. A holder that stays longer is alive.
     fn waits_for_instance(&mut self, now: Instant, code: Option<ErrorCode>) -> bool {
         if code != Some(ErrorCode::InstanceInUse) {
             return false;
         }
-        let since = *self.instance_taken_since.get_or_insert(now);
+        let since = *self.heartbeats.instance_taken_since.get_or_insert(now);
         let session =
             self.settings.session_timeout.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX);
         now < since + session + INSTANCE_TIME_SPARE
     }
 
-    fn lose(&mut self, actions: &mut Vec<Action>) {
-        let mut lost = std::mem::take(&mut self.owned);
-        lost.append(&mut std::mem::take(&mut self.taking));
-        self.releasing.clear();
-        self.release_by = None;
-        self.seen = None;
-        self.assigned.clear();
-        self.epoch = 0;
-        self.is_known = false;
-        self.heard_of_at = None;
-        self.life += 1;
-        if !lost.is_empty() {
-            actions.push(Action::Lose(lost));
+    /// Drops all partitions without committing, and starts the next life.
+    fn end_session(&mut self, actions: &mut Vec<Action>) {
+        if let Some(session) = self.state.session().filter(|session| !session.owned.is_empty()) {
+            actions.push(Action::Lose(session.owned.keys().copied().collect()));
         }
+        self.life += 1;
+        self.state = match self.state {
+            State::Joining | State::Member(_) => State::Joining,
+            State::Away => State::Away,
+            State::Failed(_) => State::Failed(None),
+        };
     }
 
+    /// Sends a heartbeat if one is due.
     fn heartbeat(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let is_due = self.due <= now || self.has_changed && self.failures == 0;
-        if self.has_failed || self.is_away || self.asked.is_some() || !is_due {
+        let session = self.state.session();
+        let has_changed = session.is_some_and(|session| session.has_changed);
+        let is_due = self.heartbeats.due <= now || has_changed && self.heartbeats.failures == 0;
+        if !self.state.sends_heartbeats() || self.heartbeats.in_flight.is_some() || !is_due {
             return;
         }
         let mut request = self.request();
-        if !self.is_known {
+        let is_full = session.is_none_or(|session| session.must_resend);
+        if is_full {
             request.has_subscription = true;
             request.topics = self.settings.topics.clone();
             request.assignor = self.settings.assignor.clone();
         }
-        let held: BTreeSet<_> = self.owned.union(&self.taking).copied().collect();
-        if !self.is_known || self.has_changed || !held.iter().eq(self.assigned.keys()) {
+        if is_full || has_changed || session.is_some_and(|it| !it.owned.keys().eq(it.assigned.keys())) {
             request.has_owned = true;
-            request.owned = write(held);
+            request.owned = write(session.into_iter().flat_map(|session| session.owned.keys().copied()));
         }
-        self.has_changed = false;
+        if let Some(session) = self.state.session_mut() {
+            session.has_changed = false;
+        }
         self.may_be_member = true;
-        self.asked = Some((now, self.life));
+        self.heartbeats.in_flight = Some((now, self.life));
         actions.push(Action::Heartbeat(Box::new(request)));
     }
 
@@ -392,11 +443,11 @@ impl Membership {
         GroupHeartbeatRequest {
             group: settings.group.clone(),
             member: self.member.clone(),
-            member_epoch: self.epoch,
+            member_epoch: self.epoch().unwrap_or(0),
             instance_id: settings.instance_id.clone(),
             rack: settings.rack.clone(),
             client_name: settings.client_name.clone(),
-            seen_revision: self.seen,
+            seen_revision: self.state.session().map(|session| session.revision),
             rebalance_timeout_ms: settings.rebalance_timeout.as_millis() as u32,
             session_timeout_ms: settings.session_timeout.as_millis() as u32,
             reads_max: (settings.reads_max != limits::GROUP_MEMBER_READS_DEFAULT)
