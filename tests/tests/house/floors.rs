@@ -30,14 +30,14 @@ const OUTSIDE: &[(&str, &[&str])] = &[
 ];
 
 /// The listeners that serve clients, and the code that they must leave to `handlers`: permission checks, and access to partitions,
-/// coordinators and the metadata log.
+/// coordinators and the metadata log. The texts are compared without white space.
 const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/quic/"];
 const FOR_HANDLERS: &[&str] = &[
     "context.partitions",
     "context.coordinators",
     "context.metadata",
     "context.topic_changes",
-    "Context{",
+    "letContext{",
     "PartitionHandle",
     "quire_storage::Log",
     ".is_allowed(",
