@@ -1,8 +1,8 @@
-//! Who may do what. Every request and every stream passes here before anything else is done for it.
+//! Authorization. Every request and every stream passes [`authorize`] before any work is done for it.
 //!
-//! Rights stand in the metadata; the administrator, whose profile is made with the cluster, has all of them. Whoever has
-//! any right on a topic may look at it. Whatever is done with a group takes the right to join it, and what it consumes
-//! the right to consume that. Into the brokers' own topics, where every group's offsets are, look administrators alone.
+//! Permissions are stored in the metadata; the administrator created with the cluster has all of them. Any
+//! permission on a topic allows describing it. Group operations need `join` on the group and `consume` on its
+//! topics. Only administrators may read internal topics, because they hold every group's offsets.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::caller::Caller;
 use crate::error::RequestError;
 
-/// A permission that an open stream rests on. It is checked again whenever permissions change.
+/// The permission of an open stream. It is checked again whenever permissions change.
 pub(crate) struct Permission<'a> {
     caller: &'a Caller,
     operation: Operation,
@@ -24,8 +24,6 @@ pub(crate) struct Permission<'a> {
 }
 
 impl<'a> Permission<'a> {
-    /// # Errors
-    /// If the caller does not have it.
     pub(super) fn take(
         caller: &'a Caller,
         operation: Operation,
@@ -36,7 +34,7 @@ impl<'a> Permission<'a> {
         Ok(Permission { caller, operation, partition, changes })
     }
 
-    /// One atomic load while nothing has changed.
+    /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
     pub(crate) fn check(&mut self) -> Result<(), RequestError> {
         if self.changes.has_changed().unwrap_or(false) {
             *self = Permission::take(self.caller, self.operation, self.partition)?;
@@ -44,30 +42,24 @@ impl<'a> Permission<'a> {
         Ok(())
     }
 
-    /// Returns once the caller has lost it. Cancel-safe.
+    /// Waits until the permission is revoked. Cancel-safe.
     pub(crate) async fn withdrawn(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
             if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
                 return error;
             }
         }
-        // The broker stops, which streams notice by themselves.
+        // The broker is stopping; streams detect that separately.
         std::future::pending().await
     }
 }
 
-/// Refuses what the caller has no right to; the name is empty for what concerns the whole cluster.
-///
-/// # Errors
-/// If it has none.
+/// Fails unless the caller may perform the operation on the named topic or group. The empty name means the
+/// cluster.
 pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
     check_topic(&caller.context.metadata.image(), &caller.principal, operation, topic)
 }
 
-/// As [`authorize`], in this image.
-///
-/// # Errors
-/// If it has none.
 fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str) -> Result<(), RequestError> {
     if is_allowed(image, principal, operation, name) {
         return Ok(());
@@ -82,12 +74,11 @@ fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str)
     Err(refused(principal, &what, operation, name))
 }
 
-/// Whether the principal may do this.
 pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, name: &str) -> bool {
     image.is_allowed(principal, needed(operation, name), name)
 }
 
-/// The right that an operation takes: one given on every topic is not meant for the brokers' own.
+/// Returns the permission that an operation needs. A permission on all topics does not cover internal topics.
 fn needed(operation: Operation, name: &str) -> Operation {
     match operation {
         Operation::Join => Operation::Join,
@@ -96,26 +87,18 @@ fn needed(operation: Operation, name: &str) -> Operation {
     }
 }
 
-/// Refuses what the caller wants to do with a group that it may not join; `what` is said of the group, as
-/// "look at".
-///
-/// # Errors
-/// If it may not.
+/// Fails unless the caller may join the group. `what` is the verb for the error message, such as "look at".
 pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<(), RequestError> {
     authorize(caller, Operation::Join, group)
         .map_err(|_| refused(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group))
 }
 
-/// Whether a principal may join a group, and so know of it.
+/// Whether a principal may join a group, which also lets it see the group.
 pub(super) fn may_join(image: &Image, principal: &str, group: &str) -> bool {
     is_allowed(image, principal, Operation::Join, group)
 }
 
-/// Refuses a stream of a partition whose topic the principal has no right to. A topic that does not exist is refused
-/// elsewhere, except to those who could not know.
-///
-/// # Errors
-/// If it has none.
+/// Authorizes an operation on a partition's topic. An unknown topic id passes here and is rejected later.
 pub(super) fn check_partition(
     caller: &Caller,
     operation: Operation,
@@ -123,30 +106,29 @@ pub(super) fn check_partition(
 ) -> Result<(), RequestError> {
     let image = caller.context.metadata.image();
     match image.topic(id.topic) {
-        // What is in there is the brokers' own: nobody else writes it.
         Some(topic) if operation == Operation::Produce && is_internal_topic(&topic.name) => {
             let message = format!("only brokers write to \"{}\"", topic.name);
             Err(RequestError::new(ErrorCode::NotAuthorized, message))
         }
         Some(topic) => authorize(caller, operation, &topic.name),
-        // Its deletion is no secret to whoever knows its id.
+        // A client that knows the id may learn that the topic was deleted.
         None => Ok(()),
     }
 }
 
-/// Whether a principal may know of a topic: whether it has any right on it.
+/// Whether a principal may describe a topic. Any permission on the topic is enough.
 pub(super) fn may_look(image: &Image, principal: &str, topic: &str) -> bool {
     [Operation::Produce, Operation::Consume, Operation::Manage]
         .into_iter()
         .any(|operation| is_allowed(image, principal, operation, topic))
 }
 
-/// Told alike of topics that exist and of those that do not.
+/// Returns the same error whether or not the topic exists.
 pub(super) fn may_not_look(principal: &str, topic: &str) -> RequestError {
     refused(principal, &format!("look at topic {topic:?}"), Operation::Consume, topic)
 }
 
-/// With the command that gives the right, on no more than it takes.
+/// Builds the error, including the command that grants the narrowest sufficient permission.
 fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> RequestError {
     let (right, flag) = match needed(operation, name) {
         Operation::Produce => ("produce", "--prefix"),
@@ -158,7 +140,8 @@ fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> Req
             return RequestError::new(ErrorCode::NotAuthorized, message);
         }
     };
-    // No name that a right is given on has control characters, and none is given on everything.
+    // Permission prefixes contain no control characters, and the advice never uses the empty prefix, which
+    // matches everything.
     let prefix = name.split(char::is_control).next().unwrap_or_default();
     let advice = match prefix {
         "" => "no such name exists".to_owned(),
@@ -172,7 +155,7 @@ fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> Req
     RequestError::new(ErrorCode::NotAuthorized, format!("{principal:?} may not {what}; {advice}"))
 }
 
-/// As a shell takes it.
+/// Quotes text for a shell.
 fn quoted(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {
@@ -220,7 +203,7 @@ mod tests {
         );
     }
 
-    /// The topic where every group's offsets are was read by whoever may consume everything.
+    /// Regression: permission to consume all topics allowed reading every group's offsets.
     #[test]
     fn administrators_alone_look_into_the_brokers_own_topics() {
         let mut image = Image::default();

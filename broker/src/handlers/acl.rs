@@ -7,7 +7,6 @@ use super::access;
 use super::caller::Caller;
 use crate::error::RequestError;
 
-/// Adds a permission.
 pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.metadata.propose(Request::AddAcl(acl.clone())).await?;
@@ -15,7 +14,6 @@ pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Removes a permission.
 pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.metadata.propose(Request::RemoveAcl(acl.clone())).await?;
@@ -23,7 +21,6 @@ pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<(), RequestError
     Ok(())
 }
 
-/// Every permission.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Acl>, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     Ok(caller.context.metadata.image().acls().cloned().collect())

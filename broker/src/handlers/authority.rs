@@ -1,4 +1,4 @@
-//! The cluster's certificate authority, as administrators see and rotate it.
+//! Describes and rotates the cluster's certificate authority, for administrators.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use super::login::SPREAD_TIME;
 use crate::error::RequestError;
 use crate::tls::renewal::Step;
 
-/// The authority, and its rotation.
+/// The certificate authority and the state of its rotation.
 pub(crate) struct Described {
     pub(crate) name: String,
     pub(crate) expires_at: Timestamp,
-    /// The authority that replaces it.
+    /// The certificate authority that will replace it.
     pub(crate) next_name: Option<String>,
-    /// Users without a certificate of that one.
+    /// Users that have no certificate from the next certificate authority yet.
     pub(crate) users_behind: Vec<Arc<str>>,
-    /// What clients must trust.
+    /// The certificates that clients must trust.
     pub(crate) authority_pem: String,
 }
 
@@ -42,7 +42,8 @@ pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
     })
 }
 
-/// Waits for a session (at most ten seconds) afterwards, so that each broker has taken the step or is fenced before the next one.
+/// Takes one step of a rotation. Then waits for one broker session timeout (at most ten seconds), so that
+/// every broker has applied the step or is fenced before the next step.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;

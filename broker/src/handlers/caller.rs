@@ -1,4 +1,4 @@
-//! Who asks, whatever the protocol.
+//! The authenticated client behind a request, independent of the protocol.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use super::context::Context;
 use super::validation::Validator;
 use crate::budget::Account;
 
-/// One client's connection, as handlers see it.
+/// One client connection: its principal and its shares of the broker's resources.
 pub(crate) struct Caller {
     pub(crate) context: Arc<Context>,
     pub(crate) principal: String,
     pub(crate) host: IpAddr,
     pub(crate) validator: Validator,
-    /// One permit for each read from the disk that its consumers have in hand.
+    /// One permit for each disk read that the connection's consumers hold.
     pub(crate) cold_reads: Semaphore,
-    /// Its accounts in the broker's budgets of the same names.
+    /// The connection's accounts in the broker's budgets of the same names.
     pub(crate) produce: Account,
     pub(crate) cold_read: Account,
     pub(crate) time_lookups: Account,
-    /// The announced lengths of its batches that are still arriving (bytes). They must fit its share of the produce memory together, or
-    /// they could wait for each other.
+    /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
+    /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
 }
 

@@ -1,4 +1,4 @@
-//! Changes that operators make to a cluster: which brokers it has, and where replicas and leaders are.
+//! Cluster administration: draining and removing brokers, and moving replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,10 +15,7 @@ use crate::error::{RequestError, unexpected};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
 
-/// Moves leaderships away from a broker. Returns how many it still has.
-///
-/// # Errors
-/// If that is not allowed, or there is no such broker.
+/// Moves leaderships away from a broker. Returns how many partitions it still leads.
 pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
@@ -32,10 +29,8 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, Requ
     }
 }
 
-/// Lets a drained broker lead again. A fenced one stays fenced, because only its heartbeats show that it is alive.
-///
-/// # Errors
-/// If that is not allowed, or there is no such broker.
+/// Lets a drained broker lead again. A fenced broker stays fenced, because only its heartbeats show that it
+/// is alive.
 pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
@@ -48,10 +43,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), Req
     Ok(())
 }
 
-/// Removes a broker that holds nothing from the cluster.
-///
-/// # Errors
-/// If that is not allowed, or the broker holds something.
+/// Removes a broker from the cluster. Fails if it still holds replicas.
 pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     if broker == caller.context.identity.broker {
@@ -63,7 +55,8 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
     if matches!(removed, Err(ProposeError::Refused(_)))
         && matches!(removal::check(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
     {
-        // The refusal recommends a rebalance. If that is impossible, its error names the ways out.
+        // The rejection recommends a rebalance. If that is impossible, return the plan's error, which lists
+        // the alternatives.
         plan(caller, [broker].into()).await?;
     }
     removed?;
@@ -71,10 +64,8 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
     Ok(())
 }
 
-/// Plans what would have to move; changes nothing.
-///
-/// # Errors
-/// If that is not allowed, a broker does not exist, or the other brokers cannot take its replicas.
+/// Plans a rebalance that empties the brokers in `without`; changes nothing. Fails if the other brokers
+/// cannot take their replicas.
 pub(crate) async fn plan(
     caller: &Caller,
     without: BTreeSet<BrokerId>,
@@ -107,10 +98,7 @@ fn too_few_brokers(topics: &[Arc<str>], serving: usize) -> RequestError {
     RequestError::new(ErrorCode::NotPossible, message)
 }
 
-/// Gives a partition other replicas; `None` cancels that.
-///
-/// # Errors
-/// If that is not allowed, or the replicas can not be those.
+/// Reassigns a partition to other replicas; `None` cancels the reassignment.
 pub(crate) async fn reassign(
     caller: &Caller,
     topic: &str,

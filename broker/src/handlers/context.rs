@@ -1,4 +1,4 @@
-//! What every connection shares.
+//! Broker state shared by all connections.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -23,19 +23,18 @@ use crate::shard::Partitions;
 use crate::shutdown::{Stopping, Underway};
 use crate::traces::Tracer;
 
-/// What every connection shares.
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
-    /// For the changes of topics that clients request.
+    /// Throttles the topic changes that clients request.
     pub(crate) topic_changes: Throttle,
     pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
     pub(crate) metrics: Metrics,
-    /// `None` while traces are off.
+    /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,
     pub(crate) memory: Memory,
     /// Streams being served.
@@ -43,14 +42,13 @@ pub(crate) struct Context {
     /// Connections being served.
     pub(crate) connections: Underway,
     pub(crate) stopping: Stopping,
-    /// Where brokers join the cluster.
+    /// Admits brokers that join the cluster.
     pub(crate) gate: Arc<Gate>,
-    /// Whether the controller heard this broker within a session.
+    /// Whether a heartbeat of this broker reached the controller within the session timeout.
     pub(crate) is_heard: watch::Receiver<bool>,
-    /// The clock that this broker goes by.
     pub(crate) clock: SystemClock,
     pub(crate) certificates: Arc<Certificates>,
-    /// Users whose login (`true`) or renewal (`false`) is on its way to the controller.
+    /// Users whose login (`true`) or certificate renewal (`false`) is being proposed to the controller.
     pub(crate) recording: Arc<Mutex<BTreeSet<(String, bool)>>>,
     /// Changes when permissions, users or revocations do.
     pub(crate) access: watch::Receiver<Arc<Image>>,
@@ -58,20 +56,21 @@ pub(crate) struct Context {
 
 /// The broker's memory budgets, counted in bytes.
 pub(crate) struct Memory {
-    /// The sizes that follow from the memory limit.
+    /// The sizes derived from the memory limit.
     pub(crate) budgets: Budgets,
     /// Batches that are being received, or are not on this broker's disk yet.
     pub(crate) produce: Arc<Budget>,
-    /// What reads brought from the disk and no client has taken yet: pages of the page cache, which must stay until it is
-    /// sent, or heap where files are not mapped.
+    /// Data read from disk and not yet sent to a client: pages that must stay in the page cache, or heap
+    /// where files are not mapped.
     pub(crate) cold_read: Arc<Budget>,
-    /// One permit for each call that asks the disk ahead of a consumer.
+    /// One permit for each read-ahead call in progress.
     pub(crate) read_aheads: Arc<Semaphore>,
-    /// One permit for each lookup of a time. Apart from reads, which wait for clients: a lookup waits only for the disk.
+    /// One permit for each timestamp lookup. Separate from reads, which wait for clients; a lookup waits only
+    /// for the disk.
     pub(crate) time_lookups: Arc<Budget>,
-    /// Threads and memory for checking produced records.
+    /// Threads and memory for validating produced records.
     pub(crate) validation: ValidationPool,
-    /// Control requests being read, and answers being written.
+    /// Control requests being read, and responses being written.
     pub(crate) rpc: Arc<Budget>,
 }
 

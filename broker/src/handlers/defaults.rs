@@ -11,7 +11,7 @@ use super::access;
 use super::caller::Caller;
 use crate::error::RequestError;
 
-/// What a new topic gets: the two counts, and every setting.
+/// Returns the partition count, replica count and settings that a new topic gets.
 pub(crate) fn in_effect(image: &Image) -> BTreeMap<String, String> {
     let defaults = image.topic_defaults();
     let replicas = defaults.replicas(image.brokers().len());
@@ -24,8 +24,8 @@ pub(crate) fn in_effect(image: &Image) -> BTreeMap<String, String> {
     all.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// # Errors
-/// If the caller is no administrator, an older broker could ignore the defaults, or the controller refuses.
+/// Fails if the caller is not an administrator, an older broker could ignore the defaults, or the controller
+/// rejects the change.
 pub(crate) async fn change(
     caller: &Caller,
     set: BTreeMap<String, String>,

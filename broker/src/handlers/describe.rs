@@ -1,4 +1,4 @@
-//! Topics as clients see them: the metadata image, and the state of the logs on this broker.
+//! Describes topics to clients, from the metadata image and this broker's logs.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::caller::Caller;
 use super::context::Context;
 use crate::error::RequestError;
 
-/// Most names in a request whose unknown ones are answered with the nearest known one.
+/// Requests with more names than this get no suggestions for unknown ones.
 const SUGGESTED_NAMES_MAX: usize = 16;
 
 /// Why a topic is not described.
@@ -20,18 +20,18 @@ pub(crate) struct Missing {
     pub(crate) suggestion: Option<Arc<str>>,
 }
 
-/// A replica on this broker, leader or not.
+/// The state of a replica on this broker, leader or follower.
 #[derive(Debug, Default)]
 pub(crate) struct LogState {
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
     pub(crate) log_end: Offset,
     pub(crate) size_bytes: u64,
-    /// Why it does not serve.
+    /// Why the replica is unavailable.
     pub(crate) error: Option<RequestError>,
 }
 
-/// The topics that the caller has any permission on, by name.
+/// Returns the topics that the caller has any permission on, sorted by name.
 pub(crate) fn list(caller: &Caller) -> Vec<Arc<Topic>> {
     let mut topics: Vec<_> = visible(caller, &caller.image()).cloned().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -66,10 +66,8 @@ pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl It
     all.into_iter().filter(move |operation| access::is_allowed(image, &caller.principal, *operation, name))
 }
 
-/// Finds each topic; an unknown one does not fail the others.
-///
-/// # Errors
-/// If the topics have more partitions than one response holds.
+/// Finds each topic; an unknown one does not fail the others. Fails if they have more partitions than one
+/// response holds.
 pub(crate) fn find(
     caller: &Caller,
     names: &[String],
@@ -78,12 +76,13 @@ pub(crate) fn find(
     let may_look = |name: &str| access::may_look(&image, &caller.principal, name);
     let known = names.iter().filter_map(|name| image.topic_named(name));
     let partitions: usize = known.map(|topic| topic.partitions.len()).sum();
-    // Checked before the answer is built, so that a name repeated thousands of times costs nothing.
+    // Checked before the response is built, so that a name repeated thousands of times costs nothing.
     if partitions > limits::BROKER_PARTITIONS_MAX as usize {
         let message = format!("the topics have {partitions} partitions together; ask for fewer at once");
         return Err(RequestError::new(ErrorCode::LimitExceeded, message));
     }
-    // A suggestion compares the name with all topics: worth it for one that was typed, not for thousands from a list.
+    // A suggestion compares the name with all topics. That is worthwhile for names typed by hand, not for
+    // thousands.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
     let found = names.iter().map(|name| match by_name(caller, &image, name) {
         Err(error) => Err(Missing { error, suggestion: None }),

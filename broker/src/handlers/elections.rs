@@ -1,4 +1,4 @@
-//! Elections that operators ask for: of preferred leaders, and of a replica that may lack acknowledged records.
+//! Leader elections that operators request: preferred and unclean.
 
 use std::time::Duration;
 
@@ -13,14 +13,12 @@ use super::cluster::find;
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected};
 
-/// An election waits this long for the logs to be read, because older clients do not plan it first.
+/// How long an election waits for the replicas' logs to be scanned. Older clients do not plan the election
+/// first.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Elects the preferred leaders of one topic or of all. Returns how many were elected.
-///
-/// # Errors
-/// If that is not allowed, or there is no such topic.
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let topic = topic.map(|name| find(caller, name)).transpose()?;
@@ -41,11 +39,11 @@ pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Res
     }
 }
 
-/// Finds out which replica an unclean election would choose, and what it would lose. `None` if the logs do not decide that: some broker
-/// runs an older version, or the partition has a leader that only waits for a witness.
+/// Determines which replica an unclean election would choose, and which records would be lost. Returns `None`
+/// if log contents do not decide that: a broker runs an older release, or the partition's leader only waits
+/// for another replica (a witness) to confirm its log.
 ///
-/// # Errors
-/// If that is not allowed, the partition needs no election, or none of its replicas can lead.
+/// Fails if the partition needs no election, or no replica can lead.
 pub(crate) async fn plan_unclean(
     caller: &Caller,
     topic: &str,
@@ -92,10 +90,8 @@ pub(crate) async fn plan_unclean(
     })
 }
 
-/// Elects the replica that holds the most intact records. If that is not the `expected` one, nothing changes.
-///
-/// # Errors
-/// As [`plan_unclean`], and while the logs are still being read.
+/// Elects the replica that holds the most intact records, unless that differs from `expected`. Fails like
+/// [`plan_unclean`], and while the logs are still being scanned.
 pub(crate) async fn elect_unclean(
     caller: &Caller,
     topic: &str,

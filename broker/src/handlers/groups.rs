@@ -1,7 +1,7 @@
-//! Groups, asked by members and by people: checked here, decided by the group's coordinator.
+//! Group requests from members and operators: authorized here, decided by the group's coordinator.
 //!
-//! Whatever is done with a group takes the right to join it, and the right to consume what it is done with; but for
-//! leaving, for which it is enough to be who the member joined as. Only who made a member speaks for it.
+//! Every operation needs `join` on the group and `consume` on the topics involved. Leaving is the exception:
+//! it needs no permission. Only the principal that a member joined as may act for that member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,20 +77,15 @@ pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartitio
     caller.context.coordinators.place(group).map(|place| place.partition)
 }
 
-/// Where a group is coordinated. The first call creates the internal topic.
-///
-/// # Errors
-/// If the principal may not join the group, or it can not be said at the moment.
+/// Finds a group's coordinator. The first call creates the internal offsets topic.
 pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<Place, RequestError> {
     Group::open(caller, "join", group)?;
     topic::ensure(&*caller.context.metadata).await?;
     caller.context.coordinators.place(group)
 }
 
-/// A member's heartbeat. `None` if it has left, which needs no permission, so that its partitions are free at once.
-///
-/// # Errors
-/// If it may not join the group or consume what it subscribes to, or the coordinator refuses.
+/// Handles a member's heartbeat. Returns `None` if the member left. Leaving needs no permission, so that its
+/// partitions are released at once.
 pub(crate) async fn heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
@@ -104,7 +99,7 @@ pub(crate) async fn heartbeat(
         }
     }
     if heartbeat.member.is_empty() {
-        // A request that is repeated would join once more, under another id.
+        // With ids chosen by the broker, a retried request would join twice.
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
     match (Group { caller, name: &group }).send(Request::Heartbeat(heartbeat)).await? {
@@ -114,10 +109,8 @@ pub(crate) async fn heartbeat(
     }
 }
 
-/// Offsets to be kept; each is answered by itself.
-///
-/// # Errors
-/// If the principal may not join the group or consume a topic, or the member is none, or another principal's.
+/// Commits offsets, with one outcome for each. Fails if the member is unknown or belongs to another
+/// principal.
 pub(crate) async fn commit(
     caller: &Caller,
     commit: Commit,
@@ -140,10 +133,7 @@ pub(crate) async fn commit(
     Ok(outcomes)
 }
 
-/// What is committed.
-///
-/// # Errors
-/// If the principal may not join the group or consume a topic.
+/// Fetches committed offsets.
 pub(crate) async fn fetch(
     caller: &Caller,
     fetch: FetchOffsets,
@@ -161,8 +151,8 @@ pub(crate) async fn fetch(
     }
 }
 
-/// The groups that this broker coordinates and the principal may join, without topics that it may not know of. Also the partitions of
-/// the internal topic whose groups are still being loaded.
+/// Lists the groups that this broker coordinates and the caller may join, omitting topics that it may not
+/// describe. Also returns the partitions of the offsets topic that are still loading.
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
     let (responses, loading) = caller.context.coordinators.ask_all(&caller.principal, &Request::List).await;
     let image = caller.context.metadata.image();
@@ -178,10 +168,8 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
     (visible.map(shown).collect(), loading)
 }
 
-/// A group: its members, what they have, what is committed.
-///
-/// # Errors
-/// If the principal may not join it, or not know of what it consumes, or there is no such group.
+/// Describes a group's members, assignments and committed offsets. The caller must be allowed to describe all
+/// its topics.
 pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
@@ -192,10 +180,7 @@ pub(crate) async fn describe<'a>(
     Ok((group, description))
 }
 
-/// Moves a group that has no members.
-///
-/// # Errors
-/// If it has, or the principal may not join it or consume a topic.
+/// Resets the offsets of a group that has no members.
 pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), RequestError> {
     let group = Arc::clone(&reset.group);
     let authorized = Group::open(caller, "reset", &group)?;
@@ -209,10 +194,8 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), Re
     }
 }
 
-/// Deletes a group that has no members.
-///
-/// # Errors
-/// If it has, there is none, or the principal may not join it or consume what it has consumed.
+/// Deletes a group that has no members. The caller must be allowed to consume every topic that the group has
+/// offsets for.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestError> {
     let authorized = Group::open(caller, "delete", group)?;
     let description = authorized.description().await?;
@@ -226,7 +209,8 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestEr
     }
 }
 
-/// The coordinator applies the rules for new names. A Kafka client may have created a group that breaks them.
+/// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have
+/// created a group that breaks them.
 fn check_group(group: &str) -> Result<(), RequestError> {
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
@@ -244,7 +228,7 @@ fn check_partitions(
     Ok(())
 }
 
-/// Whoever asks about a group may know of every topic that it is about.
+/// Fails unless the caller may describe every topic of the group.
 fn check_looks(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<(), RequestError> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);

@@ -1,4 +1,4 @@
-//! Tokens with which brokers join the cluster, for administrators alone.
+//! Join tokens for new brokers. Only administrators create them.
 
 use std::time::Duration;
 
@@ -11,10 +11,6 @@ use crate::error::RequestError;
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::token::JoinToken;
 
-/// Makes a token.
-///
-/// # Errors
-/// If the client is no administrator, or the cluster does not keep the token.
 pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
     let (context, principal) = (&caller.context, &caller.principal);
     let image = context.metadata.image();

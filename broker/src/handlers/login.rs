@@ -1,4 +1,4 @@
-//! Who a client is, and for how long: a login ends when its certificate or password is revoked.
+//! Authenticates clients. A login ends when its certificate or password is revoked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::tls::clients::ANONYMOUS;
 use crate::tls::parsed::Parsed;
 use crate::tls::peers::broker_named;
 
-/// A change of the metadata has reached every healthy broker after this time.
+/// The time after which a metadata change has reached every healthy broker.
 pub(super) const SPREAD_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
@@ -35,23 +35,21 @@ pub(crate) struct Login {
 #[derive(Debug, Clone)]
 enum Proof {
     None,
-    /// A certificate of the cluster's authority.
+    /// A certificate from the cluster's certificate authority.
     Cluster(Arc<Parsed>),
-    /// A certificate of an external authority, which expires then.
+    /// A certificate from an external certificate authority, with its expiry.
     External(Timestamp),
     Password(Arc<Password>),
 }
 
 impl Login {
-    /// A client that proves nothing.
+    /// Creates a login without credentials.
     pub(crate) fn unproven(principal: &str) -> Login {
         Login { principal: principal.to_owned(), proof: Proof::None }
     }
 
-    /// The client that has shown this chain in a handshake. It must not be served while it [has expired](Login::has_expired).
-    ///
-    /// # Errors
-    /// The sentence that the client is refused with.
+    /// Authenticates the certificate chain of a TLS handshake. The client must not be served while the login
+    /// [has expired](Login::has_expired). The error is the message for the client.
     pub(crate) async fn by_certificate(
         context: &Context,
         chain: &[CertificateDer<'_>],
@@ -63,7 +61,7 @@ impl Login {
         let principal =
             holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
         if holder.is_external {
-            // Everybody whom that authority certifies could ask it for such a name.
+            // Any client of the external certificate authority could request a certificate with such a name.
             if context.metadata.image().logins().user(&principal).is_some()
                 || [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str())
                 || broker_named(&principal).is_some()
@@ -80,13 +78,13 @@ impl Login {
         if is_valid { Ok(login) } else { Err(REVOKED) }
     }
 
-    /// The client that has proven to know this password. `None` unless it is still the user's.
+    /// Creates the login of a client that has proven this password. Returns `None` if the password has
+    /// changed since.
     pub(crate) fn by_password(image: &Image, user: &str, password: Arc<Password>) -> Option<Login> {
         Some(Login { principal: user.to_owned(), proof: Proof::Password(password) })
             .filter(|login| login.is_valid(image))
     }
 
-    /// When its certificate expires.
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
         match &self.proof {
             Proof::None | Proof::Password(_) => None,
@@ -99,7 +97,8 @@ impl Login {
         self.expires_at().is_some_and(|at| at < authority::now())
     }
 
-    /// Records that the user is connected, until the login is revoked; then gives the sentence for the client.
+    /// Waits until the login is revoked, and returns the message for the client. Meanwhile, periodically
+    /// records that the user is connected.
     pub(crate) async fn ended(&self, context: &Context) -> &'static str {
         let mut changes = context.access.clone();
         if matches!(self.proof, Proof::None) {
@@ -125,15 +124,13 @@ impl Login {
         }
     }
 
-    /// Signs a new certificate for the same key if the client's is past half of its life, or its authority is being replaced.
-    ///
-    /// # Errors
-    /// If this broker cannot sign.
+    /// Signs a new certificate for the same key if the client's is past half its lifetime, or the certificate
+    /// authority is being rotated.
     pub(crate) async fn renew(&mut self, context: &Context) -> Result<Option<Signed>, RequestError> {
         let Proof::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
         let (image, now) = (context.metadata.image(), authority::now());
-        // Other brokers would refuse a certificate of an authority that they do not know yet.
+        // Other brokers would reject a certificate until they have the new certificate authority.
         let is_spreading = image.logins().rotation().is_some_and(|rotation| {
             (0..SPREAD_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
         });
@@ -171,9 +168,11 @@ impl Login {
         }
     }
 
-    /// In the background: it only informs operators, and a login must not depend on a quorum.
+    /// Proposes a change of the user in the background. It only informs operators, and a login must not
+    /// depend on a quorum.
     fn record(&self, context: &Context, change: UserChange) {
-        // One of each kind at a time, so that a thousand connections of one user leave the controller's queue to others.
+        // One proposal of each kind at a time, so that a thousand connections of one user do not fill the
+        // controller's queue.
         let key = (self.principal.clone(), change == UserChange::Seen);
         let recording = Arc::clone(&context.recording);
         if recording.lock().expect("nobody panics while holding it").insert(key.clone()) {
@@ -187,7 +186,8 @@ impl Login {
     }
 }
 
-/// Passes on only the images that can end a login or a permission, because every connection and every stream wakes for them.
+/// Forwards only the images that can revoke a login or a permission, because each one wakes every connection
+/// and stream.
 pub(crate) fn watch_access(
     mut images: watch::Receiver<Arc<Image>>,
     mut stopping: Stopping,

@@ -1,5 +1,5 @@
-//! What clients ask for: each handler checks, routes and answers. Handlers take a [`caller::Caller`] and plain values, and know
-//! no transport and no message format.
+//! Request handlers: each authorizes, routes and responds. They take a [`caller::Caller`] and plain values,
+//! and are independent of transports and message formats.
 
 mod access;
 pub(crate) mod acl;

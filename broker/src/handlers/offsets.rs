@@ -1,4 +1,4 @@
-//! Positions in partitions: what a beginning, an end, an offset or a time comes to.
+//! Resolves positions in a partition (beginning, end, offset, timestamp) to offsets.
 
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
@@ -12,40 +12,38 @@ use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, not_leader};
 
-/// A position, and the timestamp of the record there where one was looked for and found.
+/// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) offset: Offset,
     pub(crate) timestamp: Timestamp,
 }
 
-/// A place in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Position {
     Beginning,
     End,
     Offset(Offset),
-    /// So many records before the end.
+    /// This many records before the end.
     BeforeEnd(u64),
     Timestamp(Timestamp),
 }
 
-/// The answer about one partition.
+/// The result for one partition.
 pub(crate) struct Listed {
     pub(crate) found: Result<Found, RequestError>,
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
 }
 
-/// Finds positions in one topic.
+/// Resolves positions in one topic.
 pub(crate) struct Finder<'a> {
     caller: &'a Caller,
     topic: TopicId,
 }
 
 impl<'a> Finder<'a> {
-    /// # Errors
-    /// If the caller has no permission on the topic.
+    /// Fails if the caller has no permission on the topic.
     pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<Finder<'a>, RequestError> {
         check_known(caller, topic)?;
         Ok(Finder { caller, topic })
@@ -63,7 +61,7 @@ impl<'a> Finder<'a> {
         }
     }
 
-    /// How long ago the record at this offset was appended, if it can be read.
+    /// Returns how long ago the record at this offset was appended, if it can be read.
     pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
         age(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
     }
@@ -148,11 +146,8 @@ async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Res
     Ok(Found { offset, timestamp: Timestamp::NONE })
 }
 
-/// Whether this broker knows where the log ends: a leader that just began may know of less than the one before it showed,
-/// and a follower always may.
-///
-/// # Errors
-/// If it does not: it is to be asked again, or the leader is.
+/// Fails with a retriable error unless this broker is the leader and its high watermark is confirmed. A new
+/// leader's high watermark may be below the one its predecessor exposed, and a follower's always may.
 pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestError> {
     let standing = partition.standing();
     if !standing.is_leading {
@@ -165,10 +160,7 @@ pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestErr
     Ok(())
 }
 
-/// An offset that can be consumed from: of a record, or of the next one to come.
-///
-/// # Errors
-/// If it is neither; the error names the range.
+/// Checks that the offset is between log start and readable end, inclusive. The error names the range.
 pub(super) fn in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
     let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
     if offset < log_start || offset > end {
@@ -177,7 +169,7 @@ pub(super) fn in_range(partition: &PartitionHandle, offset: Offset) -> Result<Of
     Ok(offset)
 }
 
-/// How long ago the record at this offset was appended (milliseconds), if it is there to be consumed and can be read.
+/// Returns how long ago the record at this offset was appended (milliseconds), if it can be read.
 async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
     let partition = caller.context.partitions.find(id).ok()?;
     if offset >= readable_end(&partition) {
@@ -188,10 +180,8 @@ async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64>
     Some(now.0.saturating_sub(frame.append_time.0).max(0) as u64)
 }
 
-/// The header of the committed batch that holds this offset, or of the next one. Takes a turn, because it reads the whole batch.
-///
-/// # Errors
-/// If the log cannot be read.
+/// Returns the header of the committed batch that holds this offset, or of the next one. Takes a lookup
+/// permit, because it reads the whole batch.
 pub(super) async fn frame_at(
     caller: &Caller,
     partition: &PartitionHandle,
@@ -211,10 +201,7 @@ pub(super) async fn frame_at(
     }
 }
 
-/// The first record with this timestamp or a later one, or the end if there is none. May read the disk.
-///
-/// # Errors
-/// If the log cannot be read.
+/// Finds the first record with this timestamp or a later one, or else the readable end. May read from disk.
 pub(super) async fn at_time(
     caller: &Caller,
     partition: &PartitionHandle,
@@ -224,7 +211,7 @@ pub(super) async fn at_time(
     let reader = partition.reader().clone();
     let end = readable_end(partition);
     let look = move || {
-        // Held by the lookup itself, which goes on if the client leaves.
+        // The lookup holds the permit, because it continues if the client disconnects.
         let _turn = turn;
         reader.offset_at_time(timestamp, end)
     };

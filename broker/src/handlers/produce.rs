@@ -1,4 +1,5 @@
-//! Appending batches to a partition. Permission and leadership are checked once; then batches go to the shard in order.
+//! Appends batches to a partition. Permission and leadership are checked once; then batches go to the shard
+//! in order.
 
 use bytes::BytesMut;
 use metrics::Counter;
@@ -19,7 +20,7 @@ use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
 use crate::traces::AppendTrace;
 use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 
-/// One caller's way into one partition, for one leader epoch.
+/// Appends one caller's batches to one partition, in one leader epoch.
 pub(crate) struct Appender<'a> {
     pub(crate) partition: WritablePartition<'a>,
     leader_epoch: LeaderEpoch,
@@ -36,8 +37,7 @@ pub(crate) struct Batch {
     pub(crate) permit: Permit,
 }
 
-/// # Errors
-/// If the caller may not produce to the partition, or [`admit`] refuses.
+/// Opens a produce stream. Fails if the caller may not produce to the partition, or [`admit`] fails.
 pub(crate) fn open<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
@@ -69,10 +69,8 @@ impl<'a> Appender<'a> {
         }
     }
 
-    /// Receives a batch of this length into the broker's produce memory.
-    ///
-    /// # Errors
-    /// If the client has left or is too slow, or the memory is in use.
+    /// Receives a batch of this length into the broker's produce memory. Fails if the client is gone or too
+    /// slow, or no memory becomes free.
     pub(crate) async fn receive(
         &self,
         len: usize,
@@ -87,7 +85,7 @@ impl<'a> Appender<'a> {
         Ok((bytes, memory.into()))
     }
 
-    /// Continues the traces of a batch that is about to be appended; `None` while traces are off.
+    /// Continues the traces of a batch that is about to be appended; `None` while tracing is off.
     pub(crate) fn trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
         let tracer = self.partition.caller.context.tracer.as_ref()?;
         let (id, image) = (self.partition.id(), self.partition.caller.context.metadata.image());
@@ -96,7 +94,7 @@ impl<'a> Appender<'a> {
         tracer.follow(batch.header, &batch.bytes, span, self.acks != Acks::None)
     }
 
-    /// Returns once the batch is in the shard's queue. The shard answers to `reply`.
+    /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
     pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
         let Batch { header, bytes, permit } = batch;
         let metrics = &self.partition.caller.context.metrics;
@@ -111,10 +109,11 @@ impl<'a> Appender<'a> {
     }
 }
 
-/// Whether a stream may be opened to a partition that is led here, and what its client is told then.
+/// Checks that a produce stream may be opened to a partition that this broker leads, and returns the first
+/// response.
 ///
 /// # Errors
-/// If the client knows another leadership, or wants more replicas than are in sync.
+/// If the client has another leader epoch, or requests `acks=all` while too few replicas are in sync.
 pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Opened, RequestError> {
     let standing = partition.standing();
     let current = standing.leader_epoch;
@@ -145,10 +144,7 @@ pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Open
     })
 }
 
-/// Whether a batch can have this length.
-///
-/// # Errors
-/// If it is too short for any, or too long for its topic.
+/// Rejects a batch length that is shorter than a header or above the topic's limit.
 pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), RequestError> {
     if len < HEADER_LEN {
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(len as i64).to_string()));
@@ -161,11 +157,8 @@ pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), Requ
     Ok(())
 }
 
-/// Checks the header and the CRC of a whole batch as clients send them, whatever their protocol. The caller's
+/// Checks the header and CRC of a client's batch, for both protocols. The caller's
 /// [`Validator`](super::validation::Validator) checks the records.
-///
-/// # Errors
-/// If it is damaged, or not to be appended.
 pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
     let header = BatchHeader::check(batch)?;
     let numbering = header.numbering()?;
@@ -181,7 +174,7 @@ pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), He
     refused.map_or(Ok((header, numbering)), |why| Err(HeaderError::NotAllowed(why)))
 }
 
-/// Why [`check`] refuses a batch.
+/// Why [`check`] rejects a batch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HeaderError {
     #[error(transparent)]

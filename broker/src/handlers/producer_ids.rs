@@ -1,5 +1,5 @@
-//! The ids that this broker gives to producers: out of blocks that the controller hands out, so that no two producers of the
-//! cluster ever share one. What is left of a block when the broker stops is lost; there are enough.
+//! Assigns producer ids from blocks that the controller allocates, so that ids are unique in the cluster. The
+//! rest of a block is lost when the broker stops; there are enough ids.
 
 use std::ops::Range;
 
@@ -12,10 +12,10 @@ use super::caller::Caller;
 use super::context::Context;
 use crate::error::RequestError;
 
-/// What is left of the block in use.
+/// The unused ids of the current block.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
-    /// Locked while a block is asked for, so that a burst of producers asks for one.
+    /// Locked while a block is requested, so that a burst of producers requests only one.
     block: Mutex<Range<u64>>,
 }
 
@@ -42,10 +42,7 @@ pub(crate) fn is_producer(caller: &Caller) -> bool {
 }
 
 impl ProducerIds {
-    /// An id that nobody had before.
-    ///
-    /// # Errors
-    /// If the block is used up and the controller hands out no other.
+    /// Returns an unused id. Fails if the block is exhausted and the controller allocates no other.
     async fn next(&self, context: &Context) -> Result<ProducerId, RequestError> {
         let (metadata, broker) = (&context.metadata, context.identity.broker);
         let mut block = self.block.lock().await;

@@ -1,4 +1,5 @@
-//! Checks of the things that run out slowly: disk space, segments and certificates. Also of the quorum, and of listeners that brokers lack.
+//! Health checks for disk space, segment counts, certificate expiry, the quorum, and Kafka listeners that
+//! some brokers lack.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,16 +14,16 @@ use crate::findings::{Check, Finding, Roughly};
 use crate::process;
 use crate::threads::blocking;
 
-/// Most users that a finding names.
+/// The maximum number of users that a finding names.
 const USERS_NAMED: usize = 5;
 
-/// The file system of the data directory.
+/// Returns the space on the data directory's file system.
 pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
     let dir = context.config.data_dir.clone();
     blocking(move || process::disk_space(&dir)).await
 }
 
-/// Brings this broker's findings up to date. The controller also reports for the whole cluster.
+/// Updates this broker's findings. The controller also reports for the whole cluster.
 pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
     let (broker, image, now) = (context.identity.broker, context.metadata.image(), context.clock.now().wall);
     let expiry = context.certificates.expiry();
@@ -54,7 +55,8 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
     context.cluster.findings.report(Check::Resources, findings.into_iter().flatten().collect());
 }
 
-/// When the certificates of users expire. Users with a password are left out, because they may never use theirs.
+/// Returns when each user's certificate expires. Omits users with a password, because they may never use
+/// their certificate.
 pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
     let users = image.logins().users().filter(|user| user.password.is_none());
     users.filter_map(|user| Some((user.expires_at?, &*user.name))).collect()
@@ -96,7 +98,8 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     })
 }
 
-/// Kafka's clients find a broker only on a listener with the name of the one that they came in by.
+/// Kafka's clients reach other brokers only through a listener with the same name as the one they connected
+/// to.
 fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> {
     let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect();
     let lacking = brokers

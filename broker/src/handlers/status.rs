@@ -1,4 +1,4 @@
-//! The state of the cluster, as this broker knows it.
+//! The cluster's status, from this broker's point of view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::error::RequestError;
 use crate::findings::Finding;
 use crate::metadata_log::Quorum;
 
-/// The cluster, and this broker's own troubles.
+/// The state of the cluster, and this broker's own problems.
 pub(crate) struct Status {
     pub(crate) image: Arc<Image>,
     pub(crate) quorum: Quorum,
@@ -30,7 +30,7 @@ pub(crate) struct Status {
     pub(crate) findings: Vec<Finding>,
 }
 
-/// Partitions, by their state.
+/// Partition counts by state.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) partitions: u32,
@@ -38,12 +38,12 @@ pub(crate) struct Counts {
     pub(crate) offline: u32,
     pub(crate) recovering: u32,
     pub(crate) reassigning: u32,
-    /// Their preferred leader is in sync and does not lead.
+    /// Partitions whose preferred leader is in sync but does not lead.
     pub(crate) unbalanced: u32,
     pub(crate) brokers: BTreeMap<BrokerId, BrokerCounts>,
 }
 
-/// One broker's partitions.
+/// Partition counts of one broker.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct BrokerCounts {
     pub(crate) replicas: u32,
@@ -59,8 +59,6 @@ pub(crate) struct Suspect {
     pub(crate) why: String,
 }
 
-/// # Errors
-/// If the caller is not an administrator.
 pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let context = &caller.context;
@@ -85,10 +83,8 @@ pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf, RequestError> {
     access::authorize(caller, Operation::Administer, "").map(|()| caller.context.config.data_dir.clone())
 }
 
-/// Why the next broker of a rolling restart may not stop yet, if so, and what a stop interrupts in any case.
-///
-/// # Errors
-/// If the caller is not an administrator.
+/// Returns why the next broker of a rolling restart may not stop yet, if so, and warnings about what any stop
+/// would interrupt.
 pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Vec<String>), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;
@@ -96,8 +92,8 @@ pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Ve
     Ok((waiting_for, rolling::warnings(&metadata.image(), &metadata.quorum().voters)))
 }
 
-/// This broker's replicas that may lack what was acknowledged: those that say so themselves, those that do not know since their
-/// last stop, and those of which others do. One of the latter two that is in sync again has everything.
+/// Lists this broker's replicas that may lack acknowledged records, by their own state or by the metadata. A
+/// replica that is in sync again and has no error is complete, and is omitted.
 fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
     let broker = context.identity.broker;
     let own: BTreeSet<_> = context.partitions.suspects().into_iter().collect();

@@ -1,4 +1,5 @@
-//! Creating, altering and deleting topics: asked of the controller, answered once it is so here.
+//! Creates, alters and deletes topics. Each call proposes the change to the controller and returns once this
+//! broker has applied it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +27,6 @@ pub(crate) fn find_managed(caller: &Caller, name: &str) -> Result<Option<Arc<Top
 }
 
 /// Creates a topic; returns when its partitions can be used.
-///
-/// # Errors
-/// If the caller may not, or the controller refuses.
 pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<Topic>, RequestError> {
     create_on(caller, topic, None).await
 }
@@ -59,22 +57,20 @@ pub(crate) async fn create_on(
     Ok(topic)
 }
 
-/// Changes a topic; answered when new partitions can be used.
-///
-/// # Errors
-/// What the controller refuses.
+/// Alters a topic; returns when new partitions can be used.
 pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
     change(caller, Request::AlterTopic(alter)).await
 }
 
-/// The topic as [`alter`] would leave it.
+/// Returns the topic as [`alter`] would leave it.
 pub(crate) fn preview(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
     decide_here(&caller.context, Request::AlterTopic(alter))
 }
 
-/// Gives a topic so many partitions, with the replicas of each new one if the caller chose them.
+/// Raises a topic's partition count to `partitions`, with the replicas of each new partition if the caller
+/// chose them.
 pub(crate) async fn grow(
     caller: &Caller,
     name: &str,
@@ -112,10 +108,7 @@ async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, Request
     Ok(topic)
 }
 
-/// Deletes a topic. Its records cannot be read any more when this returns; its files follow.
-///
-/// # Errors
-/// If the caller may not, or the controller refuses.
+/// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Manage, name)?;
     check_own(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
@@ -129,7 +122,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
     }
 }
 
-/// What a topic of the brokers' own keeps as they made it: with anything else it may lose what was acknowledged.
+/// Settings of internal topics that cannot be changed, because other values could lose committed offsets.
 const OWN_SETTINGS: &[&str] = &[
     "cleanup.policy",
     "delete.retention.ms",
@@ -140,7 +133,7 @@ const OWN_SETTINGS: &[&str] = &[
     "unclean.leader.election.enable",
 ];
 
-/// Refuses what is not to be done to a topic of the brokers' own.
+/// Fails if the topic is internal; `why` completes the error message.
 pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
     if !is_internal_topic(name) {
         return Ok(());
@@ -149,7 +142,8 @@ pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
     Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 
-/// Decides on a copy of the metadata, and so changes nothing. An older controller would not know a flag for that, and make the change.
+/// Runs a request against a copy of the metadata, as a dry run. An older controller would ignore a dry-run
+/// flag and make the change.
 fn decide_here(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
         Timestamp::NONE,
@@ -179,8 +173,8 @@ async fn propose_topic(context: &Context, request: Request) -> Result<Arc<Topic>
     }
 }
 
-/// Returns once the topic's partitions are open and known to be held here, or that takes long: the change is made, and the
-/// partitions say for themselves that they are being opened.
+/// Waits until this broker has opened the topic's partitions and the metadata records that. A timeout is not
+/// an error: the change is made, and requests to the partitions report that they are opening.
 async fn opened(context: &Context, topic: &Topic) {
     if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.opened_and_held(topic.id)).await.is_err() {
         tracing::warn!(topic = %topic.name, "partitions are still being opened");

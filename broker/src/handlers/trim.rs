@@ -1,5 +1,5 @@
-//! Deleting a topic's records before an offset, because somebody asks for it. The leader's log start moves, and its followers'
-//! with it, as with retention.
+//! Deletes a topic's records before an offset, on request. The log start moves on the leader and then on its
+//! followers, as with retention.
 
 use std::collections::BTreeSet;
 
@@ -27,11 +27,9 @@ pub(crate) enum Before {
     HighWatermark,
 }
 
-/// Answers each partition asked for, once its records are gone from this broker; one that fails does not fail the others. With
-/// `validate_only` nothing is deleted, and the answer is where each log would start.
-///
-/// # Errors
-/// If there is no such topic, the client may not manage it, or it is the brokers' own.
+/// Returns each partition's new log start once its records are deleted on this broker; one failure does not
+/// fail the others. With `validate_only` nothing is deleted. Fails if the topic is unknown or internal, or
+/// the caller may not manage it.
 pub(crate) async fn trim(
     caller: &Caller,
     request: Trim,
@@ -49,7 +47,7 @@ pub(crate) async fn trim(
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
     }
     let mut found = Vec::with_capacity(request.before.len());
-    // One after another, because each may read a batch from disk. The logs then delete at the same time.
+    // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
     for (partition, before) in request.before {
         let id = TopicPartition { topic, partition };
         found.push(find_start(caller, id, before).await);
@@ -73,7 +71,7 @@ fn check_named_once(partitions: &[(PartitionIndex, Before)]) -> Result<(), Reque
     }
 }
 
-/// The partition, and where its log is to start.
+/// Returns the partition and its new log start.
 async fn find_start(
     caller: &Caller,
     id: TopicPartition,
@@ -97,7 +95,7 @@ async fn find_start(
     Ok((partition, to))
 }
 
-/// Gives the log start then.
+/// Returns the resulting log start.
 async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset, RequestError> {
     timeout(limits::MESSAGE_TIME_MAX / 2, partition.trim(to)).await.unwrap_or_else(|_| {
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
@@ -105,7 +103,8 @@ async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset
     })
 }
 
-/// Where the batch begins that holds this offset: a log starts with a whole batch, or it could not be copied to a new replica.
+/// Returns the base offset of the batch that holds `offset`. A log must start with a whole batch, or a new
+/// replica could not copy it.
 async fn batch_start(
     caller: &Caller,
     partition: &PartitionHandle,
@@ -117,7 +116,7 @@ async fn batch_start(
         return Ok(offset.max(log_start).min(high_watermark));
     }
     let frame = offsets::frame_at(caller, partition, offset).await?;
-    // Behind a gap that compaction left, the next batch is beyond the offset.
+    // If compaction left a gap, the next batch starts after the offset.
     Ok(frame.map_or(offset, |frame| frame.base_offset.min(offset)).max(log_start))
 }
 

@@ -15,20 +15,19 @@ use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::password;
 
-/// Creates a user, and certifies its first key.
+/// Creates a user, and signs a certificate for its first key.
 pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
     let (signed, issued) = sign(caller, name, new_series(), key).await?;
     change(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
 }
 
-/// Certifies another key of a user. Its other certificates stay valid.
+/// Signs a certificate for another key of a user. Its other certificates stay valid.
 pub(crate) async fn certify(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
     let series = caller.context.metadata.image().logins().series(name);
     let (signed, issued) = sign(caller, name, series, key).await?;
     change(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
 
-/// Replaces a user's password.
 pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     if password.is_empty()
@@ -44,7 +43,7 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
     change(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
 }
 
-/// Makes a user's certificates and password invalid.
+/// Invalidates a user's certificates and password.
 pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<(), RequestError> {
     change(caller, name, UserChange::Revoke(new_series()), "user revoked").await
 }
@@ -54,13 +53,14 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
     change(caller, name, UserChange::Delete, "user deleted").await
 }
 
-/// Every user, by name.
+/// Lists all users, sorted by name.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     Ok(caller.context.metadata.image().logins().users().cloned().collect())
 }
 
-/// Comes before the change, so that a broker that cannot sign changes nothing. The certificate leaves only if the change is made.
+/// Runs before the metadata change, so that a broker that cannot sign changes nothing. The client gets the
+/// certificate only if the change succeeds.
 async fn sign(
     caller: &Caller,
     name: &str,

@@ -1,10 +1,12 @@
-//! Runs the check of produced records ([`batch::validate`]) for both protocols, so that no client keeps others waiting.
+//! Schedules the validation of produced records ([`batch::validate`]) for both protocols, so that no client
+//! delays others.
 //!
-//! A few uncompressed batches are checked at once, on the network thread. All others take turns on threads that may block: one turn
-//! at a time for each connection, and within its user's share of a [`Budget`].
+//! A few uncompressed batches are validated inline, on the network thread. All others take turns on blocking
+//! threads: one turn at a time for each connection, within its user's share of a [`Budget`].
 //!
-//! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A batch that decompresses to more starts again under a separate
-//! budget, so ordinary batches never wait for it. The caller awaits the result, which keeps its batches in order.
+//! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A batch that decompresses to more restarts
+//! under a separate budget, so ordinary batches never wait for it. The caller awaits the result, which keeps
+//! its batches in order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -55,17 +57,15 @@ impl ValidationPool {
         ValidationPool { threads: Budget::new(threads, 1), large }
     }
 
-    /// For a new connection of this user.
+    /// Creates the validator for a new connection of this user.
     pub(crate) fn validator(&self, principal: &str) -> Validator {
         Validator { threads: self.threads.account(principal), large: self.large.account(principal) }
     }
 }
 
 impl Validator {
-    /// Checks and repairs the records of each batch. The results are in the order of the batches.
-    ///
-    /// # Errors
-    /// If the broker stops meanwhile.
+    /// Checks and repairs the records of each batch, and returns the results in order. Fails if the broker
+    /// stops meanwhile.
     pub(crate) async fn validate(
         &self,
         batches: Vec<Unvalidated>,
@@ -80,7 +80,7 @@ impl Validator {
         while !work.waiting.is_empty() {
             let turn = self.turn(work.is_next_large).await;
             let worked = tokio::task::spawn_blocking(move || {
-                // The thread holds the turn, because it goes on if the client leaves.
+                // The thread holds the turn, because it continues if the client disconnects.
                 let _turn = turn;
                 work.run_turn();
                 work
@@ -125,7 +125,7 @@ impl Work {
             }
             used += match validated {
                 Ok(len) if !is_large => len.max(next.batch.bytes.len()).max(BATCH_COST_BYTES_MIN),
-                // A refused batch may have taken a whole turn.
+                // A rejected batch may have used a whole turn.
                 _ => bytes_max,
             };
             self.done.push(validated.map(|_| next.batch));

@@ -1,4 +1,5 @@
-//! What speaks to clients: a folder for each protocol. Listeners translate, and [`crate::handlers`] serve.
+//! Client-facing protocols, one folder each. Listeners translate messages, and [`crate::handlers`] authorize
+//! and serve them.
 
 pub(crate) mod http;
 pub(crate) mod kafka;

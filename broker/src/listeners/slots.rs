@@ -1,12 +1,13 @@
-//! The connections of one listener, and which of them makes room when the listener is full.
+//! Tracks the connections of one listener, and chooses one to evict when the listener is full.
 //!
-//! A new connection replaces, in this order:
+//! A new connection evicts, in this order:
 //!
 //! 1. the least active connection of a user that has more connections;
 //! 2. that of another address of the same user, if the address has more;
-//! 3. a connection that does no work, of a user that has at least as many.
+//! 3. an idle connection of a user that has at least as many.
 //!
-//! Otherwise it is refused. Connections without a login compete only with each other, so they never evict a user's connection.
+//! Otherwise it is rejected. Unauthenticated connections compete only with each other, so they never evict a
+//! user's connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -17,26 +18,26 @@ use quire_protocol::limits;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Why a connection is closed.
+/// The reason given for closing an evicted connection.
 pub(super) const EVICTED: &str = "the listener is full, and this connection made room for a new one";
 
 /// One listener's connections.
 pub(super) struct Slots {
-    /// Most connections with a login.
+    /// The maximum number of authenticated connections.
     max: usize,
-    /// Connections without a login may use the free slots, and so many more.
+    /// Unauthenticated connections may use the free slots, plus this many.
     spare: usize,
     table: Mutex<Table>,
 }
 
-/// One connection's place. It is free when this is dropped.
+/// One connection's slot, released on drop.
 pub(super) struct Slot {
     slots: Arc<Slots>,
     id: u64,
     activity: Arc<Activity>,
 }
 
-/// A request or a stream under way.
+/// Marks a connection as busy while a request or stream is in progress.
 pub(super) struct Work(Arc<Activity>);
 
 #[derive(Default)]
@@ -71,7 +72,7 @@ impl Slots {
         Arc::new(Slots { max, spare, table: Mutex::default() })
     }
 
-    /// The slot of a new connection; `None` if it is refused.
+    /// Returns the slot for a new connection; `None` if it is rejected.
     pub(super) fn admit(self: &Arc<Slots>, address: IpAddr, now: Instant) -> Option<Slot> {
         let mut table = lock(&self.table);
         if table.entries.len() >= self.max + self.spare && !table.evict_for(None, address, now) {
@@ -85,7 +86,7 @@ impl Slots {
 }
 
 impl Slot {
-    /// Counts the connection for its user. Returns `false` if it is refused.
+    /// Counts the connection for its user. Returns `false` if it is rejected.
     pub(super) fn log_in(&self, user: &str, now: Instant) -> bool {
         let mut table = lock(&self.slots.table);
         let Some(address) = table.entries.get(&self.id).map(|entry| entry.address) else { return false };
@@ -129,7 +130,7 @@ impl Table {
         Some(entry)
     }
 
-    /// Returns whether a connection made room.
+    /// Returns whether a connection was evicted.
     fn evict_for(&mut self, user: Option<&str>, address: IpAddr, now: Instant) -> bool {
         let evicted = self.victim(user, address, now).and_then(|id| self.remove(id));
         evicted.inspect(|entry| entry.activity.evicted.notify_one()).is_some()
@@ -171,8 +172,8 @@ fn count<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
     counts
 }
 
-/// The key with the most, if it still has as many as the newcomer after it has lost one. So two parties never take turns to evict each
-/// other.
+/// Returns the key with the highest count, if it still has as many as the newcomer after losing one. So two
+/// parties never take turns evicting each other.
 fn largest_above<K: Copy>(counts: &HashMap<K, usize>, own: usize) -> Option<K> {
     counts.iter().filter(|(_, count)| **count > own + 1).max_by_key(|(_, count)| **count).map(|(key, _)| *key)
 }
@@ -195,7 +196,7 @@ mod tests {
         slots.admit(host(address), now).filter(|slot| slot.log_in(user, now))
     }
 
-    /// Connects until that is refused. Each connection stays busy.
+    /// Connects until a connection is rejected. Each connection stays busy.
     fn fill(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(Work, Slot)> {
         std::iter::from_fn(|| connect(slots, user, address, Instant::now()).map(|slot| (slot.work(), slot)))
             .collect()

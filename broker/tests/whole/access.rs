@@ -1,4 +1,4 @@
-//! Who may do what: every request and every stream of a principal without the right is refused, with what to do.
+//! Authorization: every request and stream without the needed permission is rejected, with advice.
 
 use anyhow::{Context, Result, bail};
 use quire_broker::Broker;
@@ -11,7 +11,7 @@ use quire_protocol::stream::{Answer, Start};
 
 use crate::support::{RawClient, code, failure};
 
-/// A broker that lets anonymous clients in, its administrator, and one that is nobody.
+/// Starts a broker that allows anonymous clients, and connects an administrator and an anonymous client.
 async fn admitted() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;

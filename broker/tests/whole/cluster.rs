@@ -1,4 +1,4 @@
-//! Brokers that found a cluster, join it, leave it and come back, in one process.
+//! Brokers that create a cluster, join it, leave it and return, in one process.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -27,7 +27,7 @@ fn join(at: &Broker, token: &JoinToken) -> FirstStart {
     FirstStart::Join { at, token: token.clone() }
 }
 
-/// The brokers' numbers, as a client of one of them sees them.
+/// Returns the broker ids that a client of this broker sees.
 async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
     let client = RawClient::connect(broker).await?;
     match client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await? {
@@ -36,7 +36,7 @@ async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
     }
 }
 
-/// Waits until a client of the broker sees these.
+/// Waits until a client of the broker sees these broker ids.
 async fn sees(broker: &Broker, expected: &[u32]) -> Result<()> {
     let seen = async {
         while brokers(broker).await? != expected {
@@ -50,7 +50,7 @@ async fn sees(broker: &Broker, expected: &[u32]) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
     let Embedded { mut dirs, mut brokers } = Embedded::start(2, |_, builder| builder).await?;
-    // Any broker of the cluster lets others in.
+    // Any broker of the cluster admits new ones.
     dirs.push(tempfile::tempdir()?);
     let token = brokers[0].join_token(TOKEN_AGE).await?;
     brokers.push(start(dirs[2].path(), join(&brokers[1], &token)).await?);
@@ -59,7 +59,7 @@ async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
     for broker in &brokers {
         sees(broker, &[1, 2, 3]).await?;
     }
-    // The authority's key is in the metadata by now, sealed, and in no file.
+    // The certificate authority's key is now stored encrypted in the metadata, and in no file.
     for dir in &dirs {
         ensure!(!dir.path().join("tls/authority.key").exists());
     }
@@ -85,7 +85,7 @@ async fn a_cluster_comes_back_by_itself_after_all_of_it_stopped() -> Result<()> 
         let builder = Broker::builder().data_dir(dirs[at].path()).shards(1);
         builder.listen(listen).peer_listen(peer_listen).start()
     };
-    // None of them is ready before most of them are there.
+    // No broker is ready until a majority has started.
     let (first, second, third) = tokio::try_join!(start(0), start(1), start(2))?;
     for broker in [&first, &second, &third] {
         ensure!(broker.cluster_id() == cluster);
@@ -94,10 +94,11 @@ async fn a_cluster_comes_back_by_itself_after_all_of_it_stopped() -> Result<()> 
     Ok(())
 }
 
-/// A socket that was given out, and where it is bound.
+/// A socket that the broker bound, with its address.
 type Bound = (SocketAddr, Weak<dyn AsyncUdpSocket>);
 
-/// The operating system's sockets and files. Once the data directory's lock is let go, it is known who still had a socket.
+/// Wraps real sockets and files, and records which sockets were still open when the data directory was
+/// unlocked.
 #[derive(Debug, Clone, Default)]
 struct Watched {
     bound: Arc<Mutex<Vec<Bound>>>,
@@ -172,8 +173,8 @@ impl Disk for Watched {
     }
 }
 
-/// Whoever waits for a broker's data directory takes its addresses next. That for other brokers was held by the broker's own
-/// handles until after the lock was gone; a stop waited a second for it in vain.
+/// A process that waits for a broker's data directory binds its addresses next. Regression: the broker's own
+/// handles kept the peer socket open until after the unlock, and a stop waited a second for it in vain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_stops_lets_go_of_its_addresses_before_its_directory() -> Result<()> {
     let (dir, watched) = (tempfile::tempdir()?, Watched::default());
@@ -201,7 +202,7 @@ async fn a_token_lets_one_broker_in_and_says_so_to_the_next() -> Result<()> {
     let _second = start(dirs[1].path(), join(&founder, &token)).await?;
     let error = start(dirs[2].path(), join(&founder, &token)).await.expect_err("it was used");
     ensure!(error.to_string().contains("used by another broker"), "{error}");
-    // The directory is nobody's still: a new token is all that is missing.
+    // The directory is still unused, so a new token is enough.
     let token = founder.join_token(TOKEN_AGE).await?;
     let third = start(dirs[2].path(), join(&founder, &token)).await?;
     sees(&third, &[1, 2, 3]).await
@@ -230,7 +231,7 @@ async fn others_join_a_broker_that_began_alone() -> Result<()> {
     );
     first.shutdown().await;
 
-    // Whatever it is told at a later start: it has a cluster.
+    // `FirstStart` is ignored once the broker has a cluster.
     let first = start(dirs[0].path(), FirstStart::Found).await?;
     ensure!(first.cluster_id() == cluster);
     let token = first.join_token(TOKEN_AGE).await?;

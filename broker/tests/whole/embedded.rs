@@ -1,4 +1,5 @@
-//! Starts clusters of embedded brokers, for the tests of every crate. Clusters of processes are `quire::drill::cluster`'s.
+//! Starts clusters of embedded brokers, for the tests of every crate. The drill's `cluster` module starts
+//! clusters of processes.
 //!
 //! Other crates include this file by its path, because a feature for it would build the broker twice.
 
@@ -13,16 +14,16 @@ use tempfile::TempDir;
 /// A broker that takes longer to start has failed.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Running brokers in this process. The broker at place 0 has the id 1, and founded the cluster.
+/// Running brokers in this process. The broker at index 0 has id 1, and created the cluster.
 pub struct Embedded {
-    /// The brokers, by place.
+    /// The brokers, in the order they were started.
     pub brokers: Vec<Broker>,
     /// Their data directories, which are removed when they are dropped.
     pub dirs: Vec<TempDir>,
 }
 
 impl Embedded {
-    /// Brokers with one shard each, on loopback. `adjust` gets each one's place and builder.
+    /// Starts brokers with one shard each, on loopback. `adjust` gets each one's index and builder.
     pub async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Embedded> {
         Embedded::start_by(count, |place, dir, first_start| {
             adjust(place, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
@@ -30,7 +31,7 @@ impl Embedded {
         .await
     }
 
-    /// For settings that only a `Config` has. `start` gets each broker's place, directory and way into the cluster.
+    /// For settings that only a `Config` has. `start` gets each broker's index, directory and `FirstStart`.
     pub async fn start_by<F: Future<Output = Result<Broker, StartError>>>(
         count: usize,
         start: impl Fn(usize, &Path, FirstStart) -> F,

@@ -1,4 +1,4 @@
-//! Groups, asked by hand: where they are coordinated, and who may do what with them.
+//! Groups through raw native requests: finding the coordinator, and permissions.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::support::{PATIENCE, RawClient, TestBroker, code, start};
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
 
-/// Asks again and again until the answer is the one that is waited for.
+/// Polls until `asked` returns a value.
 async fn until<T>(what: &str, asked: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let answered = async {
         loop {
@@ -53,7 +53,7 @@ impl Three {
         Ok(Three { brokers, clients, _dirs: dirs })
     }
 
-    /// The group's coordinator as one broker has it, and its partition.
+    /// Returns the group's coordinator and partition, according to one broker.
     async fn coordinator(&self, at: usize) -> Result<Option<(u32, u32)>> {
         let asked = FindCoordinatorRequest { group: GROUP.into() };
         Ok(match self.clients[at].rpc(request::Body::FindCoordinator(asked)).await? {
@@ -88,7 +88,7 @@ fn beat(member: &str, epoch: i32) -> GroupHeartbeatRequest {
     }
 }
 
-/// What a heartbeat is answered.
+/// Sends a heartbeat and returns the response.
 async fn says(
     client: &RawClient,
     heartbeat: GroupHeartbeatRequest,
@@ -100,7 +100,8 @@ async fn says(
     }
 }
 
-/// A coordinator that lost its partition while everybody was there once said for ever that it reads its log.
+/// Regression: a coordinator that lost its partition while all brokers were up reported forever that it was
+/// loading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     let three = Three::start().await?;
@@ -123,7 +124,7 @@ async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     })
     .await?;
 
-    // Its coordinator may stop to decide before the broker has the metadata that say who does now.
+    // The old coordinator may stop before its broker has the metadata that names the new one.
     until("the one before says who is", async || {
         let answer = says(three.client_of(first)?, beat("m1", joined.member_epoch)).await?;
         let refused = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
@@ -139,7 +140,8 @@ async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     Ok(())
 }
 
-/// A broker that lets anonymous clients in and coordinates groups, its administrator, and an anonymous client.
+/// Starts a broker that allows anonymous clients and coordinates groups, and connects an administrator and an
+/// anonymous client.
 async fn admitted() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
@@ -159,7 +161,7 @@ fn finds(group: &str) -> request::Body {
     request::Body::FindCoordinator(FindCoordinatorRequest { group: group.into() })
 }
 
-/// Gives the anonymous client a right on what begins so, or takes it away.
+/// Grants the anonymous client a permission on a prefix, or revokes it.
 async fn change(admin: &RawClient, operation: AclOperation, prefix: &str, remove: bool) -> Result<()> {
     let is_of_groups = operation == AclOperation::Join;
     let (topic_prefix, group_prefix) = if is_of_groups { ("", prefix) } else { (prefix, "") };
@@ -207,7 +209,7 @@ async fn only_who_joined_speaks_for_a_member() -> Result<()> {
     Ok(())
 }
 
-/// A commit of one record; of a client that reads by itself if it names no member.
+/// Builds a commit of offset 1. Without a member id it is a standalone consumer's.
 fn commits(topic: TopicId, member: &str, epoch: i32) -> request::Body {
     let offset =
         control::CommittedOffset { topic_id: topic.as_bytes().to_vec(), offset: 1, ..Default::default() };
@@ -227,7 +229,7 @@ fn describes() -> request::Body {
     request::Body::DescribeGroup(control::DescribeGroupRequest { group: GROUP.into() })
 }
 
-/// Names of groups, each with the topics it is shown with.
+/// Lists the visible groups, each with its visible topics.
 async fn listed(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
     match client.rpc(request::Body::ListGroups(control::ListGroupsRequest {})).await? {
         response::Body::ListGroups(listed) => {
@@ -237,7 +239,7 @@ async fn listed(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
     }
 }
 
-/// A right to consume a topic was once a right to every group that there is.
+/// Regression: permission to consume a topic gave access to every group.
 #[tokio::test]
 async fn a_group_is_nobodys_who_may_not_join_it() -> Result<()> {
     let (_broker, _dir, admin, nobody) = admitted().await?;
@@ -392,7 +394,7 @@ async fn no_group_comes_to_be_with_a_name_that_breaks_lines() -> Result<()> {
     Ok(())
 }
 
-/// Members once waited for ever, or had the whole log read again with every heartbeat.
+/// Regression: members waited forever, or every heartbeat reloaded the whole log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_too_few_replicas_are_in_sync_members_are_told_so() -> Result<()> {
     let mut three = Three::start().await?;

@@ -141,7 +141,7 @@ async fn a_broker_that_stops_says_so_until_it_has() -> Result<()> {
     let broker = Broker::from_config(config).await?;
     let address = broker.admin_address().expect("it was asked for");
     let client = RawClient::connect(&broker).await?;
-    // A stream that says nothing keeps the broker from having stopped.
+    // An idle stream keeps the broker in its stopping phase.
     let (mut send, recv) = client.connection.open_bi().await?;
     send.write_all(&[0]).await?;
     while !get(address, "/metrics").await?.contains("\nquire_streams 1\n") {

@@ -1,4 +1,4 @@
-//! Whole brokers in this process, spoken to over the network.
+//! Tests of whole brokers in this process, over the network.
 
 mod access;
 mod cluster;

@@ -16,13 +16,13 @@ use tokio::time::timeout;
 use crate::support::{PATIENCE, RawClient, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-/// Longer than a round in which a member is silent.
+/// Longer than a discovery round in which one member does not respond.
 const ROUND_TIME: Duration = Duration::from_secs(7);
 
 /// The addresses and directories of three members.
 struct Members {
     dir: TempDir,
-    /// For clients, and for brokers.
+    /// Each member's client address and peer address.
     addresses: Vec<[SocketAddr; 2]>,
 }
 

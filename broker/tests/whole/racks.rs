@@ -1,4 +1,4 @@
-//! Three brokers in racks of their own: what a follower serves to consumers, and what it never does.
+//! Three brokers in separate racks: when a follower serves consumers, and when it does not.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -19,7 +19,7 @@ use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 use crate::embedded::Embedded;
 use crate::support::{PATIENCE, RawClient, Stream, batch, failure};
 
-/// The operating system's disk, on which syncs of logs can be made to wait.
+/// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
 struct Gated(Arc<Gate>);
 
@@ -42,7 +42,7 @@ impl Drop for Opener<'_> {
     }
 }
 
-/// A test that fails must not leave a broker waiting for its disk.
+/// Opens the gate on drop, so that a failing test leaves no broker waiting for its disk.
 struct Opener<'a>(&'a Gated);
 
 impl Disk for Gated {
@@ -56,7 +56,7 @@ impl Disk for Gated {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = OsDisk.open(path, mode)?;
-        // The metadata's files are not what waits.
+        // Only partition logs are gated, not the metadata's files.
         let is_log = path.components().any(|part| part.as_os_str() == "topics");
         let gate = is_log.then(|| Arc::clone(&self.0));
         Ok(Arc::new(GatedFile { file, gate }))
@@ -184,7 +184,7 @@ async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
     tokio::time::timeout(PATIENCE, asked).await.context("the topic is not created")?
 }
 
-/// The partition as this broker has it, once it is so.
+/// Polls this broker's description of the partition until the condition holds.
 async fn wait_for(client: &RawClient, what: &str, is_so: impl Fn(&Partition) -> bool) -> Result<Partition> {
     let seen = async {
         loop {
@@ -212,7 +212,7 @@ async fn opened(client: &RawClient, partition: TopicPartition, start: Start) -> 
     }
 }
 
-/// Reads until here; nothing that is sent lies beyond what is said to be committed.
+/// Reads from `from` to `to`, and checks that no frame is beyond the announced high watermark.
 async fn read_to(stream: &mut Stream, partition: TopicPartition, from: u64, to: u64) -> Result<()> {
     let mut next = Offset(from);
     while next < Offset(to) {
@@ -241,7 +241,7 @@ async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Resul
     ensure!(producer.ack().await? == Offset(0));
     wait_for(&follower, "the follower knows what is committed", |p| p.high_watermark == 2).await?;
 
-    // From here on the leader has nothing more on its disk, and so nothing more is committed.
+    // From here on the leader cannot sync, so nothing more is committed.
     let gate = Opener(&racks.disks[racks.leader]);
     gate.0.shut(true);
     producer.send.write_all(&batch(&["c", "d"])?).await?;
@@ -251,10 +251,10 @@ async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Resul
     let (mut consumer, start) = opened(&follower, partition, Start::Beginning).await?;
     ensure!((start.next_offset, start.high_watermark) == (Offset(0), Offset(2)), "{start:?}");
     read_to(&mut consumer, partition, 0, 2).await?;
-    // Who read further at the leader than the follower knows of goes on here.
+    // A consumer that read beyond the follower's high watermark at the leader can continue here.
     let (mut ahead, start) = opened(&follower, partition, Start::Offset(Offset(4))).await?;
     ensure!((start.next_offset, start.high_watermark) == (Offset(4), Offset(2)), "{start:?}");
-    // What lies beyond its end, or is about the end itself, is the leader's to say.
+    // Only the leader can resolve the end, or an offset beyond the follower's log end.
     for start in [Start::Offset(Offset(5)), Start::End] {
         let refused = failure(follower.consume(partition, start, 1024).await?.1)?;
         ensure!(
@@ -284,7 +284,7 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
     let (mut consumer, _) = opened(&follower, partition, Start::Beginning).await?;
     read_to(&mut consumer, partition, 0, 1).await?;
 
-    // More than a shard syncs on its own thread: it goes on, and its flushers wait.
+    // Too large for an inline sync: the shard keeps running while its flusher threads block.
     let gate = Opener(&racks.disks[near]);
     gate.0.shut(true);
     let large = "x".repeat(2 * limits::LONE_SYNC_BYTES_MAX as usize);
@@ -294,7 +294,7 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
         loop {
             match consumer.answer().await? {
                 Answer::Failure(failure) => return Ok::<_, anyhow::Error>(failure),
-                // What is committed can be read before it knows that it is not in sync.
+                // Committed records can be read until the follower learns that it left the ISR.
                 Answer::Frames(announced) => drop(consumer.frames(partition, announced).await?),
                 other => bail!("answered {other:?}"),
             }
@@ -323,7 +323,7 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
 async fn a_follower_that_no_controller_hears_sends_its_consumers_away() -> Result<()> {
     let mut racks = Racks::start().await?;
     let partition = racks.partition;
-    // Of the two, one that does not hear itself.
+    // Pick a follower that is not the controller.
     let client = RawClient::connect(&racks.brokers[racks.leader]).await?;
     let cluster = client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await?;
     let response::Body::DescribeCluster(cluster) = cluster else { bail!("answered {cluster:?}") };
@@ -335,7 +335,7 @@ async fn a_follower_that_no_controller_hears_sends_its_consumers_away() -> Resul
     let follower = RawClient::connect(&racks.brokers[near]).await?;
     let (mut consumer, _) = opened(&follower, partition, Start::Beginning).await?;
 
-    // Nobody is left who could tell it anything: not that it is in sync no more, and not that another leads.
+    // No broker is left to report that it has left the ISR, or that the leader has changed.
     let alone = racks.brokers.swap_remove(near);
     racks.brokers.clear();
     let sent_away = async {

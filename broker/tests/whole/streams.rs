@@ -1,4 +1,4 @@
-//! Produce, consume and control streams, spoken by hand: what is promised, and what is refused.
+//! Produce, consume and control streams through a raw client: guarantees and rejections.
 
 use anyhow::{Result, bail, ensure};
 use quire_protocol::batch::{BatchBuilder, Compression, Record, seal};
@@ -24,7 +24,7 @@ async fn what_is_acknowledged_is_consumed_with_its_offsets() -> Result<()> {
     let (mut producer, opened) = client.produce(partition).await?;
     let Answer::Opened(opened) = opened else { bail!("answered {opened:?}") };
     assert_eq!(opened.window, limits::PRODUCE_WINDOW_BATCHES);
-    // A whole window at once, and answered in order.
+    // Send a whole window at once; it is acknowledged in order.
     for _ in 0..limits::PRODUCE_WINDOW_BATCHES {
         producer.send.write_all(&batch(&["a", "b"])?).await?;
     }
@@ -79,7 +79,7 @@ async fn a_batch_too_large_is_refused_by_its_length_alone() -> Result<()> {
     Ok(())
 }
 
-/// The first batch is checked in two turns on other threads, the second at once. Neither has keys.
+/// The first batch is validated in two turns on other threads, the second inline. Neither has keys.
 #[tokio::test]
 async fn batches_keep_their_order_however_long_their_check_takes() -> Result<()> {
     let started = start().await?;
@@ -357,7 +357,7 @@ async fn a_client_that_stalls_its_requests_keeps_nobody_else_waiting() -> Result
         send.write_all(&announced).await?;
         stalled.push((send, recv));
     }
-    // What was sent is there before what follows is: all of it is read, or waits to be.
+    // One more request on the same connection gives the broker time to receive the stalled ones.
     let asked = request::Body::ListTopics(Default::default());
     let _ = tokio::time::timeout(std::time::Duration::from_millis(100), stalling.rpc(asked.clone())).await;
     let client = RawClient::connect(&started.broker).await?;
@@ -385,7 +385,7 @@ async fn a_client_that_stalls_its_batches_keeps_nobody_else_from_producing() -> 
         producer.send.write_all(&prefix).await?;
         stalled.push(producer);
     }
-    // One of them has the connection's share, the other does not get it.
+    // One stream gets the connection's share of memory, the other does not.
     let (first, second) = stalled.split_at_mut(1);
     let refused = tokio::select! { one = first[0].failure() => one?, other = second[0].failure() => other? };
     assert_eq!(refused.code, ErrorCode::MemoryFull);
@@ -408,7 +408,7 @@ async fn a_consumer_that_catches_up_on_a_deleted_topic_is_told() -> Result<()> {
         producer.send.write_all(&large).await?;
         producer.ack().await?;
     }
-    // More than fits on its way to a client that does not read.
+    // More data than the buffers to a client that does not read can hold.
     let (mut consumer, _) = client.consume(partition, Start::Beginning, 64 << 20).await?;
     let delete = DeleteTopicRequest { name: "flights".to_owned() };
     let response = client.rpc(request::Body::DeleteTopic(delete)).await?;

@@ -1,4 +1,4 @@
-//! Who gets in: holders of a certificate of the broker's own authority, and nobody else by default.
+//! Authentication: by default, only certificates from the broker's own certificate authority are accepted.
 
 use anyhow::Result;
 use prost::Message;
@@ -11,8 +11,8 @@ use quire_protocol::stream::StreamKind;
 
 use crate::support::{RawClient, read_response, start};
 
-/// Whether a client of these credentials is served. Under TLS 1.3 a client that is refused learns of it only when it
-/// asks for something.
+/// Returns the principal that these credentials get, if they are accepted. Under TLS 1.3 a client sees a
+/// rejection only at its first request.
 async fn is_served(broker: &Broker, authority: &str, identity: Option<(&str, &str)>) -> Option<String> {
     let client = RawClient::connect_as(broker.address(), authority, identity).await.ok()?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
@@ -52,7 +52,7 @@ async fn anonymous_clients_are_let_in_only_where_that_is_set() -> Result<()> {
     Ok(())
 }
 
-/// A request that was begun before a revocation and completed after it was given a certificate of the new series.
+/// Regression: a request started before a revocation and completed after it got a valid certificate.
 #[tokio::test]
 async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open() -> Result<()> {
     let started = start().await?;
@@ -66,7 +66,7 @@ async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open()
 
     let revoke = ChangeUserRequest { name: "admin".into(), change: Some(Change::Revoke(true)) };
     client.rpc(request::Body::ChangeUser(revoke)).await?;
-    // The connection may be closed by now, which refuses it as well.
+    // The connection may be closed by now, which also rejects the request.
     let _ = send.write_all(&bytes).await;
     let answer = read_response(&mut recv).await.ok().and_then(|response| response.body);
     assert!(matches!(answer, None | Some(response::Body::Error(_))), "{answer:?}");

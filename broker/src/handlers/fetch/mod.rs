@@ -1,4 +1,4 @@
-//! Following one partition from a position: committed frames as far as they go, then waiting for more.
+//! Tails one partition from a position: reads committed frames, then waits for more.
 
 mod parting;
 
@@ -18,7 +18,7 @@ use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
 
-/// A consumer's place in a partition.
+/// A consumer's position in a partition.
 pub(crate) struct Reader<'a> {
     context: &'a Context,
     permission: Permission<'a>,
@@ -30,10 +30,8 @@ pub(crate) struct Reader<'a> {
     next: Offset,
 }
 
-/// Starts reading, or says where the log diverges from what the caller has read before.
-///
-/// # Errors
-/// If the caller may not consume the partition, it cannot be read on this broker, or the position is out of range.
+/// Starts reading, or returns where the log diverges from the records that the caller read before. Fails if
+/// the caller may not consume the partition, this broker cannot serve it, or the position is out of range.
 pub(crate) async fn open(
     caller: &Caller,
     id: TopicPartition,
@@ -41,7 +39,7 @@ pub(crate) async fn open(
 ) -> Result<Result<Reader<'_>, Diverging>, RequestError> {
     let context = &caller.context;
     let permission = Permission::take(caller, Operation::Consume, id)?;
-    // A replica in sync serves what it knows to be committed.
+    // In-sync followers serve reads too, up to their high watermark.
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
     if let Start::After { offset, last_epoch } = start
@@ -62,12 +60,12 @@ pub(crate) async fn open(
 }
 
 impl<'a> Reader<'a> {
-    /// The first offset not read yet.
+    /// Returns the first offset not read yet.
     pub(crate) fn position(&self) -> Offset {
         self.next
     }
 
-    /// Log start and high watermark.
+    /// Returns the log start and the readable end.
     pub(crate) fn range(&self) -> (Offset, Offset) {
         self.reading.partition.range()
     }
@@ -76,12 +74,11 @@ impl<'a> Reader<'a> {
         self.reading.partition.leader_epoch()
     }
 
-    /// Reads `bytes_max` of frames, or a single longer one. `None` at the high watermark, and if `bytes_max` is 0.
-    ///
-    /// # Errors
-    /// If the partition cannot be read here any more, or retention has passed the position.
+    /// Reads up to `bytes_max` of frames, or a single longer frame. Returns `None` at the readable end, and
+    /// if `bytes_max` is 0. Fails if this broker no longer serves the partition, or retention has passed the
+    /// position.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>, RequestError> {
-        // Marked as seen before anything is looked at, so that `changed` misses nothing.
+        // Mark the change as seen before reading any state, so that `changed` misses nothing.
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
             return Err(self.why_closed());
         }
@@ -100,10 +97,8 @@ impl<'a> Reader<'a> {
         Ok(Some(read))
     }
 
-    /// Waits until [`Reader::next`] may answer differently than last time. Cancel-safe.
-    ///
-    /// # Errors
-    /// If the partition was closed, or the broker stops.
+    /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the permission is
+    /// revoked, the partition is closed, or the broker stops.
     pub(crate) async fn changed(&mut self) -> Result<(), RequestError> {
         tokio::select! {
             error = self.permission.withdrawn() => Err(error),
@@ -122,7 +117,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Where a consumer begins.
+/// Resolves a start position to an offset.
 async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset, RequestError> {
     let reader = partition.reader();
     match start {
@@ -131,7 +126,8 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
             offsets::end_is_known(partition)?;
             Ok(readable_end(partition))
         }
-        // What was read of the leader is in sync here, and known to be committed a little later.
+        // The consumer may have read further at the leader. This follower's high watermark will catch up
+        // shortly.
         Start::Offset(offset) | Start::After { offset, .. }
             if !partition.standing().is_leading && is_held(reader, offset) =>
         {
@@ -151,7 +147,7 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
     }
 }
 
-/// Whether this is a record of the log, or the next one to come.
+/// Whether the offset is between log start and log end, inclusive.
 fn is_held(reader: &LogReader, offset: Offset) -> bool {
     reader.log_start() <= offset && offset <= reader.end_offset()
 }

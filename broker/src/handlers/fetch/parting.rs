@@ -1,4 +1,4 @@
-//! Compares what a reader has read with this log. They diverge after a log was truncated, or after an unclean election.
+//! Detects that this log has diverged from what a consumer read, after a truncation or an unclean election.
 
 use quire_protocol::stream::Diverging;
 use quire_protocol::{LeaderEpoch, Offset};
@@ -9,11 +9,9 @@ use crate::handlers::offsets;
 use crate::handlers::reading::readable_end;
 use crate::shard::{PartitionHandle, not_leader};
 
-/// Where the log diverges from what the reader has read; `None` if it does not. `last_epoch` is the leader epoch of the last
-/// record that was read.
-///
-/// # Errors
-/// If another broker leads, or if the leader does not know yet where its log ends.
+/// Returns where the log diverges from the consumer's position, if it does. `last_epoch` is the leader epoch
+/// of the last record read. Fails if only the leader can tell, or if the leader's high watermark is not
+/// confirmed yet.
 pub(super) fn find(
     partition: &PartitionHandle,
     offset: Offset,
@@ -23,7 +21,8 @@ pub(super) fn find(
     let high_watermark = readable_end(partition);
     let parting = match last_epoch {
         Some(last) => {
-            // Another broker leads by now, or this one was restored from a backup. The reader finds out which, by asking others.
+            // Either another broker leads by now, or this one was restored from a backup. The consumer asks
+            // other brokers to find out.
             if last > standing.leader_epoch {
                 offsets::end_is_known(partition)?;
             }
@@ -41,7 +40,7 @@ pub(super) fn find(
         }
     };
     match parting {
-        // A follower's log may lack what its leader has.
+        // A follower may simply be behind its leader.
         Some(_) if !standing.is_leading => Err(not_leader(standing.leader)),
         Some(Parting { epoch, epoch_start, end }) => {
             let (leader_epoch, log_start) = (standing.leader_epoch, reader.log_start());

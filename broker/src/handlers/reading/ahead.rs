@@ -1,5 +1,5 @@
-//! Reading ahead for one consumer of old data: the disk is asked for what comes next while the consumer still has some
-//! of what it was asked for before. At most one call is under way, and nobody waits for it.
+//! Read-ahead for one consumer of old data: requests the next range from disk while the consumer still reads
+//! the previous one. At most one call is in progress, and it is never awaited.
 
 use std::sync::Arc;
 
@@ -9,27 +9,28 @@ use quire_storage::{LogReader, ReadAhead};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// What the disk was asked for.
+/// The read-ahead state of one consumer.
 #[derive(Debug, Default)]
 pub(crate) enum Ahead {
-    /// Nothing: the consumer reads what is in memory.
+    /// The consumer reads from memory.
     #[default]
     Off,
-    /// So much.
+    /// This range was requested from the disk.
     Asked(ReadAhead),
-    /// It is being asked.
+    /// A call is in progress.
     Asking(JoinHandle<Option<ReadAhead>>),
 }
 
 impl Ahead {
-    /// A consumer had to wait for the disk: if it goes on, to `next`, it is read ahead for.
+    /// Enables read-ahead from `next`, after a consumer had to wait for the disk.
     pub(super) fn start(&mut self, next: Offset) {
         if matches!(self, Ahead::Off) {
             *self = Ahead::Asked(ReadAhead::due_at(next));
         }
     }
 
-    /// The consumer goes on from `next`: asks for more if it is time to. If too many are at it already, then later.
+    /// Requests more data if the consumer, now at `next`, is close to needing it. Without a free permit, a
+    /// later call does so.
     pub(super) fn advance(&mut self, turns: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
         if let Ahead::Asking(call) = self {
             let Some(asked) = outcome(call) else {
@@ -47,7 +48,7 @@ impl Ahead {
 }
 
 impl Drop for Ahead {
-    /// What did not begin yet need not.
+    /// Cancels a call that has not started yet.
     fn drop(&mut self) {
         if let Ahead::Asking(call) = self {
             call.abort();
@@ -63,12 +64,12 @@ fn ask(
 ) -> JoinHandle<Option<ReadAhead>> {
     spawn_blocking(move || {
         let _turn = turn;
-        // What went wrong, the read that comes there says.
+        // The actual read will report any error.
         reader.read_ahead(next, asked).ok().flatten()
     })
 }
 
-/// What a call came to, if it has ended.
+/// Returns the result of a call that has finished.
 fn outcome(call: &mut JoinHandle<Option<ReadAhead>>) -> Option<Option<ReadAhead>> {
     call.now_or_never().map(|joined| joined.ok().flatten())
 }
@@ -90,7 +91,7 @@ mod tests {
         opened.expect("a healthy disk").0
     }
 
-    /// A log with one record, which was there when it was opened.
+    /// Returns a reopened log with one record.
     fn old_log() -> Log {
         let disk = SimDisk::new(1);
         let mut log = open(&disk);

@@ -1,8 +1,8 @@
-//! Reading a partition for a consumer, whatever its protocol.
+//! Reads a partition for a consumer of either protocol.
 //!
-//! Frames are slices of the log's maps, without a copy. Those that have left the page cache are read on the blocking pool, and
-//! accounted for until the client took them; ahead of a consumer that goes on there, the disk is asked for what it will want
-//! next (`ahead.rs`).
+//! Frames are zero-copy slices of the log's memory maps. Frames that have left the page cache are read on the
+//! blocking pool, and count against a memory budget until they are sent. Such a read also starts read-ahead
+//! (`ahead.rs`).
 
 mod ahead;
 
@@ -20,20 +20,21 @@ use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader};
 /// Frames read for a consumer.
 pub(crate) struct Read<'a> {
     pub(crate) slice: Slice,
-    /// Held until the frames are on their way.
+    /// Held until the frames are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
 }
 
-/// A read from the disk: its connection's permit, then the broker's memory, taken in this order.
+/// The resources of a read from disk: the connection's permit, then the broker's memory, acquired in this
+/// order.
 pub(crate) struct ColdRead<'a> {
     _turn: SemaphorePermit<'a>,
     _memory: Held,
 }
 
-/// One consumer of one partition.
+/// Reads frames of one partition for one consumer.
 pub(crate) struct Reading<'a> {
     pub(super) partition: ReadablePartition<'a>,
-    /// A consumer that reads in separate requests keeps this between them.
+    /// Kafka's listener keeps this between Fetch requests.
     pub(crate) ahead: Ahead,
     topic_bytes: Counter,
 }
@@ -44,10 +45,7 @@ impl<'a> Reading<'a> {
         Reading { topic_bytes, partition, ahead: Ahead::default() }
     }
 
-    /// Reads committed frames from `next` on, `bytes_max` of them or a single longer one.
-    ///
-    /// # Errors
-    /// If they are not there, or cannot be read.
+    /// Reads committed frames from `next`: up to `bytes_max`, or a single longer frame.
     pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>, RequestError> {
         self.ahead.advance(
             &self.partition.caller.context.memory.read_aheads,
@@ -58,7 +56,7 @@ impl<'a> Reading<'a> {
         let end = self.partition.readable_end();
         let read = match self.partition.handle.reader().read(next, bytes_max, end, Residency::Resident) {
             Ok(slice) => Ok(Read { slice, memory: None }),
-            // Boxed: an idle consumer must not carry the room for it.
+            // Boxed, to keep the future of an idle consumer small.
             Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
             Err(error) => Err(Box::pin(self.failed(next, error)).await),
         }?;
@@ -66,7 +64,7 @@ impl<'a> Reading<'a> {
         Ok(read)
     }
 
-    /// Reads on a thread that may wait for the disk.
+    /// Reads on a thread that may block on the disk.
     async fn read_cold(
         &mut self,
         next: Offset,
@@ -75,7 +73,7 @@ impl<'a> Reading<'a> {
     ) -> Result<Read<'a>, RequestError> {
         let message_bytes_max = self.partition.config().message_bytes_max;
         let reader = self.partition.handle.reader().clone();
-        // One frame may exceed what was asked for.
+        // One frame may exceed `bytes_max`.
         let needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
         let turn =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
@@ -94,12 +92,12 @@ impl<'a> Reading<'a> {
 
     async fn failed(&self, next: Offset, error: ReadError) -> RequestError {
         match error {
-            // The end that the log knows lies beyond what may be asked for.
+            // The log's error names the log end, which is beyond the readable end.
             ReadError::OutOfRange { .. } => {
                 let (log_start, end) = self.partition.range();
                 RequestError::out_of_range(next, log_start, end)
             }
-            // The shard says it, once.
+            // The shard logs this error, once.
             error @ ReadError::Corrupt { .. } => self.partition.handle.read_failed(error).await,
             error => {
                 tracing::error!(partition = %self.partition.handle, offset = %next, %error, "cannot read the log");

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::listeners::slots::Slots;
 
-/// Accepts connections. The server has no logins, so an old connection makes room for a new one.
+/// Accepts connections. The server has no logins, so a new connection may evict an old one.
 pub(super) struct LimitedListener {
     socket: TcpListener,
     slots: Arc<Slots>,
@@ -55,7 +55,7 @@ impl Listener for LimitedListener {
 }
 
 impl Connection {
-    /// The stream, unless the connection was evicted. An eviction wakes the task.
+    /// Returns the stream, unless the connection was evicted. An eviction wakes the task.
     fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
         self.evicted.take_if(|evicted| evicted.poll_unpin(context).is_ready());
         match self.evicted {

@@ -1,4 +1,4 @@
-//! The admin server: metrics, health, and what topics there are, over HTTP and read-only.
+//! The admin server: metrics, health and topics, over HTTP and read-only.
 
 mod connections;
 mod scrape;
@@ -33,7 +33,7 @@ pub(crate) struct AdminServer {
     served: JoinHandle<()>,
 }
 
-/// What the routes answer from.
+/// The state of the routes.
 #[derive(Clone)]
 struct Admin {
     /// Set once the broker is registered.
@@ -44,7 +44,7 @@ struct Admin {
 /// Status 503, with the reason.
 struct Unavailable(String);
 
-/// A listener that is bound, so that its address is known and taken before anything else starts.
+/// A bound socket, so that its address is known and reserved before anything else starts.
 pub(crate) struct AdminListener(TcpListener);
 
 impl AdminListener {
@@ -83,7 +83,7 @@ impl AdminServer {
         self.admin.context.get_or_init(|| context);
     }
 
-    /// Answers open requests for at most `time`, and releases the port.
+    /// Finishes open requests for at most `time`, and releases the port.
     pub(crate) async fn close(mut self, time: Duration) {
         self.end.request();
         if timeout(time, &mut self.served).await.is_err() {

@@ -188,7 +188,7 @@ fn replicas(page: &mut Page, context: &Context, image: &Image) {
         .iter()
         .filter_map(|it| Some((&image.topic(it.id().topic)?.name, it.id().partition, it.reader())))
         .collect();
-    // The same series are left out in each scrape.
+    // Sorted, so that each scrape omits the same series when there are too many.
     named.sort_unstable_by_key(|(topic, partition, _)| (*topic, *partition));
     let mut each = |name, help, value: fn(&LogReader) -> u64| {
         let mut family = page.family(name, help);
@@ -247,7 +247,7 @@ fn members(page: &mut Page, context: &Context, image: &Image) {
 
 fn troubled_partitions(page: &mut Page, image: &Image) {
     type IsIn = fn(&Topic, &Partition) -> bool;
-    // The worst first, because the last series may be left out.
+    // The worst first, because the last series may be omitted.
     const STATES: [(&str, IsIn); 4] = [
         ("offline", |_, partition| partition.leader.is_none()),
         ("below_min_in_sync", |topic, it| {

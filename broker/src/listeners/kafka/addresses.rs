@@ -1,4 +1,5 @@
-//! Where clients find each broker: at the listener with the same name as the one that they came in by.
+//! Broker addresses for Kafka's clients. A client gets each broker's listener with the same name as the one
+//! it connected to.
 
 use std::net::SocketAddr;
 
@@ -13,7 +14,7 @@ use super::errors;
 use super::metadata::{node, text};
 use crate::config::{Config, FirstStart, HostPort, KafkaListen, reachable};
 
-/// A broker, as answers name it.
+/// A broker's address as responses list it.
 #[derive(Debug, Clone)]
 pub(super) struct Endpoint {
     pub(super) id: NodeId,
@@ -22,7 +23,7 @@ pub(super) struct Endpoint {
     pub(super) rack: Option<StrBytes>,
 }
 
-/// The leader that an error sends a client to.
+/// The current leader, as a hint in an error response.
 #[derive(Debug, Clone)]
 pub(super) struct NewLeader {
     pub(super) endpoint: Endpoint,
@@ -35,7 +36,8 @@ impl Client {
         self.registered(image, broker).is_some()
     }
 
-    /// Where this client finds a broker. A standalone broker that advertises nothing is where the connection arrived.
+    /// Returns a broker's address for this client. A standalone broker that advertises nothing uses the
+    /// address that the client connected to.
     pub(super) fn endpoint(&self, image: &Image, broker: BrokerId) -> Option<Endpoint> {
         let registered = self.registered(image, broker)?;
         let host = match image.brokers().len() == 1 && self.listener.listen.advertise.is_none() {
@@ -46,7 +48,8 @@ impl Client {
         Some(Endpoint { id: node(broker), host, port: registered.port.into(), rack })
     }
 
-    /// The leader of a partition, if the error means that the client knows another one. It spares the client a Metadata request.
+    /// Returns the partition's leader if the error means that the client's metadata is stale. This saves the
+    /// client a Metadata request.
     pub(super) fn new_leader(&self, id: TopicPartition, error: i16) -> Option<NewLeader> {
         if !matches!(error, errors::NOT_LEADER_OR_FOLLOWER | errors::FENCED_LEADER_EPOCH) {
             return None;
@@ -69,10 +72,8 @@ impl Client {
     }
 }
 
-/// What a broker registers for a listener. One that listens on all addresses is found at the host that native clients use.
-///
-/// # Errors
-/// If the broker is meant for a cluster and no host is known.
+/// Returns the address that a broker registers for a listener. A wildcard listener uses the host that native
+/// clients use. Fails if the broker is meant for a cluster and no host is known.
 pub(super) fn advertised(
     listen: &KafkaListen,
     bound: SocketAddr,

@@ -1,4 +1,5 @@
-//! What is served: one table, from which the offer to clients, the dispatch and the checks come.
+//! The table of supported APIs. The ApiVersions response, the dispatch and the request checks all derive from
+//! it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -16,14 +17,15 @@ use super::{
 use crate::budget::Held;
 use crate::handlers::reading::ColdRead;
 
-/// One kind of request.
+/// One Kafka API.
 #[derive(Debug)]
 pub(super) struct Api {
     pub(super) key: i16,
     pub(super) name: &'static str,
-    /// The first version that is offered. Some clients judge brokers by it, and then use a later one.
+    /// The lowest version that ApiVersions advertises. Some clients infer features from it, and then use a
+    /// later version.
     pub(super) offered_from: i16,
-    /// The versions that are served.
+    /// The supported versions, inclusive.
     pub(super) since: i16,
     pub(super) until: i16,
     pub(super) shape: &'static Shape,
@@ -64,7 +66,7 @@ const fn api(key: i16, name: &'static str, since: i16, until: i16, shape: &'stat
     Api { key, name, offered_from: since, since, until, shape }
 }
 
-/// Every kind, in the order of their keys.
+/// All supported APIs, sorted by key.
 pub(super) static APIS: &[Api] = &[
     // librdkafka before 2.8 stops compressing where version 0 is missing.
     Api { offered_from: 0, ..api(PRODUCE, "Produce", 3, 13, &shapes::PRODUCE) },
@@ -119,7 +121,7 @@ impl Api {
     }
 }
 
-/// What identifies a request in its answer.
+/// The header fields of a request that are needed to encode its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head {
     pub(super) api: &'static Api,
@@ -136,24 +138,25 @@ impl Head {
         self.api.is_flexible(self.version)
     }
 
-    /// Begins an answer; its first four bytes are for its length.
+    /// Starts a response; the first four bytes are reserved for its length.
     pub(super) fn begin(self, body_len: usize) -> BytesMut {
         let mut bytes = BytesMut::with_capacity(9 + body_len);
         bytes.put_i32(0);
         bytes.put_i32(self.correlation);
-        // Clients read the offer before they know what the broker speaks.
+        // The ApiVersions response never has a flexible header: clients parse it before they know the
+        // broker's versions.
         if self.is_flexible() && self.api.key != API_VERSIONS {
             bytes.put_u8(0);
         }
         bytes
     }
 
-    /// The whole answer.
+    /// Encodes a complete response.
     pub(super) fn encode(self, answer: &(impl Encodable + HasErrors)) -> Result<Answer<'static>, Close> {
         self.encode_as(self.version, answer)
     }
 
-    /// As another version than the request's.
+    /// Encodes a response in a version other than the request's.
     pub(super) fn encode_as(
         self,
         version: i16,
@@ -166,7 +169,7 @@ impl Head {
     }
 }
 
-/// An answer as it is sent: pieces, one after another, and the memory that they occupy until then.
+/// An encoded response: buffers to write in order, and the memory that they hold until then.
 pub(super) struct Answer<'a> {
     pub(super) pieces: Vec<Bytes>,
     pub(super) errors: Errors,
@@ -175,7 +178,7 @@ pub(super) struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// The first four bytes become its length.
+    /// Writes the length into the first four bytes.
     pub(super) fn of(mut bytes: BytesMut) -> Self {
         let length = (bytes.len() - 4) as i32;
         bytes[..4].copy_from_slice(&length.to_be_bytes());
@@ -183,32 +186,33 @@ impl Answer<'_> {
     }
 }
 
-/// The body of a request that has the right shape.
+/// Checks the request's body against its schema, and returns it.
 pub(super) fn checked(request: &mut Request) -> Result<BytesMut, Close> {
     let (name, version) = (request.api.name, request.version);
     shape::check(request.api.shape, version, std::mem::take(&mut request.body))
         .map_err(|error| Close::refused(format!("malformed {name} request, version {version}: {error}")))
 }
 
-/// Checks the shape of a request, then decodes it.
+/// Checks a request against its schema, then decodes it.
 pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, Close> {
     let (name, version) = (request.api.name, request.version);
     Q::decode(&mut checked(request)?.freeze(), version)
         .map_err(|error| Close::refused(format!("malformed {name} request, version {version}: {error}")))
 }
 
-/// Answers everything but requests with records, which `produce/` does.
+/// Handles every request except Produce, which `produce/` handles.
 pub(super) async fn answer(client: &Client, mut request: Request) -> Result<Answer<'_>, Close> {
     let answer = serve(client, &mut request).await?;
-    // The request's memory is returned before the answer's is taken.
+    // Release the request's memory before acquiring the response's.
     let is_fetch = request.api.key == FETCH;
     drop(request);
     let len = answer.pieces.iter().map(Bytes::len).sum::<usize>().min(limits::RPC_BYTES_MAX);
-    // What fits a hello is nothing to wait for, and fetched records are the log's.
+    // Short responses need no budget, and fetched records are slices of the log.
     if is_fetch || len <= limits::HELLO_BYTES_MAX {
         return Ok(answer);
     }
-    // The answer is in memory already, so it is counted while it waits for slow readers to lose theirs.
+    // The response is already in memory, so it counts against a second budget while it waits for slow readers
+    // to release theirs.
     let is_full = || Close::refused("too many long answers wait for their clients");
     let _waiting = client.waiting_answers.try_take(len).ok_or_else(is_full)?;
     let memory =
@@ -232,13 +236,14 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
         LIST_OFFSETS => head.encode(&offsets::list(client, decode(asked)?, head.version).await),
         FIND_COORDINATOR => head.encode(&groups::find(client, decode(asked)?, head.version).await),
         JOIN_GROUP => {
-            // It may wait for minutes, for members that need this memory to join. The coordinator limits what members take.
+            // A join may wait minutes for other members, which need this memory to join. The coordinator
+            // limits the memory of members.
             asked.memory = None;
             let client_id = std::mem::take(&mut asked.client_id);
             head.encode(&members::join(client, &client_id, decode(asked)?, head.version).await)
         }
         SYNC_GROUP => {
-            // It waits for the group's leader, which needs this memory for the assignment.
+            // A sync waits for the group's leader, which needs this memory to send the assignment.
             asked.memory = None;
             head.encode(&members::sync(client, decode(asked)?, head.version).await)
         }
@@ -247,7 +252,7 @@ async fn serve<'a>(client: &'a Client, asked: &mut Request) -> Result<Answer<'a>
         OFFSET_COMMIT if head.version == 1 => {
             let asked = commits::decode_first(checked(asked)?.freeze());
             let asked = asked.ok_or_else(|| Close::refused("malformed OffsetCommit request, version 1"))?;
-            // The answer is the same in version 2.
+            // The response is the same in version 2.
             head.encode_as(2, &commits::commit(client, asked).await)
         }
         OFFSET_COMMIT => head.encode(&commits::commit(client, decode(asked)?).await),

@@ -1,4 +1,4 @@
-//! One client, as its requests see it.
+//! State of a Kafka listener and of each of its connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,24 +19,24 @@ use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
 use crate::metrics::KafkaApiMetrics;
 
-/// What the connections of one listener share.
+/// State shared by the connections of one listener.
 pub(super) struct Listener {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
     pub(super) tls: Option<TlsAcceptor>,
-    /// Counts the passwords that are being checked on any listener, by the client's address.
+    /// Limits concurrent PLAIN password checks across all listeners, by client address.
     pub(super) plain_checks: Arc<Budget>,
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.
     pub(super) requests: Arc<Budget>,
-    /// Memory for long answers that are being written (bytes).
+    /// Memory for long responses that are being written (bytes).
     pub(super) answers: Arc<Budget>,
-    /// Memory for long answers that wait for `answers` (bytes).
+    /// Memory for long responses that wait for `answers` (bytes).
     pub(super) waiting_answers: Arc<Budget>,
-    /// Keeps refused connections from flooding the log.
+    /// Keeps rejected connections from flooding the log.
     pub(super) refusals: LogThrottle,
     /// By API key.
     pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
-    /// Holds the data directory.
+    /// The file system of the data directory.
     pub(super) disk: Arc<dyn Disk>,
 }
 
@@ -52,21 +52,20 @@ impl Listener {
     }
 }
 
-/// One client's connection. Its requests start one after another, so none waits for a lock here.
+/// One client connection. Its requests start one after another, so the locks here are never contended.
 pub(super) struct Client {
     pub(super) caller: Caller,
     pub(super) listener: Arc<Listener>,
-    /// Its accounts in the listener's budgets of the same names.
+    /// The connection's accounts in the listener's budgets of the same names.
     pub(super) requests: Account,
     pub(super) answers: Account,
     pub(super) waiting_answers: Account,
-    /// Where it is.
     pub(super) address: SocketAddr,
-    /// The name or address by which it reached this broker.
+    /// The host name or address that the client connected to.
     pub(super) arrived_at: String,
-    /// Whether another request waits for the current one to be answered.
+    /// Set while another request is queued behind the current one.
     pub(super) hurry: Hurry,
-    /// Notified when the client must ask another broker.
+    /// Notified when the client must switch to another broker.
     pub(super) must_leave: Notify,
     pub(super) interest: Mutex<Interest>,
     pub(super) first_batches: Mutex<FirstBatches>,
@@ -97,7 +96,7 @@ impl Client {
     }
 }
 
-/// Tells a request that waits for records that another request waits for its answer.
+/// Ends a long-polling fetch early when another request is queued behind it.
 #[derive(Debug, Default)]
 pub(super) struct Hurry {
     is_on: AtomicBool,
@@ -112,10 +111,10 @@ impl Hurry {
         }
     }
 
-    /// Returns once another request waits.
+    /// Waits until another request is queued.
     pub(super) async fn wanted(&self) {
         let mut changed = std::pin::pin!(self.changed.notified());
-        // Enabled before looking, so that a change in between is not missed.
+        // Enable before checking the flag, so that a change in between is not missed.
         changed.as_mut().enable();
         if !self.is_on.load(Ordering::Acquire) {
             changed.await;

@@ -1,4 +1,4 @@
-//! OffsetCommit and OffsetFetch: how far groups are.
+//! OffsetCommit and OffsetFetch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,11 +35,12 @@ use super::members::{Refused, ask_group, asker};
 use super::metadata::text;
 use super::partitions::{self, partition};
 
-/// The first version with an error for all offsets together, and the first that asks about several groups.
+/// The first OffsetFetch version with a top-level error code, and the first with several groups.
 const HAS_ERROR: i16 = 2;
 const FETCHES_OF_MANY: i16 = 8;
 
-/// Each offset is answered by itself. Lower ones than before are committed too: whoever seeks wants to go on there.
+/// Commits offsets, with one result for each. An offset may move back, because a consumer that seeks wants to
+/// resume there.
 pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> OffsetCommitResponse {
     let image = client.caller.image();
     let mut offsets = Vec::new();
@@ -79,7 +80,7 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
         Err(Refused::Refusal(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
         Err(refused) => Err(refused.number()),
     };
-    // In the order in which they were asked for.
+    // The outcomes are in request order.
     let mut numbers = outcomes.as_ref().map(|outcomes| outcomes.iter().map(|(_, outcome)| number(*outcome)));
     let topics = topics.into_iter().map(|(name, answers)| {
         let answers = answers.into_iter().map(|(index, refusal, was_asked)| {
@@ -96,10 +97,11 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// A negative offset means that the group has none, as Kafka's consumers read it.
+/// Converts one partition's commit. A negative offset removes the committed offset, as Kafka's consumers
+/// interpret it.
 ///
-/// A leader epoch that the partition has not reached was copied from another cluster, and is left out. Consumers would wait for a
-/// leader of that epoch, or treat the log as truncated.
+/// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
+/// Consumers would wait for a leader of that epoch, or treat the log as truncated.
 fn to_commit(image: &Image, topic: TopicId, asked: &OffsetCommitRequestPartition) -> OffsetToCommit {
     let partition = TopicPartition { topic, partition: PartitionIndex(asked.partition_index as u32) };
     let offset = u64::try_from(asked.committed_offset).ok();
@@ -125,7 +127,8 @@ fn number(outcome: CommitOutcome) -> i16 {
     }
 }
 
-/// Reads version 1, which old versions of sarama send: each offset has a time of its own there. Its shape was checked.
+/// Decodes OffsetCommit version 1, which old sarama sends and which has a timestamp for each offset. The
+/// schema check has passed.
 pub(super) fn decode_first(mut body: Bytes) -> Option<OffsetCommitRequest> {
     let group = GroupId(take_text(&mut body)??);
     let generation = body.try_get_i32().ok()?;
@@ -152,7 +155,7 @@ pub(super) fn decode_first(mut body: Bytes) -> Option<OffsetCommitRequest> {
     )
 }
 
-/// `None` if it is cut short, `Some(None)` for null.
+/// Returns `None` if the string is truncated, `Some(None)` for null.
 fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
     match usize::try_from(body.try_get_i16().ok()?) {
         Ok(length) if length <= body.len() => StrBytes::from_utf8(body.split_to(length)).ok().map(Some),
@@ -161,10 +164,10 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
     }
 }
 
-/// What is committed. A partition without a committed offset has −1, whether it exists or not.
+/// Returns committed offsets. A partition without one gets −1, whether it exists or not.
 pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     if version >= FETCHES_OF_MANY {
-        // What is named twice is answered once, or a short request could have a very long answer.
+        // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = asked.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
         let fetch = |group: OffsetFetchRequestGroup| fetch_of(client, group.group_id, group.topics);
@@ -178,7 +181,7 @@ pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i
     };
     let topics = asked.topics.map(|topics| topics.into_iter().map(named).collect());
     let group = fetch_of(client, asked.group_id, topics).await;
-    // Without a field for it the error stands in each partition.
+    // Versions without a top-level error code repeat it in each partition.
     let in_each = if version < HAS_ERROR { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
@@ -235,7 +238,7 @@ fn answer(
     let partitions = asked.partition_indexes.iter().map(|index| {
         let known = found.ok().and_then(|topic| committed.get(&partition(topic, *index)));
         let number = match found {
-            // One that was deleted has no offset, which is no error.
+            // A deleted topic has no offset, which is not an error.
             Err(errors::UNKNOWN_TOPIC_OR_PARTITION) | Ok(_) => errors::NONE,
             Err(number) => number,
         };
@@ -244,7 +247,7 @@ fn answer(
     OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(asked.name)
 }
 
-/// All that the client may know of, by topic.
+/// Groups all committed offsets by topic.
 fn all(client: &Client, committed: &BTreeMap<TopicPartition, Committed>) -> Vec<OffsetFetchResponseTopics> {
     let image = client.caller.image();
     let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();

@@ -1,4 +1,5 @@
-//! Requests that name many topics or groups work on several at once, so that their changes share syncs and round trips.
+//! Processes the topics or groups of one request concurrently, so that their changes share syncs and round
+//! trips.
 
 use futures_util::stream::{self, StreamExt};
 use quire_protocol::limits;

@@ -27,15 +27,16 @@ use crate::handlers::producer_ids::is_producer;
 use crate::listeners::slots::{Slot, Work};
 use crate::metrics::{KafkaApiMetrics, Metrics};
 
-/// Most pieces of an answer that are written with one call; more is the kernel's limit.
+/// The maximum number of buffers in one vectored write, within the kernel's limit.
 const PIECES_MAX: usize = 256;
-/// With so much unanswered (bytes), a connection starts no other request: more would take memory, and sync no faster.
+/// A connection starts no further request while this many bytes are in flight: more would take memory without
+/// syncing faster.
 const OVERLAP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// `None` if the request has no answer.
+/// Yields `None` if the request has no response (`acks=0`).
 type Answering<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Close>> + Send + 'a>>;
 
-/// A request that was started.
+/// A request whose response is pending.
 struct Started<'a> {
     is_produce: bool,
     len: usize,
@@ -44,11 +45,11 @@ struct Started<'a> {
     totals: &'a Metrics,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
-    /// `None` for requests that every client sends, whether it has work or not.
+    /// `None` for ApiVersions and Metadata, which idle clients send too.
     _work: Option<Work>,
 }
 
-/// Serves a client until it leaves, or the broker stops.
+/// Serves a client until it disconnects, or the broker stops.
 pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
@@ -99,7 +100,7 @@ async fn exchange(
         }
         let room = Room::behind(&started);
         let can_start = |api: &Api| {
-            // A fetch that waits for records would delay this request.
+            // A long-polling fetch would delay this request.
             client.hurry.set(room != Room::Any && api.key != api::FETCH);
             room.fits(api)
         };
@@ -119,7 +120,7 @@ async fn exchange(
     }
 }
 
-/// Which requests can start.
+/// Which requests can start behind those in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Any,
@@ -141,7 +142,7 @@ impl Room {
     }
 }
 
-/// Takes the oldest request out once it is answered. Cancel-safe.
+/// Waits for the oldest request's response and removes the request. Cancel-safe.
 async fn first<'a>(started: &mut VecDeque<Started<'a>>) -> Result<Option<Answer<'a>>, Close> {
     let Some(oldest) = started.front_mut() else { return pending().await };
     let answer = (&mut oldest.answer).await;
@@ -155,7 +156,8 @@ async fn first<'a>(started: &mut VecDeque<Started<'a>>) -> Result<Option<Answer<
     answer
 }
 
-/// Writes an answer, and with it those that are ready behind it: one sync commits the records of many requests.
+/// Writes a response together with those that are ready behind it: one sync commits the records of many
+/// requests.
 async fn write_ready<'a>(
     to: &mut (impl AsyncWrite + Unpin),
     answer: Option<Answer<'a>>,
@@ -172,7 +174,8 @@ async fn write_ready<'a>(
     write(to, answer, accounts).await.and(outcome)
 }
 
-/// `accounts` are all that hold memory for the connection: none of it is returned while the client does not read.
+/// `accounts` are all that hold memory for the connection; none of it is released while the client does not
+/// read.
 pub(super) async fn write(
     to: &mut (impl AsyncWrite + Unpin),
     answer: Answer<'_>,
@@ -183,7 +186,7 @@ pub(super) async fn write(
     written.unwrap_or_else(|_| Err(Close::refused("the client did not take an answer in time")))
 }
 
-/// Hands the pieces to the kernel as they are, many with one call.
+/// Writes the buffers with vectored writes, without copying.
 async fn write_all(
     to: &mut (impl AsyncWrite + Unpin),
     pieces: Vec<Bytes>,

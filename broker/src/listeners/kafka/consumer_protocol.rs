@@ -1,4 +1,5 @@
-//! A native member's subscription and assignment in the bytes that Kafka's consumers send each other, version 0: monitors read those.
+//! Encodes a native member's subscription and assignment in Kafka's consumer protocol, version 0, for
+//! monitoring tools.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
-//! Sends clients away from a broker that may be cut off from its cluster (`cluster/isolation.rs`).
+//! Redirects clients away from a broker that may be isolated from its cluster (`cluster/isolation.rs`).
 //!
-//! The broker names no leader or coordinator that may have been replaced, and serves no such partition or group. That alone moves
-//! few clients: librdkafka and Java ask again on a connection that is open. So the connection is closed soon after such an answer.
-//! The answer comes first, because it lists the other brokers for a client that knows only this one.
+//! The broker reports no leader or coordinator that may have been replaced, and serves no such partition or
+//! group. That alone moves few clients: librdkafka and Java retry on the open connection. So the connection
+//! is closed soon after such a response. The response comes first, because it lists the other brokers for a
+//! client that knows only this one.
 
 use std::time::Duration;
 
@@ -16,12 +17,13 @@ use super::{errors, metadata, partitions};
 use crate::error::RequestError;
 use crate::handlers::groups;
 
-/// From the first such answer to the close. Requests that the client has sent meanwhile are answered.
+/// The delay between the first such response and the close. Requests sent meanwhile still get responses.
 const CLOSE_AFTER: Duration = Duration::from_millis(500);
 const NO_BROKER: NodeId = NodeId(-1);
 
 impl Client {
-    /// Returns when the connection must be closed. Requests that were waiting when the broker was cut off would never be answered.
+    /// Returns when the connection must be closed. Requests that were waiting when the broker became isolated
+    /// would never complete.
     pub(super) async fn sent_away(&self) {
         let delayed = async {
             self.must_leave.notified().await;
@@ -33,8 +35,8 @@ impl Client {
         }
     }
 
-    /// # Errors
-    /// If this broker cannot know the partition's leader. The client is then sent away.
+    /// Fails, and schedules the close of the connection, if isolation may have made the partition's leader
+    /// stale.
     pub(super) fn check_leader_known(&self, id: TopicPartition) -> Result<(), RequestError> {
         let context = &self.caller.context;
         let Some(isolation) = context.cluster.isolation() else { return Ok(()) };
@@ -49,8 +51,8 @@ impl Client {
         Err(RequestError::new(ErrorCode::NotLeader, message))
     }
 
-    /// # Errors
-    /// If this broker cannot know the group's coordinator. The client is then sent away.
+    /// Fails, and schedules the close of the connection, if isolation may have made the group's coordinator
+    /// stale.
     pub(super) fn check_coordinator_known(&self, group: &str) -> Result<(), RequestError> {
         if !self.is_cut_off() {
             return Ok(());
@@ -64,7 +66,8 @@ impl Client {
     }
 }
 
-/// Answers Metadata. A client stays only if it names its topics, and their leaders are all known.
+/// Handles Metadata. An isolated broker keeps the connection only if the request names topics whose leaders
+/// are all known.
 pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
     if !client.is_cut_off() {
         return metadata::describe(client, asked, version).await;
@@ -91,7 +94,6 @@ pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i
     answer.with_controller_id(NO_BROKER)
 }
 
-/// Answers DescribeCluster.
 pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
     let answer = metadata::describe_cluster(client, asked);
     if !client.is_cut_off() {

@@ -16,10 +16,11 @@ use crate::error::RequestError;
 use crate::handlers::topics;
 use crate::handlers::trim::{self, Before, Trim};
 
-/// The offset that stands for the high watermark.
+/// The offset that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-/// Answers each partition once. If the request names a partition twice, the last offset counts, as in Kafka.
+/// Returns one result for each partition. If the request names a partition twice, the last offset counts, as
+/// in Kafka.
 pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let mut wanted = BTreeMap::<TopicName, BTreeMap<i32, i64>>::new();
     for topic in asked.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
@@ -57,7 +58,7 @@ async fn delete_in(
     let before = offsets.iter().map(|(index, offset)| {
         let before = match *offset {
             HIGH_WATERMARK => Before::HighWatermark,
-            // Any other negative offset becomes one beyond the end, and so is out of range.
+            // Any other negative offset wraps to a value beyond the end, and so is out of range.
             offset => Before::Offset(Offset(offset as u64)),
         };
         (partitions::partition(topic, *index).partition, before)

@@ -1,4 +1,4 @@
-//! From an accepted socket to a known client: TLS, then SASL, as the listener demands.
+//! Authenticates an accepted socket: TLS, then SASL, as the listener requires.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::tls::peers::broker_named;
 /// The first byte of a TLS hello.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Why a new connection is closed.
+/// The reason for rejecting a connection when the listener is full.
 pub(super) const FULL: &str = "the listener is full: raise kafka.connections_max, or the limit of open files";
 
 /// A connection, with or without TLS.
@@ -32,11 +32,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 struct Entered {
     stream: Box<dyn Stream>,
     login: Login,
-    /// The name or address by which the client reached this broker.
+    /// The host name or address that the client connected to.
     host: String,
 }
 
-/// Serves a client until it leaves, its login is revoked, or the broker stops or is removed.
+/// Serves a client until it disconnects, its login is revoked, or the broker stops or is removed.
 pub(super) async fn serve(
     socket: TcpStream,
     address: SocketAddr,
@@ -67,7 +67,7 @@ async fn run(
         return Ok(());
     }
     let mut stopping = context.stopping.clone();
-    // Boxed: an idle connection must not carry the room for it.
+    // Boxed, to keep the future of an idle connection small.
     let entering = timeout(limits::HELLO_TIME_MAX, Box::pin(enter(socket, listener, context)));
     let entered = tokio::select! {
         entered = entering => entered.unwrap_or_else(|_| Err(Close::refused("the client did not log in in time"))),
@@ -91,13 +91,13 @@ async fn run(
         () = client.sent_away() => Ok(()),
         why = login.ended(context) => Err(Close::refused(why)),
     };
-    // TLS says goodbye, if that needs no waiting.
+    // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
     ended
 }
 
 async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Result<Entered, Close> {
-    // Answers are written whole: nothing is gained by holding back their ends.
+    // Responses are written whole, so Nagle's algorithm would only delay them.
     socket.set_nodelay(true)?;
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
     let peer = socket.peer_addr()?.ip();
@@ -111,7 +111,7 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
                 .await
                 .map_err(|error| Close::refused(format!("the TLS handshake failed: {error}")))?;
             let session = stream.get_ref().1;
-            // The client has accepted the certificate for this name, which it may not for an address.
+            // Prefer the SNI name: the client accepts the certificate for it, but may not for an address.
             host = session.server_name().map_or(host, str::to_owned);
             if security == KafkaSecurity::Mtls {
                 login = Login::by_certificate(context, session.peer_certificates().unwrap_or_default())
@@ -136,7 +136,7 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
     Ok(Entered { stream, login, host })
 }
 
-/// A client without TLS gets no alert: it would read that as the length of a huge answer.
+/// Rejects a client without TLS. It gets no TLS alert, which it would read as the length of a huge response.
 async fn expect_tls(socket: &TcpStream) -> Result<(), Close> {
     let mut first = [0];
     match (socket.peek(&mut first).await?, first) {

@@ -1,4 +1,5 @@
-//! OffsetForLeaderEpoch: where a leadership ended. After a change of leader, consumers check by it that the log has what they read.
+//! OffsetForLeaderEpoch: the end offset of a leader epoch. Consumers use it to detect truncation after a
+//! leader change.
 
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
@@ -9,7 +10,6 @@ use quire_protocol::LeaderEpoch;
 use super::client::Client;
 use super::partitions;
 
-/// Each partition is answered by itself.
 pub(super) fn ends(client: &Client, asked: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
     let topics = asked.topics.into_iter().map(|topic| {
         let found = partitions::consumable(client, &topic.topic);

@@ -1,8 +1,8 @@
-//! Requests as they come: length, header, body.
+//! Reads requests from a connection: length, header, body.
 //!
-//! The first eight bytes say how long a request is and what it asks for. Only then is memory taken for the rest: for records
-//! from the memory for batches, for all else from the listener's own memory, so that no heartbeat waits for
-//! the disk. A request takes memory only when it can start, so that it holds none while it waits behind another.
+//! The first eight bytes give a request's length and API. Only then is memory acquired for the rest: Produce
+//! uses the produce memory, all others the listener's own, so that no heartbeat waits for the disk. A request
+//! acquires memory only when it can start, so it holds none while it is queued behind another.
 
 use std::future::Future;
 
@@ -17,29 +17,27 @@ use crate::budget::{Account, Held, Stalled, Upload, UploadError};
 
 /// Length, API key and version.
 const START_LEN: usize = 8;
-/// Bytes of a request that its length does not count.
+/// The size of the length field, which the length excludes.
 const LENGTH_LEN: usize = 4;
 
-/// A whole request.
+/// A completely received request.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) api: &'static Api,
     pub(super) version: i16,
-    /// Comes back with the answer.
     pub(super) correlation: i32,
     pub(super) client_id: String,
     pub(super) body: BytesMut,
-    /// What it occupies; `None` if that is next to nothing.
+    /// The memory that the request holds; `None` for a short one.
     pub(super) memory: Option<Held>,
 }
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Close {
-    /// The client has left.
     #[error("the client has left")]
     Gone,
-    /// The client sent something that has no answer.
+    /// The broker closes the connection for this reason.
     #[error("{0}")]
     Refused(String),
 }
@@ -71,29 +69,29 @@ impl Close {
     }
 }
 
-/// What requests are received into.
+/// The memory budgets that requests are received into.
 pub(super) struct RequestMemory<'a> {
-    /// A client without that permission gets none of the memory that producers share.
+    /// A client that may not produce gets none of the memory that producers share.
     pub(super) may_produce: &'a (dyn Fn() -> bool + Sync),
-    /// For requests with records.
+    /// For Produce requests.
     pub(super) records: &'a Account,
-    /// The longest of these (bytes).
+    /// The maximum length of a Produce request (bytes).
     pub(super) records_bytes_max: usize,
-    /// For all others.
+    /// For all other requests.
     pub(super) control: &'a Account,
 }
 
-/// One connection's requests.
+/// Reads the requests of one connection.
 pub(super) struct Requests<'a> {
     budget: RequestMemory<'a>,
     start: [u8; START_LEN],
     filled: usize,
-    /// When the request has to be complete.
+    /// The deadline for the current request to arrive completely.
     due: Option<Instant>,
     rest: Option<Rest>,
 }
 
-/// A request of which the start has come.
+/// A request whose first eight bytes have arrived.
 struct Rest {
     api: &'static Api,
     version: i16,
@@ -101,12 +99,12 @@ struct Rest {
 }
 
 enum Body {
-    /// It fits a hello, and takes no memory of a budget.
+    /// No longer than `HELLO_BYTES_MAX`, so it needs no memory budget.
     Short {
         bytes: BytesMut,
         len: usize,
     },
-    /// It takes memory once it can start.
+    /// Acquires memory once the request can start.
     Announced {
         account: Account,
         len: usize,
@@ -119,11 +117,8 @@ impl<'a> Requests<'a> {
         Requests { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
     }
 
-    /// The next request. `can_start` is asked about a request before memory is taken for it. If it says no, this call does not return.
-    /// Cancel-safe.
-    ///
-    /// # Errors
-    /// If the client has left, or sends what is no request.
+    /// Reads the next request. Calls `can_start` before acquiring memory for it; if that returns `false`,
+    /// this never returns. Cancel-safe.
     pub(super) async fn next(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -192,7 +187,7 @@ async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<u
     }
 }
 
-/// Judges a request by its first bytes.
+/// Validates a request's first bytes and chooses its memory budget.
 fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
@@ -211,7 +206,7 @@ fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Cl
             api.name
         )));
     };
-    // What fits a hello is nothing to wait for; but records take their part of the memory along.
+    // Short requests need no budget, except Produce, whose batches carry their memory permit to the shard.
     let body = match key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
         true => Body::Announced { account: memory.clone(), len },
         false => Body::Short { bytes: BytesMut::with_capacity(len), len },
@@ -219,7 +214,7 @@ fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Cl
     Ok(Rest { api, version, body })
 }
 
-/// Refuses a client that has the wrong port, by its first bytes.
+/// Rejects a client that speaks TLS or HTTP on this port, by its first bytes.
 pub(super) fn check_protocol(start: &[u8]) -> Result<(), Close> {
     match start.first_chunk::<4>() {
         Some([0x16, 3, ..]) => Err(Close::refused(
@@ -242,7 +237,7 @@ pub(super) fn parse(
     let short = || Close::refused(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;
     if !api.is_served(version) {
-        // Who asks for the versions does not know them yet.
+        // An ApiVersions request may have a version whose header this broker cannot parse.
         let client_id = String::new();
         return Ok(Request { api, version, correlation, client_id, body, memory });
     }
@@ -259,7 +254,7 @@ pub(super) fn parse(
     Ok(Request { api, version, correlation, client_id, body, memory })
 }
 
-/// For people: cut where it is long, and without control characters.
+/// Sanitizes a client id for display: truncates it and replaces control characters.
 fn client_id(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
     // Replacement characters are longer than the bytes that they replace.

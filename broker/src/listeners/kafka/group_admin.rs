@@ -32,11 +32,11 @@ use super::{consumer_protocol, operations};
 use crate::handlers::groups;
 
 const CLASSIC: &str = "classic";
-/// From this version on a group that does not exist is an error, and errors have a sentence.
+/// From this version on, an unknown group is an error, and errors have a message.
 const REPORTS_UNKNOWN: i16 = 6;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 
-/// The groups that this broker coordinates.
+/// Lists the groups that this broker coordinates.
 pub(super) async fn list(client: &Client, asked: &ListGroupsRequest) -> ListGroupsResponse {
     let (groups, loading) = groups::list(&client.caller).await;
     let lowered =
@@ -57,7 +57,7 @@ pub(super) async fn list(client: &Client, asked: &ListGroupsRequest) -> ListGrou
     ListGroupsResponse::default().with_error_code(error).with_groups(listed.collect())
 }
 
-/// Each group is answered by itself, and once.
+/// Returns one result for each distinct group.
 pub(super) async fn describe(
     client: &Client,
     mut asked: DescribeGroupsRequest,
@@ -93,7 +93,7 @@ pub(super) async fn describe(
     DescribeGroupsResponse::default().with_groups(answers.await)
 }
 
-/// While a classic group rebalances it has no protocol, and its members own nothing.
+/// While a classic group rebalances it has no protocol, and its members have no assignment.
 fn write(image: &Image, group: &GroupDescription) -> DescribedGroup {
     let is_stable = group.summary.state == GroupState::Stable;
     let members = group.members.iter().map(|member| {
@@ -133,7 +133,7 @@ fn state(group: &GroupSummary) -> &'static str {
     }
 }
 
-/// A group that has offsets and never had a member has no type.
+/// A group that has offsets but never had a member has no protocol type.
 fn protocol_type(group: &GroupSummary) -> &str {
     match &group.protocol {
         Protocol::Classic(classic) => &classic.protocol_type,
@@ -142,7 +142,7 @@ fn protocol_type(group: &GroupSummary) -> &str {
     }
 }
 
-/// Each group is answered by itself, and once.
+/// Returns one result for each distinct group.
 pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let groups = Vec::from_iter(BTreeSet::from_iter(asked.groups_names));
     let results = concurrently(groups, |group| async move {

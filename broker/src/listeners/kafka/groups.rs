@@ -1,4 +1,4 @@
-//! FindCoordinator: which broker a group's members talk to.
+//! FindCoordinator.
 
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -9,13 +9,12 @@ use super::errors::{self, About, Failure};
 use super::metadata::text;
 use crate::handlers::groups;
 
-/// From this version on several coordinators are looked for at once.
+/// From this version on, one request can look up several coordinators.
 const FINDS_MANY: i16 = 4;
-/// The types of keys.
+/// Kafka's coordinator key types.
 const OF_GROUP: i8 = 0;
 const OF_TRANSACTION: i8 = 1;
 
-/// Where groups are coordinated.
 pub(super) async fn find(
     client: &Client,
     asked: FindCoordinatorRequest,

@@ -1,4 +1,4 @@
-//! Accepts connections, as many as there may be.
+//! Accepts connections, up to the listener's limit.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::entry;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 
-/// Serves clients until the broker stops. Dropping the future cuts them off.
+/// Serves clients until the broker stops. Dropping the future closes their connections.
 pub(super) async fn serve(
     socket: TcpListener,
     slots: Arc<Slots>,
@@ -33,7 +33,7 @@ pub(super) async fn serve(
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // No descriptors are left, or the client went before it was let in.
+                // No file descriptors are left, or the client disconnected before it was accepted.
                 tracing::warn!(%error, "cannot accept a Kafka client");
                 tokio::time::sleep(limits::KAFKA_ACCEPT_PAUSE).await;
                 continue;

@@ -24,12 +24,12 @@ use super::errors;
 use super::metadata::text;
 use crate::handlers::groups::Group;
 
-/// The first versions in which members learn of these.
+/// The first JoinGroup versions with these features.
 const HAS_REBALANCE_TIMEOUT: i16 = 1;
 const GIVES_IDS_FIRST: i16 = 4;
 const NAMES_PROTOCOL_TYPE: i16 = 7;
 const SKIPS_ASSIGNMENT: i16 = 9;
-/// From this version on several members leave at once.
+/// From this version on, one request can remove several members.
 const LEAVES_MANY: i16 = 3;
 const INCONSISTENT_GROUP_PROTOCOL: i16 = 23;
 const INVALID_SESSION_TIMEOUT: i16 = 26;
@@ -63,7 +63,7 @@ pub(super) async fn join(
         needs_id: version >= GIVES_IDS_FIRST,
         can_skip_assignment: version >= SKIPS_ASSIGNMENT,
     };
-    // Null is for versions that know the type of the protocol too.
+    // The protocol name is nullable only in versions that also have the protocol type.
     let no_protocol = (version < NAMES_PROTOCOL_TYPE).then(StrBytes::default);
     let failed = |number, member| {
         JoinGroupResponse::default()
@@ -72,14 +72,14 @@ pub(super) async fn join(
             .with_protocol_name(no_protocol.clone())
             .with_member_id(member)
     };
-    // The answer has no place for another session than the member asked for.
+    // The response has no field for an adjusted session timeout.
     if !(limits::GROUP_SESSION_MIN..=limits::GROUP_SESSION_MAX).contains(&session) {
         return failed(INVALID_SESSION_TIMEOUT, member);
     }
     if request.protocol_type.is_empty() || request.protocols.is_empty() {
         return failed(INCONSISTENT_GROUP_PROTOCOL, member);
     }
-    // Any field would keep the whole request in memory while it is parked.
+    // Any field would keep the whole request buffer alive while the join waits.
     drop(asked);
     match ask(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
@@ -87,7 +87,7 @@ pub(super) async fn join(
         Err(Refused::Refusal(GroupRefusal::MemberIdRequired { member })) => {
             failed(errors::MEMBER_ID_REQUIRED, text(&member))
         }
-        // Its instance id belongs to another principal: joining again would not help.
+        // The instance id belongs to another principal, so rejoining would not help.
         Err(Refused::Refusal(GroupRefusal::NotItsPrincipal { .. })) if member.is_empty() => {
             failed(errors::GROUP_AUTHORIZATION_FAILED, member)
         }
@@ -112,7 +112,7 @@ fn joined_response(joined: Joined, version: i16) -> JoinGroupResponse {
         .with_members(members.collect())
 }
 
-/// Waits for what the leader assigns.
+/// Waits for the group leader's assignment.
 pub(super) async fn sync(client: &Client, asked: SyncGroupRequest, version: i16) -> SyncGroupResponse {
     let assignments = asked.assignments.iter();
     let request = SyncGroup {
@@ -145,7 +145,7 @@ pub(super) async fn beat(client: &Client, asked: HeartbeatRequest) -> HeartbeatR
         .with_error_code(answered.map_or_else(Refused::number_for_member, |_| errors::NONE))
 }
 
-/// Each member is answered by itself.
+/// Returns one result for each member.
 pub(super) async fn leave(client: &Client, asked: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
     let leaver = |member: &StrBytes, instance: Option<&StrBytes>| Leaver {
         member: shared(member),
@@ -179,7 +179,7 @@ pub(super) async fn leave(client: &Client, asked: LeaveGroupRequest, version: i1
     LeaveGroupResponse::default().with_members(members.collect())
 }
 
-/// Why a request about a group is not answered as it was meant.
+/// Why a group request failed.
 pub(super) enum Refused {
     /// The client may not join the group.
     NotAuthorized,
@@ -187,8 +187,8 @@ pub(super) enum Refused {
 }
 
 impl Refused {
-    /// Clients do not expect a loading coordinator in answers to Heartbeat and SyncGroup: Java's and aiokafka throw an exception.
-    /// sarama 1.43 does not expect an unavailable one either.
+    /// Returns the error code for Heartbeat and SyncGroup. Clients do not expect a loading coordinator there:
+    /// Java's and aiokafka throw an exception. sarama 1.43 does not expect an unavailable one either.
     fn number_for_member(self) -> i16 {
         match self.number() {
             errors::COORDINATOR_LOAD_IN_PROGRESS => errors::NOT_COORDINATOR,
@@ -205,7 +205,7 @@ impl Refused {
 }
 
 async fn ask(client: &Client, group: &str, request: ClassicRequest) -> Result<ClassicResponse, Refused> {
-    // Clients join again after "unknown member", which cannot help here.
+    // Clients would rejoin after UNKNOWN_MEMBER_ID, which cannot help here.
     if group.is_empty() {
         return Err(Refused::Refusal(GroupRefusal::InvalidName(GroupNameError::Empty)));
     }
@@ -215,10 +215,7 @@ async fn ask(client: &Client, group: &str, request: ClassicRequest) -> Result<Cl
     }
 }
 
-/// Asks the group's coordinator, if the client may join the group.
-///
-/// # Errors
-/// If it may not, or the coordinator refuses.
+/// Sends a request to the group's coordinator, if the client may join the group.
 pub(super) async fn ask_group(client: &Client, group: &str, request: Request) -> Result<Response, Refused> {
     let authorized = Group::authorize(&client.caller, "join", group).map_err(|_| Refused::NotAuthorized)?;
     client.check_coordinator_known(group).map_err(|_| Refused::Refusal(GroupRefusal::NotCoordinator))?;

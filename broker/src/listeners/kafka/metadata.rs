@@ -1,7 +1,7 @@
-//! Metadata and DescribeCluster: brokers, topics, who leads what. Answered from the image.
+//! Metadata and DescribeCluster, served from the metadata image.
 //!
-//! A request that names a topic may create it, as in Kafka. The controller is always the broker that answers, since each
-//! forwards what only the controller decides.
+//! A request that names a topic may create it, as in Kafka. Each broker reports itself as the controller,
+//! because it forwards requests to the real one.
 
 use std::collections::BTreeSet;
 
@@ -28,22 +28,21 @@ use super::{operations, topics};
 use crate::handlers::describe;
 use crate::handlers::topics::find_managed;
 
-/// From this version on a client says whether a topic that it names may be created.
+/// From this version on, requests have `allow_auto_topic_creation`.
 const ASKS_FOR_CREATION: i16 = 4;
-/// From this version on a topic that is not found by its id has no name.
+/// From this version on, an unknown topic id gets a null name.
 const OMITS_NAMES: i16 = 12;
-/// The kind of endpoint that clients use; controllers have none of their own.
+/// Kafka's endpoint types. Controllers have no endpoints of their own here.
 const OF_BROKERS: i8 = 1;
 const OF_CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
-/// Answers each topic by itself.
 pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
     let may_create = (asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION) && !client.is_cut_off();
     let mut topics = match asked.topics {
         Some(mut topics) if version > 0 || !topics.is_empty() => {
-            // A name repeated thousands of times is answered once, or the answer would be far longer than the request.
+            // Drop duplicates, or the response could be far longer than the request.
             let mut seen = BTreeSet::new();
             topics.retain(|topic| seen.insert(name_of(topic).ok_or(topic.topic_id)));
             concurrently(topics, |topic| describe_one(client, topic, may_create, version)).await
@@ -112,7 +111,8 @@ fn on_cluster(client: &Client, image: &Image, is_wanted: bool) -> i32 {
     if is_wanted { operations::on_cluster(client, image) } else { i32::MIN }
 }
 
-/// The brokers that the client can connect to. Tools ask each of them, and would wait for one that is away.
+/// Returns the brokers that the client can connect to. Tools contact each of them, and would wait for one
+/// that is down.
 fn listed<'a>(
     client: &'a Client,
     image: &'a Image,
@@ -123,7 +123,7 @@ fn listed<'a>(
     there.filter_map(|broker| client.endpoint(image, broker.id))
 }
 
-/// `None` if the topic is named by its id. Java sends an empty name then, others none.
+/// Returns `None` if the topic is named by its id. Java sends an empty name then, other clients null.
 fn name_of(asked: &MetadataRequestTopic) -> Option<TopicName> {
     asked.name.clone().filter(|name| !name.is_empty() || asked.topic_id.is_nil())
 }
@@ -166,9 +166,9 @@ async fn describe_one(
     match topics::create_usable(client, create, None).await {
         Ok(topic) => describe_known(client, &image, &topic),
         Err(error) => failed(match error.code {
-            // Another client named it at the same time; its partitions are being opened.
+            // Another client created it concurrently; its partitions are being opened.
             ErrorCode::TopicAlreadyExists => errors::LEADER_NOT_AVAILABLE,
-            // The internal topic, which comes with the first group.
+            // The internal topic, which is created for the first group.
             ErrorCode::NotPossible => errors::UNKNOWN_TOPIC_OR_PARTITION,
             code => errors::number(code, About::Metadata),
         }),

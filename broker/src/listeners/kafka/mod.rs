@@ -3,16 +3,17 @@
 //! | file | |
 //! |---|---|
 //! | `listener.rs` | accepts connections |
-//! | `entry.rs`, `sasl.rs`, `scram.rs` | TLS and logins |
+//! | `handshake.rs`, `sasl.rs`, `scram.rs` | TLS and logins |
 //! | `probe.rs` | the client of `quire kafka check` |
-//! | `connection.rs` | requests in, answers out, in order |
-//! | `frames.rs` | what a request is made of; limits and memory before anything is received |
-//! | `api.rs` | the table of what is served, and the dispatch |
-//! | `shape.rs`, `shapes/` | checks bytes from strangers before they are decoded |
-//! | `errors/` | Kafka's numbers for our errors |
-//! | `addresses.rs` | where clients find each broker |
-//! | `cut_off.rs` | sends clients away from a broker that is cut off |
-//! | `concurrently.rs` | works on several topics or groups of one request at once |
+//! | `connection.rs` | pipelines requests and writes responses in order |
+//! | `frames.rs` | reads requests, within limits and memory budgets |
+//! | `api.rs` | the table of supported APIs, and the dispatch |
+//! | `schema.rs`, `schemas/` | check untrusted bytes before they are decoded |
+//! | `errors/` | maps our errors to Kafka's codes |
+//! | `addresses.rs` | broker addresses for clients |
+//! | `partitions.rs` | gets authorized topics and partitions from the handlers |
+//! | `cut_off.rs` | redirects clients away from an isolated broker |
+//! | `concurrently.rs` | processes the topics or groups of one request concurrently |
 //! | all others | one kind of request each |
 
 mod addresses;
@@ -69,25 +70,24 @@ use crate::log_throttle::LogThrottle;
 use crate::tls::tcp;
 use crate::{descriptors, threads};
 
-/// Connections that may wait to be accepted: after a restart all clients come at once.
+/// The accept backlog. It is large because all clients reconnect at once after a restart.
 const BACKLOG: u32 = 4096;
 
-/// A socket that clients can connect to already.
+/// A bound socket that is not served yet.
 #[derive(Debug)]
 pub(crate) struct KafkaListener {
     listener: TcpListener,
     listen: KafkaListen,
-    /// Where other brokers send its clients.
+    /// The address that other brokers give to clients.
     pub(crate) advertised: KafkaAddress,
 }
 
-/// The running listener. Its clients are cut off when this is dropped.
+/// The running listener. Dropping it closes its connections.
 #[derive(Debug)]
 pub(crate) struct KafkaServer(JoinHandle<()>);
 
 impl KafkaListener {
-    /// # Errors
-    /// If the address cannot be listened on, or other brokers could not send clients there.
+    /// Fails if the address cannot be bound, or no address can be advertised for it.
     pub(crate) fn bind(listen: KafkaListen, config: &Config) -> io::Result<KafkaListener> {
         let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
@@ -97,10 +97,6 @@ impl KafkaListener {
         Ok(KafkaListener { listener: socket.listen(BACKLOG)?, listen, advertised })
     }
 
-    /// Where it listens.
-    ///
-    /// # Errors
-    /// If the system does not tell.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -153,10 +149,10 @@ pub(crate) fn serve(
 }
 
 impl KafkaServer {
-    /// Cuts off whoever is left; returns once nothing of the broker is held any more.
+    /// Closes the remaining connections and waits for the listener's task to end.
     pub(crate) async fn close(mut self) {
         self.0.abort();
-        // It ends by being aborted, which is no error here.
+        // The task was aborted, so its error is expected.
         let _ = (&mut self.0).await;
     }
 }

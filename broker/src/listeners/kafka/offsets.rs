@@ -1,4 +1,4 @@
-//! ListOffsets: where a partition begins and ends, and where a time is.
+//! ListOffsets: a partition's earliest and latest offset, and lookups by timestamp.
 
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::list_offsets_response::{
@@ -14,18 +14,19 @@ use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
 use crate::handlers::offsets::Found;
 
-/// The first version whose answers have a leader epoch.
+/// The first version whose responses have a leader epoch.
 const HAS_EPOCH: i16 = 4;
-/// The first version whose clients know the error of a leader that has just begun.
+/// The first version whose clients handle OFFSET_NOT_AVAILABLE, which a new leader returns.
 const KNOWS_UNAVAILABLE_OFFSETS: i16 = 5;
-/// Times that stand for something else.
+/// Timestamps with a special meaning.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const OF_MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// Each partition is answered by itself. The replica id is ignored: replicas use another protocol, and Kafka accepts any.
+/// Returns one result for each partition. The replica id is ignored: replicas use another protocol, and Kafka
+/// accepts any.
 pub(super) async fn list(client: &Client, asked: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(asked.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in asked.topics {
@@ -75,7 +76,7 @@ async fn answer(
     }
 }
 
-/// `None` where nothing is that late.
+/// Returns `None` if no record matches.
 async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<Found>, i16> {
     let at = |offset: Offset| Ok(Some(Found { offset, timestamp: Timestamp::NONE }));
     let number = |error: RequestError| errors::number(error.code, About::Offsets);
@@ -85,7 +86,7 @@ async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<Fou
     partition.check_end_known().map_err(number)?;
     match time {
         LATEST => at(partition.readable_end()),
-        // Nothing is kept elsewhere.
+        // There is no tiered storage.
         LATEST_TIERED => Ok(None),
         OF_MAX_TIMESTAMP => partition.with_max_timestamp().await.map_err(number),
         ..0 => Err(errors::UNSUPPORTED_VERSION),

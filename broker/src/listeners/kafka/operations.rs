@@ -1,4 +1,5 @@
-//! A client's permissions as Kafka's sets of operations: consoles offer only what they find here.
+//! Reports a client's permissions as Kafka's authorized operations. Web consoles offer only the operations
+//! listed here.
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
@@ -17,10 +18,10 @@ const DESCRIBE_CONFIGS: i32 = 1 << 10;
 const ALTER_CONFIGS: i32 = 1 << 11;
 const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
-/// On a group that the client may join.
+/// The operations on a group that the client may join.
 pub(super) const ON_GROUP: i32 = READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
 
-/// On a topic that the client may look at.
+/// Returns the operations on a topic that the client may describe.
 pub(super) fn on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
     permissions(&client.caller, image, topic).fold(DESCRIBE | DESCRIBE_CONFIGS, |set, operation| {
         match operation {

@@ -1,12 +1,12 @@
-//! The error codes in each kind of answer, for the metrics.
+//! Collects the error codes of each kind of response, for metrics.
 
 use kafka_protocol::{ResponseError, messages};
 
-/// The different error codes of one answer; empty if all of it succeeded.
+/// The distinct error codes of one response; empty if all of it succeeded.
 #[derive(Debug, Default)]
 pub(super) struct Errors(pub(super) Vec<i16>);
 
-/// An answer that can list its errors.
+/// A response that can list its error codes.
 pub(super) trait HasErrors {
     fn errors(&self) -> Errors;
 }
@@ -19,7 +19,7 @@ impl Errors {
     }
 }
 
-/// Kafka's name of an error code. `CLOSED` stands for a request that ended its connection.
+/// Returns Kafka's name for an error code, or `CLOSED` for a request that ended its connection.
 pub(crate) fn code_name(code: Option<i16>) -> String {
     let Some(code) = code else { return "CLOSED".to_owned() };
     let Some(error) = ResponseError::try_from_code(code) else { return "NONE".to_owned() };
@@ -31,7 +31,7 @@ pub(crate) fn code_name(code: Option<i16>) -> String {
     name
 }
 
-/// Each bracket is a path through nested lists to an `error_code`; the empty one is the answer's own.
+/// Each bracket is a path through nested lists to an `error_code`; the empty path is the top-level code.
 macro_rules! error_codes {
     (@add $errors:ident $item:ident) => { $errors.add($item.error_code) };
     (@add $errors:ident $item:ident $list:ident $($rest:ident)*) => {

@@ -1,4 +1,4 @@
-//! Topics and partitions as requests name them: by name or by id.
+//! Gets authorized topics and partitions from the handlers, and maps failures to Kafka's error codes.
 
 use kafka_protocol::messages::TopicName;
 use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
@@ -34,12 +34,12 @@ pub(super) fn consumable<'a>(
     authorize(client, name, Uuid::nil())
 }
 
-/// A negative index becomes one that no topic has.
+/// A negative index wraps to one that no topic has.
 pub(super) fn partition(topic: TopicId, index: i32) -> TopicPartition {
     TopicPartition { topic, partition: PartitionIndex(index as u32) }
 }
 
-/// A partition that this broker leads, in the leadership that the client knows.
+/// Returns a partition that this broker leads, after checking the client's leader epoch.
 pub(super) fn led<'a>(
     client: &Client,
     topic: AuthorizedTopic<'a, ToConsume>,
@@ -52,12 +52,10 @@ pub(super) fn led<'a>(
     check_epoch(&partition, known_epoch).map(|()| partition)
 }
 
-/// Checks that the client knows the current leader epoch. A negative one is not checked.
+/// Fails if the client's leader epoch is older or newer than this broker's.
 ///
-/// Neither is 0, which no leadership has here. A client that leaves the field unset sends it, and Kafka accepts that for a new partition.
-///
-/// # Errors
-/// If it knows an older one, or a later one than this broker does.
+/// A negative epoch is not checked. Neither is 0, which no leader has here: a client that leaves the field
+/// unset sends it, and Kafka accepts that for a new partition.
 pub(super) fn check_epoch(partition: &ReadablePartition<'_>, known: i32) -> Result<(), i16> {
     let Ok(known @ 1..) = u32::try_from(known) else { return Ok(()) };
     match LeaderEpoch(known).cmp(&partition.leader_epoch()) {

@@ -1,4 +1,4 @@
-//! Connects to a listener as Kafka's clients do, and says what stands in their way.
+//! Connects to a listener as a Kafka client would, and explains what fails.
 
 use std::io;
 
@@ -21,11 +21,11 @@ use crate::tls::tcp;
 const NOT_KAFKA: &str =
     "the answer is not in Kafka's protocol: is this the right port, and does the listener need TLS?";
 
-/// How to connect.
+/// Checks a Kafka listener with these credentials.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct KafkaProbe {
-    /// With TLS: the trusted authorities, as PEM.
+    /// With TLS: the trusted certificate authorities, as PEM.
     pub authority: Option<String>,
     /// With mutual TLS: certificate and key, as PEM.
     pub identity: Option<(String, String)>,
@@ -33,30 +33,31 @@ pub struct KafkaProbe {
     pub login: Option<(String, String)>,
 }
 
-/// What a broker says about its cluster.
+/// The cluster as one broker describes it to Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaView {
     /// The cluster's id.
     pub cluster: String,
-    /// The broker that answers.
+    /// The id of the broker that responded.
     pub broker: i32,
-    /// Where clients are sent to.
+    /// The id and advertised address of each broker.
     pub brokers: Vec<(i32, HostPort)>,
-    /// The issuer at which the broker's chain breaks off, if it leads to no trusted root. Clients that use OpenSSL refuse it.
+    /// The missing issuer, if the broker's certificate chain leads to no trusted root. Clients that use
+    /// OpenSSL reject such a chain.
     pub missing_root: Option<String>,
 }
 
 impl std::fmt::Debug for KafkaProbe {
-    /// Without secrets.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KafkaProbe").finish_non_exhaustive()
     }
 }
 
 impl KafkaProbe {
-    /// Completes the trusted authorities with their roots, where this machine trusts those. Returns the name of an issuer that is
-    /// still missing: clients that use OpenSSL need the root. Blocking.
+    /// Adds the root certificates of the trusted authorities from this machine's trust store. Returns the
+    /// name of an issuer that is still missing: clients that use OpenSSL need the root. Blocking.
     pub fn add_system_roots(&mut self) -> Option<String> {
         let authority = self.authority.as_mut()?;
         let trusted = Bundle::from_pem(authority);
@@ -65,10 +66,10 @@ impl KafkaProbe {
         Bundle::from_pem(authority).any_missing_root()
     }
 
-    /// Connects, logs in, and asks for the brokers.
+    /// Connects, logs in, and requests the list of brokers.
     ///
     /// # Errors
-    /// A sentence about what failed, and what to do.
+    /// A message that says what failed and what to do.
     pub async fn look(&self, at: &HostPort) -> Result<KafkaView, String> {
         let looking = async {
             let (mut stream, missing_root) = self.connect(at).await?;
@@ -81,7 +82,7 @@ impl KafkaProbe {
             if let Some((user, password)) = &self.login {
                 log_in(&mut stream, user, password).await?;
             }
-            // About no topics.
+            // An empty list of topics.
             let answer =
                 ask(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
                     .await?;
@@ -156,7 +157,8 @@ async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, S
     }
 }
 
-/// `closed` says what it means if the broker closes the connection.
+/// Sends a request and returns the response's body. `closed` explains the error if the broker closes the
+/// connection.
 async fn ask(
     stream: &mut Box<dyn Stream>,
     (key, version): (i16, i16),
@@ -177,7 +179,8 @@ async fn ask(
     Ok(Bytes::copy_from_slice(answer.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
 }
 
-/// Reads version 2 of the answer to Metadata. Each broker names itself as the controller, unless it is cut off.
+/// Parses a Metadata response of version 2. Each broker reports itself as the controller, unless it is
+/// isolated.
 fn view(mut answer: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     let mut brokers = Vec::new();
     for _ in 0..answer.try_get_i32().ok()? {
@@ -194,7 +197,7 @@ fn view(mut answer: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     })
 }
 
-/// Fit for a terminal. Null is empty.
+/// Reads a string and replaces its control characters. Null becomes empty.
 fn take_text(bytes: &mut Bytes) -> Option<String> {
     let length = bytes.try_get_i16().ok()?.max(0) as usize;
     (length <= bytes.len())

@@ -6,7 +6,7 @@ use super::client::Client;
 use super::errors::{self, About};
 use crate::handlers::producer_ids;
 
-/// Always a new id in its first epoch, whatever the producer had before.
+/// Always returns a new id with epoch 0, whatever id the producer had before.
 pub(super) async fn init(client: &Client, asked: &InitProducerIdRequest) -> InitProducerIdResponse {
     let failed = |number| {
         InitProducerIdResponse::default()

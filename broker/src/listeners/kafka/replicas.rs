@@ -1,4 +1,4 @@
-//! DescribeLogDirs and ListPartitionReassignments: how large this broker's replicas are, and which replicas move.
+//! DescribeLogDirs and ListPartitionReassignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::metadata::{nodes, text};
 use crate::handlers::{describe, status};
 use crate::threads::blocking;
 
-/// A broker has one directory.
+/// Describes the broker's single log directory.
 pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller).ok());
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
@@ -73,7 +73,8 @@ pub(super) fn reassignments(
     ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics.collect())
 }
 
-/// Describes the named partitions, or all, of the topics that the client may look at. Topics without a description are left out.
+/// Describes the named partitions, or all, of the topics that the client may describe. Omits topics without a
+/// result.
 fn described<T>(
     client: &Client,
     named: Option<Vec<(TopicName, Vec<i32>)>>,

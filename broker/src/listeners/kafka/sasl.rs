@@ -1,5 +1,5 @@
-//! SaslHandshake and SaslAuthenticate: a login with name and password. Until it is done, only these and ApiVersions are served, one at a
-//! time, and none may be longer than a hello.
+//! SaslHandshake and SaslAuthenticate: a login with user name and password. Until it completes, only these
+//! and ApiVersions are served, one at a time, and none may exceed `HELLO_BYTES_MAX`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use crate::handlers::login::Login;
 use crate::threads::blocking;
 use crate::tls::password::{Hash, ITERATIONS, SALT_LEN};
 
-/// Passwords of PLAIN that are checked at once: each takes milliseconds of a processor.
+/// The maximum number of concurrent PLAIN password checks. Each takes milliseconds of CPU time.
 pub(super) const PLAIN_CHECKS_MAX: usize = 4;
-/// A failure is answered after so long, which slows guessing and clients that retry at once.
+/// The delay before a failure is reported. It slows password guessing, and clients that retry at once.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// Each mechanism with its hash function, if it is SCRAM.
 const MECHANISMS: [(&str, Option<Hash>); 3] =
     [("SCRAM-SHA-512", Some(Hash::Sha512)), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("PLAIN", None)];
 const NO_LOGIN: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
-/// Why there is no login.
+/// Why a login failed.
 enum Failed {
-    /// The client gets this sentence.
+    /// The client gets this message.
     Answered(&'static str),
     Closed(Close),
 }
@@ -53,17 +53,17 @@ impl From<Close> for Failed {
     }
 }
 
-/// One login under way.
+/// One SASL login in progress.
 struct Dialogue<'a, S> {
     stream: &'a mut S,
     peer: IpAddr,
     listener: &'a Listener,
     context: &'a Context,
-    /// After version 0 of the handshake, tokens come with a length alone.
+    /// After SaslHandshake version 0, tokens have only a length prefix, and no Kafka header.
     is_bare: bool,
     /// The request that carried the last token.
     head: Option<Head>,
-    /// For the log, if the name is a user's: another one may be a password in the wrong place.
+    /// The name for the log, only if such a user exists: an unknown name may be a misplaced password.
     user: Option<Arc<str>>,
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn log_in(
         let answer = SaslAuthenticateResponse::default()
             .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
             .with_error_message(Some(why.into()));
-        // The failure is logged also if the client has left.
+        // The failure is logged even if the client has disconnected.
         let _ = dialogue.answer(head.api.name, head.encode(&answer)?).await;
     }
     Err(Close::refused(format!(
@@ -98,7 +98,7 @@ pub(super) async fn log_in(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
-    /// Agrees on the mechanism. PLAIN shows the password, so it needs TLS.
+    /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
     async fn handshake(&mut self) -> Result<Option<Hash>, Close> {
         let mut request = self.request().await?;
         while request.api.key == api::API_VERSIONS {
@@ -143,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
         let turn = self.listener.plain_checks.account(&self.peer.to_string()).take(1).await;
         let (given, known) = (given.to_owned(), Arc::clone(&password));
         let keys = blocking(move || {
-            // Held by the check itself, which goes on if the client leaves.
+            // The check holds the permit, because it continues if the client disconnects.
             let _turn = turn;
             Hash::Sha256.keys(given.as_bytes(), &known.salt, known.iterations)
         });
@@ -157,8 +157,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
         Ok(login)
     }
 
-    /// A name without a password gets one that nothing matches, with a salt that is the same each time and on each broker. So neither the
-    /// answers nor their time show which users exist.
+    /// Returns a user's stored password. A name without one gets a decoy that nothing matches, with a salt
+    /// that is the same each time and on each broker. So neither the responses nor their timing reveal which
+    /// users exist.
     fn password_of(&mut self, name: &str) -> Arc<Password> {
         let image = self.context.image();
         let secret = blake3::derive_key(
@@ -226,7 +227,7 @@ fn expect(request: &Request, key: i16) -> Result<Head, Close> {
     Err(Close::refused(format!("client {:?} sent {}, but {NO_LOGIN}", request.client_id, request.api.name)))
 }
 
-/// The answer where no login is expected: on a listener without SASL, or a second time.
+/// Responds to a SASL request on a listener without SASL, or after the login.
 pub(super) fn out_of_place(request: &mut Request) -> Result<Answer<'static>, Close> {
     api::checked(request)?;
     let (head, error) = (Head::of(request), errors::ILLEGAL_SASL_STATE);

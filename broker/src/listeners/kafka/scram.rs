@@ -21,20 +21,20 @@ use crate::tls::password::Hash;
 pub(super) const WRONG: &str = "the user name or the password is wrong";
 pub(super) const OTHER_USER: &str = "a user cannot act as another one";
 const MALFORMED: &str = "the SCRAM message is malformed";
-/// Most iterations that a client computes for a broker.
+/// The maximum iteration count that our client accepts from a broker.
 const ITERATIONS_MAX: u32 = 16_384;
 
 /// The client's first message.
 #[derive(Debug)]
 pub(super) struct First<'a> {
     pub(super) user: String,
-    /// What comes before the user, and the rest.
+    /// The GS2 header, and the rest of the message.
     header: &'a str,
     bare: &'a str,
     nonce: &'a str,
 }
 
-/// The broker's answer to it.
+/// The broker's first message.
 pub(super) struct Challenge<'a> {
     pub(super) message: String,
     first: &'a First<'a>,
@@ -43,7 +43,7 @@ pub(super) struct Challenge<'a> {
 }
 
 impl<'a> First<'a> {
-    /// Extensions behind the nonce are ignored.
+    /// Extensions after the nonce are ignored.
     pub(super) fn parse(message: &'a str) -> Result<First<'a>, &'static str> {
         let ["n" | "y", acts_as, bare] = message.splitn(3, ',').collect::<Vec<_>>()[..] else {
             return Err(MALFORMED);
@@ -73,7 +73,7 @@ impl<'a> Challenge<'a> {
             Hash::Sha256 => &self.password.sha256,
             Hash::Sha512 => &self.password.sha512,
         };
-        // librdkafka before 2.6.1 puts its own nonce in front once more.
+        // librdkafka before 2.6.1 prepends its own nonce a second time.
         let is_ours = nonce == self.nonce || nonce.strip_prefix(self.first.nonce) == Some(&self.nonce);
         if !is_ours || binding != STANDARD.encode(self.first.header) || proof.len() != keys.stored.len() {
             return Err(MALFORMED);
@@ -86,12 +86,12 @@ impl<'a> Challenge<'a> {
     }
 }
 
-/// A client's first message.
+/// Returns a client's first message.
 pub(super) fn greet(user: &str) -> String {
     format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), nonce())
 }
 
-/// A client's last message, and the answer that it expects. `None` if the challenge is malformed.
+/// Returns a client's last message and the reply that it expects, or `None` if the challenge is malformed.
 pub(super) fn prove(hash: Hash, password: &str, first: &str, challenge: &str) -> Option<(String, String)> {
     let first = First::parse(first).ok()?;
     let [nonce, salt, iterations] =
@@ -108,7 +108,7 @@ pub(super) fn nonce() -> String {
     format!("{:032x}", u128::from_le_bytes(random()))
 }
 
-/// The values of a message's first attributes, if they have these names and none is empty.
+/// Returns the values of a message's first attributes, if they have these names and none is empty.
 fn attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
     let values = message
         .split(',')

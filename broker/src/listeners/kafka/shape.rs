@@ -1,15 +1,16 @@
-//! Checks the shape of a request before it is decoded: strangers send it, and its decoder allocates memory for each count
-//! that it reads.
+//! Checks an untrusted request against its schema before it is decoded, because the decoder allocates memory
+//! for each count that it reads.
 //!
-//! A [`Shape`] lists a request's fields as Kafka's message definitions do (`shapes/`). [`check`] goes through the bytes field
-//! by field. It returns an error for a length or a count that the bytes cannot hold, and for counts whose decoded elements
-//! would take far more memory than the request itself. Nesting is as deep as the table, no deeper.
+//! A [`Shape`] lists a request's fields as Kafka's message definitions do (`schemas/`). [`check`] walks the
+//! bytes field by field. It rejects lengths and counts that the bytes cannot hold, and counts whose decoded
+//! elements would take far more memory than the request itself. Recursion is bounded by the schema's depth.
 //!
-//! Clients are written against Kafka's parser, which is more lenient than the definitions and than our decoder:
+//! Clients are written against Kafka's parser, which is more lenient than the definitions and than our
+//! decoder:
 //!
 //! | Kafka's parser | here |
 //! |---|---|
-//! | ignores bytes behind the last field | they are cut off |
+//! | ignores bytes after the last field | they are truncated |
 //! | reads any negative length as null | it is rewritten to -1 |
 //! | replaces invalid UTF-8 with U+FFFD | the text is rewritten |
 //! | reads tagged fields in any order, and ignores the length of a known one | the decoder does the same |
@@ -19,9 +20,9 @@ use std::ops::Range;
 use bytes::{BufMut, BytesMut};
 use quire_protocol::limits;
 
-/// Memory that a decoded request may take beside four times its length (bytes).
+/// Memory that a decoded request may use in addition to four times its length (bytes).
 const COST_BYTES_FREE: usize = 1024 * 1024;
-/// Memory that the decoder may take for a tagged field that the table does not have (bytes): a node of a tree.
+/// Memory that the decoder may use for an unknown tagged field (bytes): one tree node.
 const UNKNOWN_TAG_COST: usize = 512;
 
 /// The fields of one request.
@@ -32,33 +33,32 @@ pub(super) struct Shape {
     pub(super) fields: &'static [Field],
 }
 
-/// One field of a structure.
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
-    /// The first version that has it.
+    /// The first version with this field.
     pub(super) since: i16,
-    /// The last version that has it.
+    /// The last version with this field.
     pub(super) until: i16,
     /// The first version in which it may be null.
     pub(super) nullable_from: i16,
-    /// Its number, if it is a tagged field.
+    /// The tag number, if it is a tagged field.
     pub(super) tag: Option<u32>,
 }
 
-/// What a field holds.
+/// A field's wire type.
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// So many bytes.
+    /// This many bytes.
     Fixed(usize),
     /// A length and text.
     Text,
     /// A length and bytes.
     Bytes,
-    /// Fields one after another.
+    /// A sequence of fields.
     Struct(&'static [Field]),
-    /// A count and elements, each of which takes so many bytes of memory once it is decoded.
+    /// A count and elements; the number is the memory of one decoded element (bytes).
     List(&'static Kind, usize),
 }
 
@@ -125,11 +125,11 @@ pub(super) const fn list(name: &'static str, of: &'static Kind, cost: usize) -> 
     Field::new(name, Kind::List(of, cost))
 }
 
-/// A request that is not decoded.
+/// Why a request must not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
 pub(super) struct ShapeError {
-    /// The field at which the walk ended.
+    /// The field at which the check failed.
     field: &'static str,
     why: Why,
 }
@@ -150,10 +150,8 @@ enum Why {
     Items,
 }
 
-/// Returns the body of a request in the form that the decoder reads. It is copied only if a field must be rewritten.
-///
-/// # Errors
-/// If the decoder must not see it.
+/// Checks a request's body, and returns it in the form that the decoder reads. It is copied only if a field
+/// must be rewritten.
 pub(super) fn check(shape: &Shape, version: i16, mut body: BytesMut) -> Result<BytesMut, ShapeError> {
     let mut walk = Walk::new(&body, version, version >= shape.flexible_from);
     walk.fields(shape.fields).map_err(|why| ShapeError { field: walk.field, why })?;
@@ -173,7 +171,7 @@ pub(super) fn check(shape: &Shape, version: i16, mut body: BytesMut) -> Result<B
     Ok(rewritten)
 }
 
-/// The length of the tagged fields that `bytes` begin with, none of which is known.
+/// Returns the length of the tagged fields at the start of `bytes`, treating all as unknown.
 pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
     let mut walk = Walk { cost_left: usize::MAX, ..Walk::new(bytes, 0, true) };
     walk.tagged(&[]).ok()?;
@@ -196,18 +194,18 @@ struct Rewrite {
 }
 
 struct Walk<'a> {
-    /// Of the whole body.
+    /// The length of the whole body.
     len: usize,
     rest: &'a [u8],
     version: i16,
     is_flexible: bool,
     /// In the order of their ranges.
     rewrites: Vec<Rewrite>,
-    /// Memory that what follows may still take (bytes).
+    /// Memory that the remaining fields may still use (bytes).
     cost_left: usize,
-    /// Elements of lists that may still come.
+    /// How many more list elements are allowed.
     items_left: usize,
-    /// Where the walk is, for people.
+    /// The current field, for error messages.
     field: &'static str,
 }
 
@@ -254,7 +252,7 @@ impl<'a> Walk<'a> {
             }
             Kind::List(of, cost) => {
                 let Some(count) = self.length(OTHER, is_nullable)? else { return Ok(()) };
-                // Elements of no length at all would cost nothing to ask for.
+                // Count at least one byte for each element, or empty elements would be free for the sender.
                 let least = least_len(of, self.version, self.is_flexible).max(1);
                 if count > self.rest.len() / least {
                     return Err(Why::Short);
@@ -278,7 +276,7 @@ impl<'a> Walk<'a> {
         if str::from_utf8(given).is_ok() {
             return Ok(());
         }
-        // Kafka reads no longer text, and the replacement takes up to three times as much.
+        // Kafka accepts no longer string, and the replacement can triple its length.
         if len > i16::MAX as usize {
             return Err(Why::Text);
         }
@@ -317,7 +315,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The length or count that comes next; `None` for null.
+    /// Reads the next length or count; `None` for null.
     fn length(&mut self, width: usize, is_nullable: bool) -> Result<Option<usize>, Why> {
         let length = if self.is_flexible {
             i64::from(self.varint()?) - 1
@@ -356,12 +354,12 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Bytes of a text's length, in versions that are not flexible.
+/// The width of a string's length in non-flexible versions (bytes).
 const TEXT: usize = 2;
-/// Bytes of any other length.
+/// The width of any other length (bytes).
 const OTHER: usize = 4;
 
-/// The fewest bytes that a value can have.
+/// Returns the minimum encoded length of a value.
 fn least_len(kind: &Kind, version: i16, is_flexible: bool) -> usize {
     match kind {
         Kind::Fixed(len) => *len,

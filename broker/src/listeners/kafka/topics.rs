@@ -38,7 +38,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The replicas of each new partition, if the client chose them.
 type Chosen = Option<Vec<Vec<BrokerId>>>;
 
-/// Each topic is answered by itself, once all its partitions can be used.
+/// Returns one result for each topic, once all its partitions can be used.
 pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> CreateTopicsResponse {
     let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
     let topics = once_each(asked.topics, |topic| topic.name.clone());
@@ -65,7 +65,7 @@ async fn create_one(
     let partitions = match (&chosen, asked.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
         (None, -1) => default_partitions(client),
-        // The controller refuses 0, after it has checked whether the topic exists.
+        // The controller rejects 0, but only after checking whether the topic exists.
         (None, count) => count.max(0) as u32,
     };
     let replicas = match asked.replication_factor {
@@ -116,7 +116,7 @@ fn failure(error: RequestError, is_chosen: bool) -> Failure {
     }
 }
 
-/// The cluster's default, or else this broker's.
+/// Returns the cluster's default partition count, or else this broker's.
 pub(super) fn default_partitions(client: &Client) -> u32 {
     let context = &client.caller.context;
     context
@@ -137,7 +137,7 @@ pub(super) async fn create_usable(
     Ok(topic)
 }
 
-/// Kafka repeats the settings of the request as they were written.
+/// Like Kafka, echoes the request's settings as the client wrote them.
 fn describe(
     result: CreatableTopicResult,
     topic: &Topic,
@@ -160,7 +160,7 @@ fn describe(
         .with_configs(Some(configs.collect()))
 }
 
-/// Adds partitions. Each topic is answered by itself, once they can be used.
+/// Handles CreatePartitions. Returns one result for each topic, once the new partitions can be used.
 pub(super) async fn grow(client: &Client, asked: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
     let topics = once_each(asked.topics, |topic| topic.name.clone());
@@ -196,7 +196,6 @@ async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: 
     Ok(())
 }
 
-/// Each topic is answered by itself.
 pub(super) async fn delete(
     client: &Client,
     asked: DeleteTopicsRequest,
@@ -224,7 +223,7 @@ pub(super) async fn delete(
     DeleteTopicsResponse::default().with_responses(results.await)
 }
 
-/// Gives the name and the id of what was deleted.
+/// Returns the name and id of the deleted topic.
 async fn delete_one(client: &Client, asked: DeleteTopicState) -> Result<(String, Uuid), Failure> {
     let image = client.caller.image();
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
@@ -245,7 +244,7 @@ async fn delete_one(client: &Client, asked: DeleteTopicState) -> Result<(String,
 }
 
 async fn within<T>(timeout_ms: i32, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    // Without a time the client still wants the work done.
+    // A client that gives no timeout still wants the work done.
     let time =
         if timeout_ms > 0 { Duration::from_millis(timeout_ms as u64) } else { limits::MESSAGE_TIME_MAX };
     timeout(time.max(TIMEOUT_MIN), work).await.unwrap_or_else(|_| {

@@ -1,4 +1,4 @@
-//! ApiVersions: what every client asks first.
+//! ApiVersions, the first request of every client.
 
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
@@ -7,7 +7,6 @@ use super::api::{self, API_VERSIONS, APIS, Answer, Api, Head};
 use super::errors;
 use super::frames::{Close, Request};
 
-/// Everything that is served.
 pub(super) fn answer(request: &mut Request) -> Result<Answer<'static>, Close> {
     let head = Head::of(request);
     if !head.api.is_served(head.version) {
@@ -19,8 +18,8 @@ pub(super) fn answer(request: &mut Request) -> Result<Answer<'static>, Close> {
     head.encode(&ApiVersionsResponse::default().with_api_keys(APIS.iter().map(versions).collect()))
 }
 
-/// The answer to a version that this broker does not know: in version 0, which every client reads, and with the versions
-/// to ask again in.
+/// Builds the response to an unsupported ApiVersions version. It is sent as version 0, which every client can
+/// parse, and lists the versions to retry with.
 fn unsupported() -> ApiVersionsResponse {
     let own = APIS.iter().filter(|api| api.key == API_VERSIONS).map(versions).collect();
     ApiVersionsResponse::default().with_error_code(errors::UNSUPPORTED_VERSION).with_api_keys(own)

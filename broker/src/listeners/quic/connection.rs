@@ -31,9 +31,10 @@ use crate::listeners::slots::{EVICTED, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
 
-/// A revoked client can begin nothing new, and has this long to receive answers: it may have revoked itself.
+/// A revoked client can start nothing new, but has this long to receive responses, because it may have
+/// revoked itself.
 const LAST_ANSWERS_TIME: Duration = Duration::from_millis(500);
-/// A client that has answers to confirm, which are sent again until it does, and is silent for so long, is gone.
+/// A client that has unacknowledged responses and sends nothing for this long is considered gone.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the endpoint is closed.
@@ -42,7 +43,7 @@ pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context
     let slots = Slots::new(context.config.network.connections_max, limits::HANDSHAKES_MAX);
     let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
     while let Some(incoming) = endpoint.accept().await {
-        // Under pressure only addresses that answer get further: a forged one costs no more than this packet.
+        // Under load, validate addresses with a QUIC Retry, so that a forged address costs only one packet.
         if handshakes.used() >= limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
             let _ = incoming.retry();
             continue;
@@ -57,7 +58,7 @@ pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context
                 context.metrics.connections_refused.increment(1);
                 incoming.refuse();
             }
-            // The client sends its first packet again.
+            // The client will retransmit its first packet.
             None => {
                 context.metrics.connections_refused.increment(1);
                 incoming.ignore();
@@ -100,7 +101,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     }
     let login = match admit(&connection, &context).await {
         Ok(login) => login,
-        // The user may be newer than the metadata of a broker that is cut off.
+        // The user may be newer than the metadata of an isolated broker.
         Err(REVOKED) if !*context.is_heard.borrow() => {
             return connection.close(
                 close_code(ErrorCode::Unavailable),
@@ -140,9 +141,9 @@ fn send_away(connection: &Connection, context: &Context) {
     connection.close(close_code(ErrorCode::Unavailable), why.as_bytes());
 }
 
-/// Who a client is, if it may be here.
+/// Authenticates a client.
 async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
-    // The handshake demands no certificate, because brokers that want to join have none yet.
+    // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::chain(connection);
     match chain.is_empty() && context.config.tls.anonymous {
         true => Ok(Login::unproven(clients::ANONYMOUS)),
@@ -159,7 +160,7 @@ async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Contex
     let connecting = endpoint::accept(incoming, server, transport)?;
     let why = match timeout(limits::HELLO_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
-        // Clients try several addresses side by side, and give up the slower ones.
+        // Clients try several addresses in parallel, and abandon the slower ones.
         Ok(Err(ConnectionError::ConnectionClosed(closed)))
             if closed.error_code == TransportErrorCode::APPLICATION_ERROR =>
         {
@@ -205,15 +206,16 @@ fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: Rec
     });
 }
 
-/// Serves a stream, and sees its end delivered where the connection is about to be closed.
+/// Serves a stream. While the broker stops, also waits until the stream's end is delivered.
 async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: RecvStream) {
     if let Err(error) = dispatch(session, &mut send, &mut recv).await {
         message::fail(&mut send, &mut recv, &error).await;
     }
-    // A stream that ended by a reset, or with its connection, needs none.
+    // This fails harmlessly if the stream was reset or its connection is gone.
     let _ = send.finish();
     if session.caller.context.stopping.is_requested() {
-        // An acknowledgement that is lost with the connection is a batch sent twice. The shutdown bounds the wait.
+        // An acknowledgement lost with the connection makes the client resend the batch. The shutdown bounds
+        // the wait.
         tokio::select! {
             _ = send.stopped() => {}
             () = silent(&session.connection) => {}
@@ -221,7 +223,7 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
     }
 }
 
-/// Returns once nothing came from the client for a while, although it has something to confirm: it is gone.
+/// Returns once the client has sent no datagram for a whole interval, although it has data to acknowledge.
 async fn silent(connection: &Connection) {
     let mut received = connection.stats().udp_rx.datagrams;
     loop {
@@ -234,9 +236,10 @@ async fn silent(connection: &Connection) {
     }
 }
 
-/// Reads what every stream starts with, and lets the handler of its kind do the rest.
+/// Reads a stream's prefix, and calls the handler for its kind.
 ///
-/// Handlers are boxed: thousands of consumers wait for records, and each must cost no more than its own future.
+/// Handlers are boxed: thousands of consumers wait for records, and each must cost no more than its own
+/// future.
 async fn dispatch(
     session: &Arc<Session>,
     send: &mut SendStream,
@@ -259,7 +262,7 @@ async fn dispatch(
     if session.caller.context.stopping.is_requested() {
         return Err(RequestError::shutting_down());
     }
-    // Not before hello: until then the only round trip that the broker has measured is the handshake.
+    // Only after hello: before that, the handshake is the only round trip that the broker has measured.
     quire_quic::fit_send_window(&session.connection);
     match kind {
         StreamKind::Produce => match read_produce_header(recv, version).await? {

@@ -1,7 +1,7 @@
-//! One consume stream: frames out as far as credit and the high watermark allow, credit in.
+//! One consume stream: receives credit, and sends frames as far as credit and the readable end allow.
 //!
-//! Frames go out as slices of the log's maps. A consumer that waits is one small future: it sleeps until the
-//! partition changes, credit comes, or somebody leaves.
+//! Frames are sent as slices of the log's memory maps. A waiting consumer is one small future: it sleeps
+//! until the partition changes, credit arrives, or either side closes.
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
@@ -19,10 +19,7 @@ use crate::net::endpoint::close_code;
 
 const CREDIT_LEN: usize = 8;
 
-/// Serves a stream to its end.
-///
-/// # Errors
-/// The client receives it in place of further frames.
+/// Serves a stream to its end. The client receives an error instead of further frames.
 pub(super) async fn serve(
     caller: &Caller,
     header: ConsumeHeader,
@@ -43,17 +40,18 @@ pub(super) async fn serve(
     }
 }
 
-/// What a consumer still takes: granted by the client, overdrawn by at most one frame.
+/// Flow control: the bytes that a consumer still accepts. The client grants them, and one frame may overdraw
+/// them.
 #[derive(Debug, Default)]
 struct Credit {
     bytes: i64,
-    /// Bytes of the next grant, as far as they came.
+    /// The bytes of the next grant that have arrived so far.
     partial: [u8; CREDIT_LEN],
     filled: usize,
 }
 
 impl Credit {
-    /// How much may be read for the consumer now.
+    /// Returns how many bytes may be read for the consumer now.
     fn available(&self) -> usize {
         usize::try_from(self.bytes).unwrap_or(0)
     }
@@ -72,11 +70,11 @@ impl Credit {
         self.bytes -= bytes as i64;
     }
 
-    /// Waits for bytes of a grant; takes it when it is complete. Cancel-safe.
+    /// Receives bytes of a grant, and applies it once it is complete. Cancel-safe.
     async fn receive(&mut self, recv: &mut RecvStream) -> Result<(), End> {
         match recv.read(&mut self.partial[self.filled..]).await {
             Ok(Some(count)) => self.filled += count,
-            // A client that will grant no more has left, or is about to.
+            // A client that closes its side is gone, or about to be.
             Ok(None) | Err(_) => return Err(End::Gone),
         }
         if self.filled == CREDIT_LEN {
@@ -104,7 +102,7 @@ impl Consumption<'_> {
             if let Some(Read { slice, memory }) = self.reader.next(self.credit.available()).await? {
                 self.credit.spend(slice.bytes);
                 self.send_frames(slice.frames, slice.bytes, memory.is_some()).await?;
-                // A consumer that keeps up never waits, and must still let others run.
+                // A consumer that always finds frames never waits, and must still yield to other tasks.
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
@@ -133,7 +131,7 @@ impl Consumption<'_> {
         write(self.send, Answer::Opened(opened), Vec::new(), None).await
     }
 
-    /// Sends frames of `length` bytes together, or none, with the range that can be read now.
+    /// Sends frames totalling `length` bytes, possibly none, with the current readable range.
     async fn send_frames(&mut self, frames: Vec<Bytes>, length: usize, is_cold: bool) -> Result<(), End> {
         self.sent_range = self.reader.range();
         let (log_start, high_watermark) = self.sent_range;
@@ -142,8 +140,8 @@ impl Consumption<'_> {
     }
 }
 
-/// Writes an answer and its frames in time, or gives the stream up: its client granted credit and takes nothing. `memory` is the
-/// account that holds the frames' memory.
+/// Writes a response and its frames. Resets the stream if the client granted credit but does not read in
+/// time. `memory` is the account that holds the frames' memory.
 async fn write(
     send: &mut SendStream,
     answer: Answer,
@@ -157,7 +155,8 @@ async fn write(
     match timeout(limits::CONSUME_STALL_MAX, write_paced(send, &mut chunks, memory.as_slice())).await {
         Ok(Ok(written)) => written.map_err(|_| End::Gone),
         Ok(Err(_)) | Err(_) => {
-            // A part may have been written: only a reset ends such a stream without passing for an answer.
+            // Part of the response may have been written. Only a reset keeps the client from treating it as
+            // complete.
             let _ = send.reset(close_code(ErrorCode::TimedOut));
             Err(End::Gone)
         }

@@ -1,4 +1,4 @@
-//! The first exchange of a connection, in which the client's certificate is renewed.
+//! The first exchange of a connection, which may also renew the client's certificate.
 
 use quire_protocol::ErrorCode;
 use quire_protocol::rpc::PROTOCOL_VERSION;
@@ -7,10 +7,8 @@ use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
 use super::session::Session;
 use crate::error::RequestError;
 
-/// Settles the version, and permits everything else on the connection.
-///
-/// # Errors
-/// If the client speaks no version that the broker does, or its certificate has expired and is not renewed.
+/// Negotiates the protocol version, and enables all other requests. Fails if there is no common version, or
+/// the client's certificate has expired and is not renewed.
 pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<HelloResponse, RequestError> {
     if request.version_min > PROTOCOL_VERSION || request.version_max < PROTOCOL_VERSION {
         let message = format!(

@@ -1,4 +1,4 @@
-//! Reading fixed-size messages within their deadline, and answering with an error.
+//! Reads fixed-size messages within their deadline, and writes error responses.
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, WriteError};
@@ -13,7 +13,7 @@ use crate::net::endpoint::close_code;
 
 /// Why a stream ends early.
 pub(super) enum End {
-    /// The client is gone, or wants no more.
+    /// The client disconnected or closed the stream.
     Gone,
     /// The client receives this error.
     Refused(RequestError),
@@ -39,10 +39,8 @@ impl From<UploadError> for End {
     }
 }
 
-/// Writes all chunks, unless the client keeps others waiting for what these accounts hold.
-///
-/// # Errors
-/// If it does. The inner error says that the client is gone.
+/// Writes all chunks. Fails if the client reads too slowly while others wait for the memory in `accounts`.
+/// The inner error means that the client is gone.
 pub(super) async fn write_paced(
     send: &mut SendStream,
     mut chunks: &mut [Bytes],
@@ -73,12 +71,12 @@ pub(crate) async fn read_header<const N: usize>(
     }
 }
 
-/// Ends a stream with an error. The client's side is stopped, so that nothing more is received for it.
+/// Ends a stream with an error. Also stops the receiving side, so that no more data is buffered for it.
 pub(crate) async fn fail(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
     let mut bytes = Vec::with_capacity(64 + error.message.len());
     Answer::Failure(error.clone().into()).encode(&mut bytes);
     let _ = recv.stop(close_code(error.code));
-    // Whoever does not read the error does not get it.
+    // A client that does not read the error in time gets a reset.
     match timeout(limits::MESSAGE_TIME_MAX, send.write_all(&bytes)).await {
         Ok(Ok(())) => {
             let _ = send.finish();
@@ -89,7 +87,7 @@ pub(crate) async fn fail(send: &mut SendStream, recv: &mut RecvStream, error: &R
     }
 }
 
-/// The error for bytes that are no message of the protocol.
+/// Returns the error for a malformed message.
 pub(crate) fn malformed(error: &StreamError) -> RequestError {
     let code = match error {
         StreamError::Version(_) => ErrorCode::UnsupportedVersion,
@@ -98,7 +96,7 @@ pub(crate) fn malformed(error: &StreamError) -> RequestError {
     RequestError::new(code, error.to_string())
 }
 
-/// The error for a client that began a message and did not end it in time.
+/// Returns the error for a message that did not arrive completely in time.
 pub(crate) fn too_slow(what: &str) -> RequestError {
     RequestError::new(
         ErrorCode::TimedOut,

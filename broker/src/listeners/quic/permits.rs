@@ -1,12 +1,12 @@
-//! How many streams a client may have open at once: few at first, and more as it uses them.
+//! Limits a client's concurrent streams: few at first, and more as it uses them.
 //!
-//! QUIC keeps a place for every stream that is permitted, used or not, and most clients use a few.
+//! QUIC allocates state for every permitted stream, used or not, and most clients use few.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quire_protocol::limits;
 
-/// The streams of one connection.
+/// The stream counts of one connection.
 #[derive(Debug)]
 pub(crate) struct StreamPermits {
     open: AtomicU32,
@@ -14,12 +14,12 @@ pub(crate) struct StreamPermits {
 }
 
 impl StreamPermits {
-    /// Of a client that has not said hello.
+    /// Starts with the limit that applies before the hello.
     pub(crate) fn new() -> StreamPermits {
         StreamPermits { open: AtomicU32::new(0), permitted: AtomicU32::new(limits::STREAMS_BEFORE_HELLO) }
     }
 
-    /// The client said hello: how many it may have open from now on, unless it had said so before.
+    /// Raises the limit after the first hello. Returns the new limit, or `None` for a repeated hello.
     pub(crate) fn greeted(&self) -> Option<u32> {
         let (before, first) = (limits::STREAMS_BEFORE_HELLO, limits::STREAMS_AT_FIRST);
         self.permitted
@@ -28,7 +28,7 @@ impl StreamPermits {
             .map(|_| first)
     }
 
-    /// The client opened a stream: how many it may have open from now on, if they become more.
+    /// Counts a new stream. Returns the new limit if it was raised.
     pub(crate) fn opened(&self) -> Option<u32> {
         let open = self.open.fetch_add(1, Ordering::AcqRel) + 1;
         let more = |permitted: u32| {
@@ -39,7 +39,7 @@ impl StreamPermits {
         before.ok().and_then(more)
     }
 
-    /// A stream that the client opened has ended.
+    /// Counts the end of a stream.
     pub(crate) fn ended(&self) {
         self.open.fetch_sub(1, Ordering::AcqRel);
     }

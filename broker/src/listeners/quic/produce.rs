@@ -1,11 +1,11 @@
 //! One produce stream: batches in, acknowledgements out, in order.
 //!
-//! Two halves run side by side in one task. The first takes whole batches off the stream, checks them, and hands them to
-//! the partition's shard; the second writes the shard's answers. Between them stands the window: a batch is read only
-//! once fewer than the window are unanswered, so that the reply channel always has room.
+//! Two halves run concurrently in one task. The first reads whole batches, checks them, and queues them at
+//! the partition's shard; the second writes the shard's replies. A batch is read only while fewer than a
+//! window of batches are in flight, so that the reply channel always has room.
 //!
-//! An error ends the stream and answers the oldest unanswered batch and all later ones. So an error of the first half is
-//! told only after everything before it was answered.
+//! An error ends the stream and applies to the oldest unacknowledged batch and all later ones. So an error of
+//! the first half is sent only after the replies to all earlier batches.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -30,13 +30,10 @@ use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
 
 const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
-/// Bytes of a batch that tell its length.
+/// The number of leading bytes of a batch that include its length.
 const PREFIX_LEN: usize = 12;
 
-/// Serves a stream to its end.
-///
-/// # Errors
-/// What the client is to be told in place of further acknowledgements.
+/// Serves a stream to its end. The client receives an error instead of further acknowledgements.
 pub(super) async fn serve(
     caller: &Caller,
     header: ProduceHeader,
@@ -76,7 +73,7 @@ async fn exchange(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), End> {
-    // One more than the window: a failure may come where no acknowledgement is asked for.
+    // One more than the window, because a failure can arrive even with `acks=none`.
     let (reply, replies) = mpsc::channel(WINDOW + 1);
     let unanswered = Unanswered::default();
     let context = &*caller.context;
@@ -92,7 +89,7 @@ async fn exchange(
     let answered = answer_all(context, &unanswered, replies, send);
     tokio::pin!(received, answered);
     tokio::select! {
-        // Either the shard refused a batch or the client is gone: nothing more is to be received.
+        // The shard rejected a batch, or the client is gone: stop receiving.
         answered = &mut answered => answered,
         received = &mut received => {
             answered.await?;
@@ -101,7 +98,7 @@ async fn exchange(
     }
 }
 
-/// The batches of a stream that the shard has and has not answered, oldest first: when each was received, and its trace.
+/// The batches of a stream that await the shard's reply, oldest first: when each was received, and its trace.
 struct Unanswered {
     window: Semaphore,
     since: Mutex<VecDeque<(Instant, Option<Box<AppendTrace>>)>>,
@@ -114,7 +111,7 @@ impl Default for Unanswered {
 }
 
 impl Unanswered {
-    /// Waits until one more batch may be unanswered.
+    /// Waits for room in the window.
     async fn admit(&self) {
         if let Ok(slot) = self.window.acquire().await {
             slot.forget();
@@ -125,7 +122,7 @@ impl Unanswered {
         self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back((Instant::now(), trace));
     }
 
-    /// Notes the oldest as answered; gives the time it was received.
+    /// Completes the oldest batch, and returns when it was received.
     fn answered(&self, reply: &ProduceReply) -> Option<Instant> {
         self.window.add_permits(reply.is_ok().into());
         let (since, trace) = self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
@@ -146,7 +143,8 @@ struct Batches<'a> {
 }
 
 impl Batches<'_> {
-    /// Hands every batch to the shard, until the client ends its side. `reply` lives as long as answers may come.
+    /// Queues every batch at the shard, until the client closes its side. Clones of `reply` live as long as
+    /// replies may arrive.
     async fn receive_all(&self, recv: &mut RecvStream, reply: mpsc::Sender<ProduceReply>) -> Result<(), End> {
         let mut stopping = self.context.stopping.clone();
         let mut stop = pin!(stopping.requested());
@@ -162,7 +160,7 @@ impl Batches<'_> {
             let Some(first) = first else { return Ok(()) };
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::too_slow("a batch"))??;
-            // This protocol may send records without a key to a compacted topic.
+            // The native protocol allows records without a key in a compacted topic.
             for batch in self.validator.validate(vec![Unvalidated { batch, needs_keys: false }]).await? {
                 let batch = batch.map_err(RequestError::from)?;
                 let trace = self.appender.trace(&batch);
@@ -184,20 +182,20 @@ impl Batches<'_> {
     }
 }
 
-/// The first bytes of a batch, as far as they are there.
+/// The first bytes of a batch, as far as they have arrived.
 struct Prefix {
     bytes: [u8; PREFIX_LEN],
     filled: usize,
 }
 
-/// Waits for the first bytes of a batch, for as long as it takes; `None` at the stream's regular end.
+/// Waits for the first bytes of a batch, without a timeout; `None` at the stream's regular end.
 async fn next_batch(recv: &mut RecvStream) -> Result<Option<Prefix>, End> {
     let mut bytes = [0; PREFIX_LEN];
     let filled = recv.read(&mut bytes).await.map_err(|_| End::Gone)?;
     Ok(filled.map(|filled| Prefix { bytes, filled }))
 }
 
-/// The length of a batch that begins with `prefix`, if it may be received.
+/// Returns the length of the batch that starts with `prefix`, if it is within the limits.
 fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usize, RequestError> {
     let field = i32::from_be_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]);
     let Some(len) = usize::try_from(field).ok().map(|len| len + PREFIX_LEN) else {
@@ -206,7 +204,7 @@ fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usiz
     check_len(len, message_bytes_max).map(|()| len)
 }
 
-/// As [`check`], of a batch of a stream; `producer` is who numbers them.
+/// As [`check`], and verifies that the batch has the stream's producer id and epoch.
 fn check_of_stream(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
     let (header, numbering) = check(batch)?;
     if numbering.map(|numbering| numbering.producer) != producer {
@@ -216,7 +214,7 @@ fn check_of_stream(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<B
     Ok(header)
 }
 
-/// The answering half: writes answers in order, as many at once as are there, until no more can come.
+/// The sending half: writes replies in order, all ready ones at once, until the channel closes.
 async fn answer_all(
     context: &Context,
     unanswered: &Unanswered,

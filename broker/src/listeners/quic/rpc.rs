@@ -1,7 +1,7 @@
-//! One control request and its response: length, message, and the deadline for both.
+//! One control request and its response, each length-prefixed and with a deadline.
 //!
-//! Both are accounted for while they are held: first with their connection, so that a client that stalls keeps only
-//! itself waiting, then with the broker. A request's memory is returned before its answer's is taken.
+//! The memory of both counts first against the connection, so that a stalled client delays only itself, and
+//! then against the broker. A request's memory is released before its response's is acquired.
 
 use std::sync::Arc;
 
@@ -21,7 +21,6 @@ use crate::budget::{Held, Upload};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
-/// Serves one request.
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
     let _turn = session.requests.acquire().await;
@@ -46,12 +45,11 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
         message::write_paced(send, &mut [encode(&response).into()], account.as_slice()).await
     });
     if !matches!(written.await, Ok(Ok(_))) {
-        // A part of an answer must not pass for one.
+        // Reset, so that the client does not treat a partial response as complete.
         let _ = send.reset(close_code(ErrorCode::TimedOut));
     }
 }
 
-/// Reads a request.
 async fn receive<'a>(
     session: &'a Session,
     recv: &mut RecvStream,
@@ -94,7 +92,7 @@ async fn answer(session: &Session, request: Request) -> Result<response::Body, R
             session.check_login().await?;
             let answer = control::answer(&session.caller, asked).await?;
             if matches!(answer, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
-                // Credentials that were made during a revocation would outlive it.
+                // Credentials created during a revocation would outlive it.
                 session.check_login().await?;
             }
             Ok(answer)
@@ -102,15 +100,16 @@ async fn answer(session: &Session, request: Request) -> Result<response::Body, R
     }
 }
 
-/// Room for one message, until it is dropped. A message that fits a hello takes none, so heartbeats never wait for memory: the
-/// number of a connection's requests bounds these.
+/// The memory of one message, released on drop. Messages up to `HELLO_BYTES_MAX` take none, so heartbeats
+/// never wait for memory; the limit on a connection's requests bounds them.
 struct Memory<'a> {
     _of_broker: Held,
     _of_connection: SemaphorePermit<'a>,
 }
 
 impl<'a> Memory<'a> {
-    /// The connection's share comes first: an answer that waits for it holds nothing that others need.
+    /// Acquires the connection's share first, so that a response waiting for it holds nothing that others
+    /// need.
     async fn of_answer(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
         if bytes <= limits::HELLO_BYTES_MAX {
             return None;
@@ -120,7 +119,7 @@ impl<'a> Memory<'a> {
     }
 }
 
-/// An error in place of an answer that no client would take.
+/// Replaces a response that exceeds the clients' size limit with an error.
 fn bounded(body: response::Body) -> Response {
     let response = Response { body: Some(body) };
     if response.encoded_len() <= limits::RPC_BYTES_MAX {
@@ -131,7 +130,7 @@ fn bounded(body: response::Body) -> Response {
     Response { body: Some(response::Body::Error(error.into())) }
 }
 
-/// Length and message.
+/// Encodes a response with its length prefix.
 fn encode(response: &Response) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + response.encoded_len());
     bytes.extend_from_slice(&(response.encoded_len() as u32).to_le_bytes());

@@ -1,4 +1,4 @@
-//! What the streams of one connection share.
+//! State shared by the streams of one connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,17 +12,17 @@ use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::login::{Login, REVOKED};
 
-/// One client's connection, as its streams see it.
 pub(super) struct Session {
     pub(super) caller: Caller,
     pub(super) connection: Connection,
     pub(super) permits: StreamPermits,
     /// One permit for each control request that is being served.
     pub(super) requests: Semaphore,
-    /// The lengths of its control messages (bytes). Within this limit they never wait for each other in `rpc_memory`.
+    /// Bounds the total length of the connection's control messages (bytes), so that they never wait for each
+    /// other in `rpc_memory`.
     pub(super) rpc_bytes: Semaphore,
     pub(super) rpc_memory: Account,
-    /// With the newest certificate that the client has.
+    /// Holds the client's newest certificate.
     pub(super) login: Mutex<Login>,
     greeted: AtomicBool,
 }
@@ -49,7 +49,7 @@ impl Session {
         }
     }
 
-    /// Marks the hello exchange as done, which permits everything else.
+    /// Marks the hello exchange as done, which enables all other requests.
     pub(super) fn greet(&self) {
         if let Some(first) = self.permits.greeted() {
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
@@ -57,7 +57,6 @@ impl Session {
         self.greeted.store(true, Ordering::Release);
     }
 
-    /// Whether the hello exchange is done.
     pub(super) fn is_greeted(&self) -> bool {
         self.greeted.load(Ordering::Acquire)
     }

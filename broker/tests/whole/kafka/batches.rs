@@ -21,7 +21,7 @@ fn of_records(compression: Compression, records: &[Record]) -> Result<Vec<u8>> {
     Ok(builder.finish()?.to_vec())
 }
 
-/// A batch that a compacted topic takes.
+/// Builds a batch that a compacted topic accepts.
 pub(super) fn keyed() -> Result<Vec<u8>> {
     of_records(Compression::None, &[Record::new("k", "a")])
 }
@@ -37,7 +37,7 @@ async fn each_batch_of_a_request_is_judged_by_itself() -> Result<()> {
         (batch(1, &["x"])[..65].to_vec(), (87, -1)),
         (counts_two, (87, -1)),
         (changed(batch(1, &["x"]), 22, &[Compression::Gzip.number()]), (-1, -1)),
-        // Unknown attributes, and bytes behind the batch.
+        // Unknown attributes, and trailing bytes.
         ([changed(batch(1, &["b"]), 21, &[0x7f]), vec![1; 20]].concat(), (0, 1)),
     ];
     let mut request = produce(9, Uuid::nil(), -1, Vec::new());

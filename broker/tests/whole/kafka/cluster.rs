@@ -53,7 +53,7 @@ fn port(broker: &TestBroker) -> i32 {
 }
 
 impl Client {
-    /// The error, and the epoch with its end.
+    /// Sends OffsetForLeaderEpoch. Returns the error code, the epoch and its end offset.
     pub(super) async fn end_of(&mut self, epoch: i32) -> Result<(i16, i32, i64)> {
         let partition = OffsetForLeaderPartition::default().with_leader_epoch(epoch);
         let topic = OffsetForLeaderTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
@@ -122,7 +122,7 @@ async fn every_broker_leads_clients_to_the_others() -> Result<()> {
     assert_eq!(one(clients[2].ask(13, &from("c", 5)).await?)?.error_code, 78);
     assert_eq!(clients[2].offset_of(7, -1).await?.0, 6);
 
-    // Only the leader takes DeleteRecords, and followers delete what it has deleted.
+    // Only the leader accepts DeleteRecords, and followers then delete the same records.
     assert_eq!(clients[2].delete_records(TOPIC, &[(0, -1)]).await?, [(6, -1)]);
     assert_eq!(clients[0].delete_records(TOPIC, &[(0, -1)]).await?, [(0, 1)]);
     let at_end = from("c", 1).with_max_wait_ms(0);
@@ -177,7 +177,7 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     );
     assert_eq!(client.topic(TOPIC).await?.partitions[0].leader_epoch, 2);
 
-    // With too few replicas nothing is committed, and nothing that is not committed is shown.
+    // With too few replicas nothing is committed, and uncommitted records are not visible.
     client.replace(&["min.insync.replicas=3".to_owned()]).await?;
     brokers.remove(2).broker.shutdown().await;
     until("it is missed", async || Ok(client.produce(numbered(7, 0, 1)).await?.error_code == 19)).await?;

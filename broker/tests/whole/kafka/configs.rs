@@ -45,7 +45,7 @@ pub(super) fn grow(count: i32) -> CreatePartitionsRequest {
 }
 
 impl Client {
-    /// `KEY=VALUE` of the settings from one source.
+    /// Returns `KEY=VALUE` for the settings from one source.
     pub(super) async fn settings(&mut self, of: (i8, &str), source: i8) -> Result<Vec<String>> {
         let result = self.ask(4, &describe(of)).await?.results.remove(0);
         ensure!(result.error_code == 0, "{:?}", result.error_message);
@@ -103,7 +103,8 @@ async fn a_topic_shows_as_its_own_exactly_what_was_set() -> Result<()> {
     Ok(())
 }
 
-/// MirrorMaker 2 got a topic with defaults when one setting was refused, so a compacted topic expired after a week.
+/// Regression: MirrorMaker 2 got a topic with defaults when one setting was rejected, so a compacted topic
+/// expired after a week.
 #[tokio::test]
 async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     let broker = start().await?;
@@ -127,7 +128,8 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     Ok(())
 }
 
-/// MirrorMaker 2 copies every setting that is not read-only, and Kafka refuses a topic for one that it does not know.
+/// MirrorMaker 2 copies every setting that is not read-only, and Kafka rejects a topic with an unknown
+/// setting.
 #[tokio::test]
 async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()> {
     let broker = start().await?;

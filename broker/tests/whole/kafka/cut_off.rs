@@ -1,4 +1,5 @@
-//! A broker without a controller. One that was cut off from its peers told clients forever that it led, and they never asked another.
+//! A broker without a controller. Regression: an isolated broker reported itself as leader forever, so
+//! clients never tried another.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -108,20 +109,21 @@ impl Client {
         Ok(created.topics[0].topic_id)
     }
 
-    /// The error and the leader of a topic's first partition.
+    /// Returns the error code and the leader of a topic's first partition.
     async fn leader_of(&mut self, topic: &str) -> Result<(i16, i32)> {
         let partition = self.topic(topic).await?.partitions.remove(0);
         Ok((partition.error_code, partition.leader_id.0))
     }
 
-    /// The error of a record that all in-sync replicas must have.
+    /// Produces a record with `acks=all`, and returns the error code.
     async fn write_to(&mut self, topic: Uuid) -> Result<i16> {
         let answer = self.ask(13, &produce(13, topic, -1, batch(1, &["a"]))).await?;
         Ok(answer.responses[0].partition_responses[0].error_code)
     }
 }
 
-/// Waits until the broker reports that it has lost the controller, and then until it has judged whether it is cut off.
+/// Waits until the broker reports that it has lost the controller, and then until it has decided whether it
+/// is isolated.
 async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
     let client = RawClient::connect(&broker.broker).await?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
@@ -130,7 +132,7 @@ async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
         Ok(matches!(greeting, response::Body::Hello(greeting) if greeting.has_lost_controller))
     })
     .await?;
-    // A broker that is not cut off gives no sign of its verdict.
+    // A broker that is not isolated gives no sign of its decision.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! DeleteRecords: where the log starts afterwards, what is refused, and the space on disk.
+//! DeleteRecords: the new log start, rejections, and disk space.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use super::records::{TOPIC, batch, values};
 use super::{Client, name, start, until};
 
 impl Client {
-    /// Takes partitions and offsets. Returns the error code and the low watermark of each partition in the answer.
+    /// Takes partitions and offsets. Returns the error code and the low watermark of each partition in the
+    /// response.
     pub(super) async fn delete_records(
         &mut self,
         topic: &str,

@@ -1,4 +1,4 @@
-//! Groups of both kinds, as Kafka's tools see them.
+//! Classic and native groups, as Kafka's tools see them.
 
 use anyhow::{Result, ensure};
 use kafka_protocol::messages::offset_delete_request::{
@@ -21,7 +21,7 @@ fn describe() -> DescribeGroupsRequest {
     DescribeGroupsRequest::default().with_groups(vec![group()])
 }
 
-/// The error of the whole request, and those of partition 0 and of one that does not exist.
+/// Returns the top-level error code, and those of partition 0 and of an unknown partition.
 async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
     let partitions = [0, 9].map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index));
     let topic = OffsetDeleteRequestTopic::default().with_name(name(TOPIC)).with_partitions(partitions.into());

@@ -1,4 +1,4 @@
-//! Groups whose members assign the partitions themselves.
+//! Classic groups, whose members assign the partitions themselves.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(super) fn group() -> GroupId {
     GroupId(text(GROUP))
 }
 
-/// Connects, and waits until the group's coordinator answers.
+/// Connects, and waits until the group's coordinator is available.
 pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
     let mut client = Client::connect(broker).await?;
     loop {
@@ -53,7 +53,7 @@ pub(super) fn join(member: &str) -> JoinGroupRequest {
 }
 
 impl Client {
-    /// Joins as clients of this version do: with a second request, if the first one was answered with an id.
+    /// Joins as clients of this version do: with a second request after MEMBER_ID_REQUIRED.
     async fn join(&mut self, version: i16) -> Result<JoinGroupResponse> {
         let timed = |asked: JoinGroupRequest| match version {
             0 => asked,
@@ -123,7 +123,7 @@ pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
         .with_topics(vec![topic])
 }
 
-/// The committed offset and its text; `topic` may be one that does not exist.
+/// Returns the error code, the committed offset and its metadata. `topic` need not exist.
 pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
     let asked = OffsetFetchRequest::default();
     if version < 8 {
@@ -158,14 +158,14 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
         );
     }
     for version in 2..=9 {
-        // A lower one than before, too: who seeks back wants to go on there.
+        // Offsets may move back: a consumer that seeks wants to resume there.
         let offset = 20 - i64::from(version);
         let answer = client.ask(version, &commit(offset)).await?;
         assert_eq!(answer.topics[0].partitions[0].error_code, 0, "version {version}");
         let found = committed(&mut client, version, TOPIC).await?;
         assert_eq!(found, (0, offset, "by a test".to_owned()), "version {version}");
     }
-    // Kafka Streams ends where this is an error.
+    // Kafka Streams terminates if this is an error.
     for version in 1..=9 {
         assert_eq!(
             committed(&mut client, version, "gone").await?,
@@ -176,7 +176,7 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     Ok(())
 }
 
-/// What sarama sends unless it is told another version.
+/// sarama sends this version unless it is configured for another.
 #[tokio::test]
 async fn the_first_version_of_commits_is_served() -> Result<()> {
     use bytes::BufMut;

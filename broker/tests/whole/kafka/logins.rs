@@ -1,4 +1,4 @@
-//! TLS, certificates and passwords. SCRAM is computed here by itself, not with the broker's code.
+//! TLS, certificates and passwords. SCRAM is implemented here independently of the broker's code.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use super::records::{TOPIC, batch, values};
 use super::{Client, metadata_of, text};
 use crate::support::{RawClient, TestBroker};
 
-/// A broker with the user `billing`, who has no permissions. It and the administrator have the password `pencil`.
+/// Starts a broker with the user `billing`, who has no permissions. That user and the administrator have the
+/// password `pencil`.
 async fn start(security: &str) -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let mut config = Config::parse(
@@ -59,7 +60,7 @@ async fn set_password(broker: &TestBroker, name: &str, password: &str) -> Result
     .await
 }
 
-/// A client whose bytes pass through TLS 1.2, which asks for the name `localhost`.
+/// Connects through TLS 1.2, with the server name `localhost`.
 async fn through_tls(broker: &TestBroker) -> Result<Client> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(broker.broker.credentials().authority_pem.as_bytes())?)?;
@@ -87,7 +88,7 @@ impl Client {
             .error_code)
     }
 
-    /// Sends a token as is done after this version of the handshake; returns the error and the broker's token.
+    /// Sends a token in the framing of this handshake version. Returns the error code and the broker's token.
     async fn token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
         if version == 0 {
             self.stream.write_all(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat()).await?;
@@ -98,7 +99,7 @@ impl Client {
         Ok((answer.error_code, String::from_utf8(answer.auth_bytes.into())?))
     }
 
-    /// Logs in, with `before` in front of the last nonce. Returns the error, and salt and iterations.
+    /// Logs in, with `before` prepended to the last nonce. Returns the error code, and salt and iterations.
     async fn scram(
         &mut self,
         version: i16,

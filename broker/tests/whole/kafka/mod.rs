@@ -1,4 +1,4 @@
-//! Kafka's protocol, spoken by hand: what clients of every age send, and what nobody should.
+//! Kafka's protocol through raw requests: those of old and new clients, and invalid ones.
 
 mod batches;
 mod cluster;
@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use crate::support::{PATIENCE, TestBroker};
 
-/// A broker that Kafka's clients can connect to.
+/// Starts a broker with a Kafka listener.
 async fn start() -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?));
@@ -50,7 +50,7 @@ impl Client {
         Ok(Client { stream, correlation: 0 })
     }
 
-    /// Sends a request and reads its answer.
+    /// Sends a request and reads its response.
     async fn ask<Q: Request>(&mut self, version: i16, asked: &Q) -> Result<Q::Response> {
         self.send(version, asked).await?;
         let answered = self.read::<Q>(version);
@@ -98,7 +98,7 @@ impl Client {
         Ok(bytes.into())
     }
 
-    /// Whether the broker closes the connection without another word.
+    /// Whether the broker closes the connection without sending more.
     async fn is_closed(&mut self) -> bool {
         matches!(timeout(PATIENCE, self.stream.read_u8()).await, Ok(Err(_)))
     }
@@ -136,7 +136,7 @@ fn name(name: &str) -> TopicName {
     TopicName(text(name))
 }
 
-/// Asks until the answer is yes.
+/// Polls until the condition holds.
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let asking = async {
         while !is_so().await? {
@@ -153,5 +153,5 @@ fn metadata_of(name: &str, may_create: bool) -> MetadataRequest {
     MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(may_create)
 }
 
-/// So long an answer may take that waits for nothing.
+/// The time limit for a response that waits for nothing.
 const AT_ONCE: Duration = Duration::from_secs(2);

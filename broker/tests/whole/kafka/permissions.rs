@@ -27,7 +27,7 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let admin = RawClient::connect(&broker.broker).await?;
     admin.create_topic(TOPIC, &[]).await?;
     let mut client = Client::connect(&broker).await?;
-    // Four such promises of 64 MiB held all the memory that producers share.
+    // Regression: four announced requests of 64 MiB held all produce memory.
     let mut greedy = Client::connect(&broker).await?;
     greedy.stream.write_all(&[4, 0, 0, 0, 0, 0, 0, 9]).await?;
     assert!(greedy.is_closed().await);
@@ -55,7 +55,7 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let dir = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results.remove(0);
     assert_eq!((dir.topics.len(), &*dir.log_dir, dir.total_bytes), (0, "data", -1));
 
-    // A poll does not outlast its permission.
+    // A long poll ends when its permission is revoked.
     let acl =
         Acl { principal: "anonymous".into(), operation: AclOperation::Consume.into(), ..Acl::default() };
     let change =

@@ -1,4 +1,4 @@
-//! Records in and out, and where they are.
+//! Produce, Fetch and ListOffsets.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ use super::{AT_ONCE, Client, name, start, text, until};
 
 pub(super) const TOPIC: &str = "flights";
 
-/// A batch with these values, the first of them at this time and each next one a millisecond later.
+/// Builds a batch with these values, with timestamps from `time` in steps of one millisecond.
 pub(super) fn batch(time: i64, values: &[&str]) -> Vec<u8> {
     batch_with(Compression::None, time, values)
 }
@@ -91,7 +91,7 @@ pub(super) fn one(answer: kafka_protocol::messages::FetchResponse) -> Result<Par
     topic.partitions.pop().context("the partition is answered")
 }
 
-/// Every value, in order.
+/// Returns every value, in order.
 pub(super) fn values(data: &PartitionData) -> Result<Vec<String>> {
     let mut records = data.records.clone().context("no data is an empty string, not null")?;
     let mut values = Vec::new();
@@ -136,7 +136,7 @@ async fn records_go_in_and_out_in_every_version() -> Result<()> {
     Ok(())
 }
 
-/// An answer to acks=0 would be taken for one to the next request.
+/// A client would mistake a response to `acks=0` for the response to its next request.
 #[tokio::test]
 async fn nothing_answers_a_producer_that_wants_no_answer() -> Result<()> {
     let broker = start().await?;
@@ -167,14 +167,14 @@ async fn what_is_no_good_batch_is_refused_with_its_reason() -> Result<()> {
     assert_eq!(client.produce(Vec::new()).await?.error_code, 87);
     let zstd = produce(6, Uuid::nil(), -1, batch_with(Compression::Zstd, 1, &["a"]));
     assert_eq!(client.ask(6, &zstd).await?.responses[0].partition_responses[0].error_code, 76);
-    // Some producers have their own ideas about the offset of a new batch.
+    // Some producers put arbitrary values in the base offset.
     let mut odd = batch(1, &["a"]);
     odd[..8].fill(0xff);
     assert_eq!(client.produce(odd).await?.error_code, 0);
     Ok(())
 }
 
-/// A resent batch that is refused is written twice by its producer.
+/// If a resent batch were rejected, its producer would write it twice.
 #[tokio::test]
 async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
     let broker = start().await?;
@@ -190,17 +190,17 @@ async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
         (0, 0, 0, 0),
         (0, 1, 1, 0),
         (0, 5, -1, 45),
-        // Clients go on by themselves in the next epoch.
+        // Clients continue on their own in the next epoch.
         (1, 0, 2, 0),
         (0, 2, -1, 47),
     ] {
         let answered = client.produce(numbered(own, epoch, sequence)).await?;
         assert_eq!((answered.error_code, answered.base_offset), (error, offset), "epoch {epoch}, {sequence}");
     }
-    // One that was silent for so long that it was forgotten goes on where it was.
+    // A producer whose state has expired continues with its next sequence number.
     let answered = client.produce(numbered(own + 1000, 3, 700)).await?;
     assert_eq!((answered.error_code, answered.base_offset), (0, 3));
-    // Sequences go on at 0 after the largest.
+    // Sequence numbers wrap to 0 after the largest.
     for (sequence, offset) in [(i32::MAX as u32, 4), (0, 5), (i32::MAX as u32, 4), (1, 6)] {
         let answered = client.produce(numbered(own + 2000, 0, sequence)).await?;
         assert_eq!((answered.error_code, answered.base_offset), (0, offset), "sequence {sequence}");
@@ -237,7 +237,7 @@ async fn times_are_found_as_clients_expect() -> Result<()> {
     Ok(())
 }
 
-/// A consumer at the end of the log waits, and has the record at once when it comes.
+/// A consumer at the log end waits, and gets a new record at once.
 #[tokio::test]
 async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
     let broker = start().await?;
@@ -252,7 +252,7 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
     producer.produce(batch(1, &["a"])).await?;
     let data = timeout(AT_ONCE, consumer.read::<FetchRequest>(11)).await.context("it slept through it")??;
     assert_eq!(values(&one(data)?)?, ["a"]);
-    // Clients that send heartbeats over the same connection would lose their group.
+    // Clients that send heartbeats over the same connection would otherwise drop out of their group.
     let began = Instant::now();
     consumer.send(11, &fetch(11, Uuid::nil(), 1).with_max_wait_ms(20_000)).await?;
     let waited_for = consumer.correlation;
@@ -288,7 +288,8 @@ async fn limits_of_a_fetch_hold_but_for_its_first_batch() -> Result<()> {
     Ok(())
 }
 
-/// The second batch was appended to a topic that had just appeared, and the first one refused for good.
+/// Regression: the second batch was appended to a topic that had just been created, and the first was then
+/// rejected permanently.
 #[tokio::test]
 async fn no_batch_overtakes_a_first_one_that_came_too_early() -> Result<()> {
     let broker = start().await?;
@@ -309,7 +310,7 @@ async fn overlapping_requests_are_answered_in_order_and_each_batch_by_itself() -
     client.create_topic(TOPIC, &[("max.message.bytes", "4000000")]).await?;
     let first = client.correlation + 1;
     for round in 0..100 {
-        // One of them is longer than what is allocated on the word of its length.
+        // One request is longer than the buffer that is allocated before its bytes arrive.
         let value = "v".repeat(if round == 50 { 1 << 20 } else { 1 });
         let mut asked = produce(9, Uuid::nil(), -1, batch(1, &[&value]));
         let batches = &mut asked.topic_data[0].partition_data;
@@ -329,7 +330,7 @@ async fn overlapping_requests_are_answered_in_order_and_each_batch_by_itself() -
     Ok(())
 }
 
-/// The fastest of many rounds counts, so that a busy machine does not.
+/// Only the fastest of many rounds counts, so that a busy machine does not fail the test.
 #[tokio::test]
 async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records() -> Result<()> {
     let broker = start().await?;
@@ -351,7 +352,7 @@ async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records(
     Ok(())
 }
 
-/// Older sarama and kafkajs stand still on a batch without records.
+/// Older sarama and kafkajs get stuck on an empty batch.
 #[tokio::test]
 async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> Result<()> {
     let broker = start().await?;

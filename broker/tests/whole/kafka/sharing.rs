@@ -1,4 +1,5 @@
-//! Resources that clients of both protocols share: a client that holds much of one keeps no other waiting. All clients here are one user.
+//! Resources that clients of both protocols share: a client that holds much of one delays no other. All
+//! clients here are one user.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +28,7 @@ const PRODUCE: i16 = 0;
 const METADATA: i16 = 3;
 const SMALL_MEMORY: &str = "[memory]\nproduce_bytes = '32MiB'";
 
-/// `options` follow `[kafka]`.
+/// `options` is appended to the `[kafka]` section.
 async fn start(options: &str) -> Result<TestBroker> {
     start_in(tempfile::tempdir()?, options).await
 }
@@ -55,7 +56,7 @@ async fn used(broker: &TestBroker, budget: &str) -> Result<usize> {
     metric(broker, &format!("quire_memory_used_bytes{{budget=\"{budget}\"}}")).await
 }
 
-/// A client that announces a request, and sends so much of it, as far as the broker reads it.
+/// Starts a client that announces a request of `len` bytes, sends only `sent` of them, and stalls.
 async fn stall(
     broker: &TestBroker,
     tasks: &mut JoinSet<()>,
@@ -76,7 +77,7 @@ async fn stall(
     Ok(())
 }
 
-/// A client whose socket takes next to nothing of an answer that it does not read.
+/// Connects with a tiny receive buffer, so that unread responses stay in the broker.
 async fn slow_reader(broker: &TestBroker) -> Result<Client> {
     let socket = TcpSocket::new_v4()?;
     socket.set_recv_buffer_size(4096)?;
@@ -84,7 +85,7 @@ async fn slow_reader(broker: &TestBroker) -> Result<Client> {
     Ok(Client { stream, correlation: 0 })
 }
 
-/// Request and answer have about so many bytes.
+/// Builds a Metadata request of about `len` bytes, whose response is about as long.
 fn long_metadata(len: usize) -> MetadataRequest {
     let topic = |number| MetadataRequestTopic::default().with_name(Some(name(&format!("{number:0240}"))));
     MetadataRequest::default()
@@ -92,7 +93,7 @@ fn long_metadata(len: usize) -> MetadataRequest {
         .with_allow_auto_topic_creation(false)
 }
 
-/// Four clients that announced 64 MiB each stopped all producers for 30 s.
+/// Regression: four clients that announced 64 MiB each stopped all producers for 30 s.
 #[tokio::test]
 async fn announced_requests_take_next_to_no_memory() -> Result<()> {
     let (broker, mut tasks) = (start("").await?, JoinSet::new());
@@ -164,7 +165,7 @@ async fn a_request_behind_a_parked_join_takes_no_memory() -> Result<()> {
     second.send(3, &joining).await?;
     second.send(9, &produce(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
     assert_eq!(first.produce(batch(1, &["first"])).await?.base_offset, 0);
-    // The short batch may still be counted: the shard answers before it returns the memory.
+    // The short batch may still be counted: the shard replies before it releases the memory.
     assert!(used(&broker, "produce").await? < 1000);
     first.ask(3, &joining.with_member_id(member)).await?;
     until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
@@ -194,7 +195,7 @@ async fn clients_that_do_not_read_long_answers_lose_their_memory_to_waiting_clie
     for _ in 0..18 {
         let mut reader = slow_reader(&broker).await?;
         let asked = asked.clone();
-        // The socket's buffer takes the first answers.
+        // The socket's buffer absorbs the first responses.
         readers.push(tokio::spawn(async move { while reader.send(7, &asked).await.is_ok() {} }));
     }
     until("a slow reader is closed", async || Ok(readers.iter().any(|reader| reader.is_finished()))).await?;

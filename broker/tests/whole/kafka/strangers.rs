@@ -1,4 +1,4 @@
-//! Whoever does not speak the protocol.
+//! Clients that do not speak Kafka's protocol, or stay idle.
 
 use anyhow::{Result, ensure};
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::{Client, start};
 
-/// Whoever has the wrong port, or sends what only looks like Kafka's protocol, costs nothing and disturbs nobody.
+/// A client on the wrong port, or with a malformed request, affects no other client.
 #[tokio::test]
 async fn what_is_no_request_closes_its_connection_alone() -> Result<()> {
     let broker = start().await?;
@@ -30,7 +30,6 @@ async fn what_is_no_request_closes_its_connection_alone() -> Result<()> {
     Ok(())
 }
 
-/// A broker that stops does not wait for clients that want nothing.
 #[tokio::test]
 async fn idle_clients_keep_no_broker_from_stopping() -> Result<()> {
     let broker = start().await?;

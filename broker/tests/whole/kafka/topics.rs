@@ -28,14 +28,15 @@ async fn the_offer_is_what_clients_judge_brokers_by() -> Result<()> {
             let api = offered.api_keys.iter().find(|api| api.api_key == key);
             api.map(|api| (api.min_version, api.max_version))
         };
-        // librdkafka stops compressing without version 0, and its clients are assert()ed away by an offer of telemetry.
+        // librdkafka stops compressing without version 0, and fails an assertion if telemetry APIs are
+        // advertised.
         assert_eq!(versions(0).map(|(min, _)| min), Some(0));
         assert_eq!((versions(71), versions(72)), (None, None));
     }
     Ok(())
 }
 
-/// Clients that are newer than the broker ask in their own version first.
+/// Clients that are newer than the broker try their own version first.
 #[tokio::test]
 async fn an_unknown_version_of_the_first_request_is_answered_in_version_0() -> Result<()> {
     let broker = start().await?;
@@ -91,12 +92,12 @@ async fn a_topic_comes_to_be_where_a_client_may_have_it_created() -> Result<()> 
     assert_eq!(asked.topics[0].error_code, 3, "describing a topic does not create it");
     let asked = client.ask(9, &metadata_of("seen", true)).await?;
     assert_eq!((asked.topics[0].error_code, asked.topics[0].partitions.len()), (0, 1));
-    // Before version 4 clients can not say that they only look.
+    // Before version 4, clients cannot disable automatic creation.
     let asked = client.ask(1, &metadata_of("old", true)).await?;
     assert_eq!(asked.topics[0].error_code, 0);
     let asked = client.ask(9, &metadata_of("not a name", true)).await?;
     assert_eq!(asked.topics[0].error_code, 17);
-    // Debezium and Strimzi have topics whose names begin so.
+    // Debezium and Strimzi use topic names with this prefix.
     for name in ["__debezium-heartbeat.orders", "__strimzi_canary"] {
         let asked = client.ask(9, &metadata_of(name, true)).await?;
         assert_eq!(asked.topics[0].error_code, 0, "{name}");
@@ -131,7 +132,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
     Ok(())
 }
 
-/// More topics than a broker works on at once, and than the controller's queue holds.
+/// More topics than a broker processes at once, and than the controller's queue holds.
 #[tokio::test]
 async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -> Result<()> {
     let broker = start().await?;
@@ -152,7 +153,7 @@ async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -
     Ok(())
 }
 
-/// A producer that is told "later" waits for ever.
+/// A producer that gets a retriable error would retry forever.
 #[tokio::test]
 async fn transactions_are_refused_at_once_and_for_good() -> Result<()> {
     let broker = start().await?;

@@ -1,4 +1,4 @@
-//! A client that speaks the protocol by hand, so that it can also speak it wrongly.
+//! A raw client of the native protocol, which can also send invalid messages.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Nothing here takes this long; a test that waits for it has failed.
+/// A test that waits this long for anything has failed.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A broker on loopback, with its data in a folder that goes with it.
+/// A broker on loopback, with its temporary data directory.
 pub struct TestBroker {
     pub broker: Broker,
     pub dir: tempfile::TempDir,
@@ -36,7 +36,7 @@ pub async fn start() -> Result<TestBroker> {
     Ok(TestBroker { broker, dir })
 }
 
-/// A connection that said hello.
+/// A native connection without the client library.
 pub struct RawClient {
     pub connection: Connection,
 }
@@ -51,7 +51,7 @@ impl RawClient {
         }
     }
 
-    /// Without hello.
+    /// Connects without the hello exchange.
     pub async fn connect_unannounced(
         address: SocketAddr,
         credentials: &ClientCredentials,
@@ -71,7 +71,7 @@ impl RawClient {
         Ok(RawClient { connection })
     }
 
-    /// One control request on a stream of its own.
+    /// Sends one control request on its own stream.
     pub async fn rpc(&self, body: request::Body) -> Result<response::Body> {
         let bytes = Request { body: Some(body) }.encode_to_vec();
         let mut message = StreamKind::Rpc.prefix().to_vec();
@@ -80,7 +80,7 @@ impl RawClient {
         self.rpc_bytes(&message).await
     }
 
-    /// Sends anything on a stream, and reads a control response.
+    /// Sends arbitrary bytes on a stream, and reads a control response.
     pub async fn rpc_bytes(&self, bytes: &[u8]) -> Result<response::Body> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         send.write_all(bytes).await?;
@@ -99,7 +99,7 @@ impl RawClient {
         Ok(TopicPartition { topic, partition: PartitionIndex(0) })
     }
 
-    /// Opens a produce stream and reads the first answer.
+    /// Opens a produce stream and reads the first response.
     pub async fn produce(&self, partition: TopicPartition) -> Result<(Stream, Answer)> {
         let mut bytes = StreamKind::Produce.prefix().to_vec();
         ProduceHeader {
@@ -112,7 +112,7 @@ impl RawClient {
         self.open(&bytes).await
     }
 
-    /// Opens a consume stream and reads the first answer.
+    /// Opens a consume stream and reads the first response.
     pub async fn consume(
         &self,
         partition: TopicPartition,
@@ -124,7 +124,7 @@ impl RawClient {
         self.open(&bytes).await
     }
 
-    /// Opens a stream, sends `bytes` and reads the first answer.
+    /// Opens a stream, sends `bytes` and reads the first response.
     pub async fn open(&self, bytes: &[u8]) -> Result<(Stream, Answer)> {
         let (mut send, recv) = self.connection.open_bi().await?;
         send.write_all(bytes).await?;
@@ -137,7 +137,7 @@ impl RawClient {
         let (_stream, opened) = self.consume(partition, Start::End, 0).await?;
         match opened {
             Answer::Opened(Opened { leader_epoch, .. }) => Ok(leader_epoch),
-            // The test sees the same refusal on the stream it meant to open.
+            // The test gets the same error on the stream that it meant to open.
             _ => Ok(LeaderEpoch(0)),
         }
     }
@@ -164,7 +164,7 @@ impl Stream {
         Ok(Answer::decode(tag[0], &body, &text)?)
     }
 
-    /// Reads the frames that `announced` announces; gives the headers, checked.
+    /// Reads and verifies the announced frames, and returns their headers.
     pub async fn frames(&mut self, partition: TopicPartition, announced: Frames) -> Result<Vec<FrameHeader>> {
         let mut bytes = vec![0; announced.length as usize];
         tokio::time::timeout(PATIENCE, self.recv.read_exact(&mut bytes)).await??;
@@ -178,7 +178,7 @@ impl Stream {
         Ok(headers)
     }
 
-    /// The failure that ends the stream.
+    /// Reads the failure that ends the stream.
     pub async fn failure(&mut self) -> Result<Failure> {
         let answer = self.answer().await?;
         failure(answer)

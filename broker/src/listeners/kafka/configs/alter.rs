@@ -22,7 +22,7 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// How the changes of one request are made.
+/// The options of one request.
 #[derive(Clone, Copy)]
 struct Manner {
     /// Whether settings that are not named return to their defaults.
@@ -30,7 +30,7 @@ struct Manner {
     validate_only: bool,
 }
 
-/// Each resource is answered by itself.
+/// Handles AlterConfigs, with one result for each resource.
 pub(in crate::listeners::kafka) async fn replace(
     client: &Client,
     asked: AlterConfigsRequest,
@@ -55,7 +55,7 @@ pub(in crate::listeners::kafka) async fn replace(
     AlterConfigsResponse::default().with_responses(responses.await)
 }
 
-/// Each resource is answered by itself.
+/// Handles IncrementalAlterConfigs, with one result for each resource.
 pub(in crate::listeners::kafka) async fn change(
     client: &Client,
     asked: IncrementalAlterConfigsRequest,
@@ -94,7 +94,7 @@ async fn alter(
             None => _ = deleted.insert(key),
         }
     }
-    // Only what the topic has set is unset: an inherited `min.insync.replicas` stays.
+    // Only the topic's own overrides are unset: an inherited `min.insync.replicas` stays.
     let own = entries
         .iter()
         .filter(|entry| entry.source == SOURCE_TOPIC && !alter.set_config.contains_key(entry.name));
@@ -102,7 +102,8 @@ async fn alter(
         .map(|entry| entry.name.to_owned())
         .filter(|name| manner.replaces || deleted.contains(name))
         .collect();
-    // Without a default of the cluster, an unset `min.insync.replicas` would be 1. It gets the value of a new topic instead.
+    // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets the value of a new topic
+    // instead.
     let defaults = image.topic_defaults();
     let implied =
         defaults.of_new_topic(topic.replicas).into_iter().filter(|(key, _)| !defaults.0.contains_key(key));
@@ -119,7 +120,7 @@ async fn alter(
     Ok(())
 }
 
-/// `None` returns the setting to its default.
+/// Returns a setting's new value; `None` resets it to its default.
 fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<String>, Failure> {
     let value = match (change.config_operation, change.value.as_deref()) {
         (DELETE, _) => return Ok(None),

@@ -1,4 +1,4 @@
-//! The settings of brokers under Kafka's names. They can be read here, and are changed elsewhere.
+//! Broker settings under Kafka's names. They are read-only through Kafka's protocol.
 
 use quire_engine::controller::{Image, TopicDefaults};
 use quire_protocol::topic_config::TopicConfig;
@@ -28,7 +28,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("unclean.leader.election.enable", "unclean.leader.election.enable"),
 ];
 
-/// Kafka's name for an option of `quire.toml`, ours, its type and its value.
+/// An option of `quire.toml`: Kafka's name, our name, its type, and a getter for its value.
 type FileOption = (&'static str, &'static str, Kind, fn(&Config) -> String);
 
 const OPTIONS: &[FileOption] = &[
@@ -47,7 +47,7 @@ const OPTIONS: &[FileOption] = &[
     }),
 ];
 
-/// The settings of this broker. Without a name: those that were set for the whole cluster.
+/// Returns this broker's settings or, for the empty name, those set for the whole cluster.
 pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<Entry>, Failure> {
     let context = &client.caller.context;
     let (own, mut entries) = (context.identity.broker, defaults(image, &context.config));
@@ -71,7 +71,7 @@ pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<
     Ok(entries)
 }
 
-/// Refuses a change, and says where it is made.
+/// Returns the error for an attempt to alter a broker setting. It says where the setting can be changed.
 pub(super) fn refusal(name: &str) -> Failure {
     let message = if let Some((_, ours)) = DEFAULTS.iter().find(|(theirs, _)| *theirs == name) {
         format!("{name} cannot be changed here; use: quire cluster defaults --set {ours}=VALUE")

@@ -1,4 +1,4 @@
-//! One setting, as Kafka's clients are shown it.
+//! One setting as DescribeConfigs reports it.
 
 use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
@@ -7,12 +7,12 @@ use quire_protocol::topic_config::{self, TopicConfig, inert, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
-/// Kinds of resource.
+/// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 /// Loggers, client metrics and groups have settings in Kafka, and none here.
 pub(super) const WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
-/// Where a value comes from. Tools that compare a topic with a plan look only at the topic's own.
+/// Kafka's config sources. Tools that compare a topic with a plan consider only `SOURCE_TOPIC`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) const SOURCE_CLUSTER: i8 = 3;
 pub(super) const SOURCE_FILE: i8 = 4;
@@ -28,7 +28,7 @@ pub(in crate::listeners::kafka) struct Entry {
     pub(super) overridden: Option<String>,
 }
 
-/// Kafka's numbers for the types of values.
+/// Kafka's config types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Flag = 1,
@@ -40,9 +40,9 @@ pub(super) enum Kind {
 }
 
 impl Entry {
-    /// A setting that is set and that Kafka 4 would refuse is described as read-only, although it can be changed. MirrorMaker 2
-    /// copies all others that are set, and one refusal would cost the copy of the topic all its settings. Defaults are not
-    /// marked, because kafka-python refuses to send a read-only setting.
+    /// An override that Kafka 4 would reject is reported as read-only, although it can be changed.
+    /// MirrorMaker 2 copies all other overrides, and one rejection would cost the mirrored topic all its
+    /// settings. Defaults are not marked, because kafka-python does not send read-only settings.
     pub(in crate::listeners::kafka) fn is_read_only(&self) -> bool {
         self.source != SOURCE_DEFAULT && !kafka::is_portable(self.name, &self.value)
     }
@@ -66,7 +66,7 @@ impl Kind {
     }
 }
 
-/// Every setting of a topic, by name.
+/// Returns every setting of a topic, sorted by name.
 pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
     let built_in = TopicDefaults::default().of_new_topic(topic.replicas);
     let mut entries = in_effect(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
@@ -100,7 +100,7 @@ pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
     entries
 }
 
-/// The settings that have an effect; those that were set come from `source`.
+/// Returns the settings that have an effect; overridden ones get `source`.
 pub(super) fn in_effect(config: &TopicConfig, source: i8, is_set: impl Fn(&str) -> bool) -> Vec<Entry> {
     let built_in = TopicConfig::default();
     let all = topic_config::KEYS.iter().zip(config.entries()).zip(built_in.entries());

@@ -1,4 +1,4 @@
-//! DescribeConfigs: the settings of topics and brokers. Whatever is described of a topic can be sent back.
+//! DescribeConfigs for topics and brokers. Every described topic setting is accepted by AlterConfigs.
 
 mod alter;
 mod brokers;
@@ -20,7 +20,7 @@ pub(super) use alter::{change, replace};
 pub(super) use entry::of_topic;
 use entry::{BROKER, Entry, SOURCE_DEFAULT, TOPIC};
 
-/// Each resource is answered by itself, and once.
+/// Returns one result for each distinct resource.
 pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let mut seen = BTreeSet::new();
     let resources = asked.resources.iter().filter(|one| seen.insert((one.resource_type, &one.resource_name)));

@@ -1,7 +1,7 @@
-//! Kafka's error codes for ours.
+//! Maps our errors to Kafka's error codes.
 //!
-//! Clients decide by the code whether they retry, and each kind of response has its own short list of codes that they expect.
-//! `errors/tests.rs` has these lists.
+//! Clients decide by the code whether to retry, and expect only a short list of codes in each kind of
+//! response. `errors/tests.rs` has these lists.
 
 use std::collections::BTreeMap;
 
@@ -54,30 +54,27 @@ pub(super) const OFFSET_NOT_AVAILABLE: i16 = 78;
 pub(super) const MEMBER_ID_REQUIRED: i16 = 79;
 pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
 
-/// What a failed request was about, where the number depends on that.
+/// The kind of request that failed. Kafka's error code can depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum About {
-    /// Records to append.
     Produce,
-    /// Records to read.
     Fetch,
-    /// A position in a partition.
+    /// ListOffsets.
     Offsets,
-    /// Records to delete.
     DeleteRecords,
-    /// A topic to create, alter or delete.
+    /// Creating, altering or deleting a topic.
     Topic,
-    /// A topic that a Metadata request creates.
+    /// Automatic topic creation by a Metadata request.
     Metadata,
-    /// The search for a group's coordinator.
+    /// FindCoordinator.
     Coordinator,
-    /// A group, at its coordinator.
+    /// A request to a group's coordinator.
     Group,
-    /// An id for an idempotent producer.
+    /// InitProducerId.
     ProducerId,
 }
 
-/// Why one topic or resource of a request is refused.
+/// The error for one topic or resource of a request.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) number: i16,
@@ -89,7 +86,7 @@ impl Failure {
         Failure { number, message: message.into() }
     }
 
-    /// The error and the sentence of an answer.
+    /// Returns the error code and error message of a response.
     pub(super) fn fields(failure: Option<Failure>) -> (i16, Option<StrBytes>) {
         failure.map_or((NONE, None), |failure| (failure.number, Some(StrBytes::from_string(failure.message))))
     }
@@ -101,7 +98,7 @@ impl From<RequestError> for Failure {
     }
 }
 
-/// The changes of a request by what they change, in its order. What is named twice is refused, once.
+/// Pairs each change with its key, in request order. A key that occurs more than once yields one error.
 pub(super) fn once_each<T, K: Ord>(changes: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(K, Result<T, Failure>)> {
     let mut counts = BTreeMap::<K, usize>::new();
     changes.iter().for_each(|change| *counts.entry(key(change)).or_default() += 1);
@@ -112,7 +109,7 @@ pub(super) fn once_each<T, K: Ord>(changes: Vec<T>, key: impl Fn(&T) -> K) -> Ve
     judged.collect()
 }
 
-/// Kafka's number for an error of ours.
+/// Returns Kafka's error code for one of ours.
 pub(super) fn number(code: ErrorCode, about: About) -> i16 {
     match code {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
@@ -120,7 +117,7 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::RecordTooLarge => 10,
         ErrorCode::CorruptBatch => CORRUPT_MESSAGE,
         ErrorCode::InvalidBatch => 87,
-        // Consumers report this code to the application. They would retry any other in silence.
+        // Consumers report this code to the application. They would silently retry any other.
         ErrorCode::CorruptLog if about == About::Fetch => CORRUPT_MESSAGE,
         ErrorCode::CorruptLog
         | ErrorCode::MemoryFull
@@ -138,15 +135,15 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         | ErrorCode::IneligibleReplica
         | ErrorCode::NotCoordinator
         | ErrorCode::CoordinatorLoading => temporary(code, about),
-        // The internal topic cannot be created until brokers are back or have room.
+        // The internal topic cannot be created until brokers are back or have capacity.
         ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded if about == About::Coordinator => {
             temporary(code, about)
         }
-        // This broker's registration has not reached the controller. Other brokers have ids too.
+        // This broker's registration has not reached the controller. Other brokers can assign ids too.
         ErrorCode::UnknownBroker if about == About::ProducerId => temporary(code, about),
         // The topic is compacted.
         ErrorCode::NotPossible if about == About::DeleteRecords => POLICY_VIOLATION,
-        // The group id is all that the handlers check.
+        // The handlers validate only the group id.
         ErrorCode::InvalidRequest if matches!(about, About::Coordinator | About::Group) => INVALID_GROUP_ID,
         ErrorCode::TopicAlreadyExists => 36,
         ErrorCode::InvalidTopicName => INVALID_TOPIC,
@@ -163,8 +160,8 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
         ErrorCode::InvalidPartitionCount => INVALID_PARTITIONS,
         ErrorCode::InvalidReplicaCount => INVALID_REPLICATION_FACTOR,
-        // Clients treat 46, a duplicate, as success. But a producer that was unknown can have begun in the middle: its earlier batches are
-        // not remembered, and may be in no log.
+        // Clients treat 46 (duplicate sequence) as success. But an unknown producer may have started in
+        // mid-sequence: its earlier batches are not tracked, and may be in no log.
         ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence => 45,
         ErrorCode::UnknownProducerId => 59,
         ErrorCode::FencedProducerEpoch => 47,
@@ -177,7 +174,7 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
     }
 }
 
-/// A code after which clients send the request again.
+/// Returns a code that makes clients retry the request.
 fn temporary(code: ErrorCode, about: About) -> i16 {
     let is_storage = matches!(code, ErrorCode::DiskFull | ErrorCode::StorageFailed | ErrorCode::CorruptLog);
     match (about, code) {
@@ -201,18 +198,18 @@ fn temporary(code: ErrorCode, about: About) -> i16 {
         (About::Group, ErrorCode::NotCoordinator | ErrorCode::NotLeader | ErrorCode::ShuttingDown) => {
             NOT_COORDINATOR
         }
-        // Another replica of the group's log takes over.
+        // Another replica of the offsets partition takes over.
         (About::Group, _) if is_storage => NOT_COORDINATOR,
         (About::Group | About::Coordinator, _) => COORDINATOR_NOT_AVAILABLE,
     }
 }
 
-/// Kafka's number for the refusal of a group's coordinator.
+/// Returns Kafka's error code for a coordinator's rejection.
 pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
     match refusal {
         GroupRefusal::NotCoordinator => NOT_COORDINATOR,
         GroupRefusal::Loading | GroupRefusal::Busy => COORDINATOR_LOAD_IN_PROGRESS,
-        // The change does not fit into a batch, and will not the next time.
+        // The change does not fit into a batch, so a retry cannot succeed.
         GroupRefusal::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
             UNKNOWN_SERVER_ERROR
         }
@@ -222,13 +219,13 @@ pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
         }
         GroupRefusal::UnknownGroup { .. } => GROUP_ID_NOT_FOUND,
         GroupRefusal::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
-        // Listeners of two brokers can give one client two principals. It joins again as a new member.
+        // Listeners on two brokers can give one client two principals. The client rejoins as a new member.
         GroupRefusal::NotItsPrincipal { .. } => UNKNOWN_MEMBER_ID,
         GroupRefusal::FencedMemberEpoch { .. } | GroupRefusal::StaleMemberEpoch { .. } => ILLEGAL_GENERATION,
         GroupRefusal::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
         GroupRefusal::Rebalancing { .. } => 27,
         GroupRefusal::OtherProtocol { .. } => 23,
-        // Only commits of consumers that are no members are answered so.
+        // Only commits from consumers outside the group get this rejection.
         GroupRefusal::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
         GroupRefusal::InstanceInUse { .. } => 82,
         GroupRefusal::InvalidName(_) => INVALID_GROUP_ID,

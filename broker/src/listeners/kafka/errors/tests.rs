@@ -1,4 +1,4 @@
-//! Holds the error codes against what clients do with them.
+//! Checks the error codes against the way clients handle them.
 
 use super::*;
 
@@ -8,7 +8,7 @@ struct Clients {
     about: About,
     /// A temporary condition gets one of these: every client that retries the request at all retries after them.
     retry: &'static [i16],
-    /// A permanent condition gets none of these: some client would retry until its time is over, or forever.
+    /// A permanent condition gets none of these: some client would retry until it times out, or forever.
     some_retry: &'static [i16],
 }
 
@@ -22,7 +22,7 @@ const CLIENTS: [Clients; 9] = [
     Clients { about: About::Fetch, retry: &[3, 6, 9, 56, 74, 75, 78, 100], some_retry: RETRIABLE },
     Clients { about: About::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
     Clients { about: About::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
-    // Admin clients retry nothing else. Kafka Streams ends after 5 and 56.
+    // Admin clients retry nothing else. Kafka Streams terminates after 5 and 56.
     Clients { about: About::Topic, retry: &[41], some_retry: &[41] },
     // sarama retries nothing else, and KafkaJS only 5.
     Clients { about: About::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
@@ -33,7 +33,7 @@ const CLIENTS: [Clients; 9] = [
     Clients { about: About::ProducerId, retry: &[14], some_retry: RETRIABLE },
 ];
 
-/// Conditions that end without a change of the request.
+/// Conditions that clear without a change to the request.
 const TEMPORARY: [ErrorCode; 15] = [
     ErrorCode::MemoryFull,
     ErrorCode::DiskFull,
@@ -52,7 +52,7 @@ const TEMPORARY: [ErrorCode; 15] = [
     ErrorCode::CoordinatorLoading,
 ];
 
-/// Kafka cannot tell whether these last either, and answers with retriable codes.
+/// These may or may not be permanent. Kafka responds with retriable codes too.
 const UNCERTAIN: [ErrorCode; 4] =
     [ErrorCode::UnknownTopic, ErrorCode::UnknownPartition, ErrorCode::CorruptBatch, ErrorCode::CorruptLog];
 
@@ -85,7 +85,8 @@ fn clients_give_up_after_a_permanent_condition() {
     }
 }
 
-/// Whether the controller refused something that the broker asked for by itself. The client's request is not at fault.
+/// Whether the controller rejected a request that the broker made on its own. The client's request is not at
+/// fault.
 fn is_internal_step(code: ErrorCode, about: About) -> bool {
     match about {
         About::Coordinator => matches!(code, ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded),

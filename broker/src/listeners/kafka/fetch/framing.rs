@@ -1,4 +1,4 @@
-//! Writes a Fetch answer around its batches, which stay slices of the log's maps.
+//! Encodes a Fetch response around its batches, which remain slices of the log's memory maps.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use crate::listeners::kafka::errors;
 use crate::listeners::kafka::outcomes::Errors;
 use crate::listeners::kafka::shape::put_varint;
 
-/// Batches shorter than this are copied between the headers (bytes): a slice costs more.
+/// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
 const SLICE_BYTES_MIN: usize = 2048;
-/// Most that is copied so for one answer (bytes).
+/// The maximum number of bytes copied for one response.
 const COPIED_BYTES_MAX: usize = 256 * 1024;
-/// Clients of earlier versions treat that code as fatal.
+/// Clients of earlier versions treat KAFKA_STORAGE_ERROR as fatal.
 const KNOWS_STORAGE_ERROR: i16 = 6;
-/// The first versions whose answers have these fields.
+/// The first versions whose responses have these fields.
 const HAS_ERROR: i16 = 7;
 const HAS_PREFERRED_REPLICA: i16 = 11;
 const NAMES_BY_ID: i16 = 13;
 const HAS_NEW_LEADER: i16 = 16;
-/// The numbers of tagged fields: of a partition, and of the whole answer.
+/// Tag numbers: in a partition, and in the top-level response.
 const TAG_CURRENT_LEADER: u8 = 1;
 const TAG_NODE_ENDPOINTS: u8 = 0;
 
@@ -32,20 +32,20 @@ pub(super) struct Framing {
     version: i16,
     is_flexible: bool,
     pieces: Vec<Bytes>,
-    /// What follows the last piece.
+    /// The bytes after the last piece.
     bytes: BytesMut,
-    /// Bytes of the pieces.
+    /// The total length of `pieces`.
     len: usize,
     copied: usize,
     errors: Errors,
-    /// The new leaders that errors name.
+    /// The endpoints of the leaders that errors refer to.
     endpoints: BTreeMap<i32, Endpoint>,
 }
 
 impl Framing {
     pub(super) fn new(head: Head, error: i16) -> Framing {
         let mut bytes = head.begin(1024);
-        // The length is known at the end, and goes first.
+        // Reserve the length field, which is filled in at the end.
         let length = bytes.split_to(4).freeze();
         // Throttle time.
         bytes.put_i32(0);
@@ -107,7 +107,7 @@ impl Framing {
         self.bytes.put_i16(error);
         self.errors.add(error);
         self.bytes.put_i64(part.readable_end);
-        // The last stable offset.
+        // The last stable offset: the same readable end.
         self.bytes.put_i64(part.readable_end);
         if self.version >= 5 {
             self.bytes.put_i64(part.log_start);
@@ -175,7 +175,7 @@ impl Framing {
         Answer { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
     }
 
-    /// Of bytes, or of an array.
+    /// Writes the length of a byte string or an array.
     fn length(&mut self, length: usize) {
         match self.is_flexible {
             true => put_varint(&mut self.bytes, length as u32 + 1),

@@ -1,7 +1,7 @@
-//! What a connection keeps between its fetches: its subscriptions to partitions, and how far the disk was asked ahead.
+//! State that a connection keeps between fetches: its subscriptions to partition changes, and its read-ahead.
 //!
-//! A subscription stays until its partition changes. A poll of a thousand quiet partitions therefore registers nothing but its timer, and
-//! a change costs one look at one partition.
+//! A subscription lasts until its partition changes. A poll of a thousand idle partitions therefore registers
+//! only its timer, and a change costs one check of one partition.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,39 +13,42 @@ use quire_protocol::TopicPartition;
 use crate::handlers::authorized::ReadablePartition;
 use crate::handlers::reading::Ahead;
 
-/// So many partitions are kept beside twice those of a fetch: clients leave out those whose records they still hold.
+/// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
+/// records they still buffer.
 const SPARE_PARTITIONS: usize = 64;
 
 #[derive(Default)]
 pub(in crate::listeners::kafka) struct Interest {
     watched: HashSet<TopicPartition>,
-    /// One for each watched partition; it ends with the partition's next change.
+    /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
     pub(super) ahead: HashMap<TopicPartition, Ahead>,
 }
 
 impl Interest {
-    /// Forgets everything once most of it is about partitions that are not fetched any more.
+    /// Clears the state once most of it concerns partitions that are no longer fetched.
     pub(super) fn shrink_to(&mut self, partitions: usize) {
         if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {
             *self = Interest::default();
         }
     }
 
-    /// Call it before looking at the partition: every change from here on is reported.
+    /// Subscribes to the partition's next change. Call this before reading its state, so that no change is
+    /// missed.
     pub(super) fn watch(&mut self, partition: &ReadablePartition<'_>) {
         let id = partition.id();
         if self.watched.insert(id) {
             let mut changes = partition.changes();
             self.changes.push(Box::pin(async move {
-                // The end of the partition is a change too.
+                // The closing of the partition counts as a change.
                 let _ = changes.changed().await;
                 id
             }));
         }
     }
 
-    /// Waits for a change; returns the changed partitions, sorted. They are not watched any more. Cancel-safe.
+    /// Waits for a change, and returns the changed partitions, sorted. They are no longer watched.
+    /// Cancel-safe.
     pub(super) async fn changed(&mut self) -> Vec<TopicPartition> {
         let Some(first) = self.changes.next().await else { return std::future::pending().await };
         let mut changed = vec![first];

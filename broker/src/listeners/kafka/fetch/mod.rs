@@ -1,7 +1,7 @@
-//! Fetch: records of many partitions in one answer, which waits until there are enough.
+//! Fetch: returns records of many partitions in one response, and long-polls until there are enough.
 //!
-//! Batches leave as slices of the log's maps, without a copy, between headers that are written here: Kafka's clients get no
-//! frame headers. No session is kept: every answer names every partition that was asked for.
+//! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Fetch sessions
+//! are not supported: every response lists every requested partition.
 
 mod framing;
 pub(super) mod interest;
@@ -26,12 +26,11 @@ use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use framing::Framing;
 use part::{Fetch, Part};
 
-/// A session that this broker does not have: it has none.
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 
-/// Answers once there are `min_bytes`, the time is over, or the client must learn of something else.
+/// Responds once there are `min_bytes`, `max_wait_ms` has passed, or an error or redirect must be reported.
 pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchRequest) -> Answer<'a> {
-    // Epochs 0 and -1 close a session, and ask for everything.
+    // Session epochs 0 and -1 close the session and request a full fetch.
     if asked.session_id != 0 && asked.session_epoch > 0 {
         return Framing::new(head, FETCH_SESSION_ID_NOT_FOUND).frame(&[], Vec::new(), None);
     }
@@ -39,7 +38,8 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
         let parts = parts(&asked, |_| Err(errors::INVALID_REQUEST));
         return Framing::new(head, errors::INVALID_REQUEST).frame(&asked.topics, parts, None);
     }
-    // Before permissions are checked: a poll ends when they change, and the next one is checked again.
+    // Subscribe before authorizing: a poll ends when permissions change, and the next one is authorized
+    // again.
     let access = client.caller.permission_changes();
     let mut parts = parts(&asked, |topic| {
         match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {
@@ -64,7 +64,7 @@ pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchReque
     Framing::new(head, errors::NONE).frame(&asked.topics, parts, fetch.cold_read)
 }
 
-/// By topic.
+/// Returns the requested partitions, grouped by topic.
 fn parts<'a>(
     asked: &FetchRequest,
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
@@ -82,7 +82,7 @@ async fn poll<'a>(
     asked: &FetchRequest,
     mut access: watch::Receiver<Arc<Image>>,
 ) {
-    // Limited, because the request holds memory while it waits.
+    // The wait is capped, because the request holds memory meanwhile.
     let due =
         Instant::now() + Duration::from_millis(asked.max_wait_ms.max(0) as u64).min(limits::MESSAGE_TIME_MAX);
     let bytes_min = usize::try_from(asked.min_bytes).unwrap_or(0);
@@ -96,7 +96,7 @@ async fn poll<'a>(
             changed = fetch.interest.changed() => changed,
             () = sleep_until(due) => return,
             () = fetch.client.hurry.wanted() => return,
-            // Other requests wait for the memory of this one.
+            // Other requests are waiting for this one's memory.
             () = pace.stalled(&memory), if memory[0].held() > 0 => return,
             () = stopping.requested() => return,
             _ = access.changed() => return,

@@ -1,4 +1,4 @@
-//! One partition of a fetch: whether it is served here, and its batches.
+//! One partition of a fetch: checks that this broker can serve it, and reads its batches.
 
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::FetchPartition;
@@ -15,25 +15,26 @@ use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, About};
 use crate::listeners::kafka::partitions;
 
-/// What the partitions of one fetch share.
+/// State shared by the partitions of one fetch.
 pub(super) struct Fetch<'a, 'b> {
     pub(super) client: &'a Client,
     pub(super) interest: &'b mut Interest,
     /// The client's rack; empty if it names none.
     pub(super) rack: &'b str,
-    /// Batches so far (bytes), and the client's limit for them.
+    /// The bytes of batches read so far, and the client's limit for them.
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
-    /// Whether nothing more is read.
+    /// Whether the response takes no more batches.
     pub(super) is_full: bool,
-    /// Memory of a read from the disk. Its holder must not wait for more, so that is the answer's last read.
+    /// The memory of a read from disk. Its holder must not wait for more, so that read is the response's
+    /// last.
     pub(super) cold_read: Option<ColdRead<'a>>,
 }
 
-/// One partition in an answer.
+/// One partition of a Fetch response.
 pub(super) struct Part<'a> {
     pub(super) index: i32,
-    /// `None` once it has an error.
+    /// `None` once the partition has an error.
     topic: Option<AuthorizedTopic<'a, ToConsume>>,
     known_epoch: i32,
     /// Where the next read starts.
@@ -41,7 +42,7 @@ pub(super) struct Part<'a> {
     bytes_max: usize,
     pub(super) error: i16,
     pub(super) new_leader: Option<NewLeader>,
-    /// The replica in the client's rack.
+    /// The preferred read replica, in the client's rack.
     pub(super) preferred: Option<BrokerId>,
     pub(super) readable_end: i64,
     pub(super) log_start: i64,
@@ -71,17 +72,18 @@ impl<'a> Part<'a> {
         self.topic.map(|topic| partitions::partition(topic.id(), self.index))
     }
 
-    /// Whether the client must get the answer without delay.
+    /// Whether the response must be sent without delay.
     pub(super) fn is_urgent(&self) -> bool {
         self.topic.is_none() || self.preferred.is_some()
     }
 
-    /// What it counts towards the fetch's minimum (bytes): its whole limit if more records wait than fit.
+    /// Returns the bytes that count towards `min_bytes`: the partition's whole limit if more records are
+    /// available than fit.
     pub(super) fn weight(&self) -> usize {
         if self.next < self.readable_end { self.len.max(self.bytes_max) } else { self.len }
     }
 
-    /// Looks at the partition, and reads what is new and fits.
+    /// Refreshes the partition's offsets, and reads new batches as far as they fit.
     pub(super) async fn update(&mut self, fetch: &mut Fetch<'a, '_>) {
         let Some((topic, id)) = self.topic.zip(self.id()) else { return };
         let outcome = match self.look(fetch, topic, id) {
@@ -98,7 +100,7 @@ impl<'a> Part<'a> {
         };
         if let Err(error) = outcome {
             self.topic = None;
-            // What was read before is good, and the client asks again behind it.
+            // Batches already read are sent without the error. The client's next fetch gets it.
             if self.batches.is_empty() {
                 (self.error, self.new_leader) = (error, fetch.client.new_leader(id, error));
             }
@@ -116,7 +118,7 @@ impl<'a> Part<'a> {
         fetch.interest.watch(&partition);
         let (is_leading, (log_start, end)) = (partition.is_leader(), partition.range());
         (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
-        // Only a client that names a rack was sent to a follower. Any other has missed a change of leader.
+        // Only a client with a rack is ever directed to a follower. Any other has missed a leader change.
         if (!is_leading && fetch.rack.is_empty()) || partition.is_closed() {
             return Err(errors::NOT_LEADER_OR_FOLLOWER);
         }
@@ -125,7 +127,7 @@ impl<'a> Part<'a> {
         if self.next > self.readable_end && partition.check_end_known().is_err() {
             return Err(errors::OFFSET_NOT_AVAILABLE);
         }
-        // An offset that was acknowledged by the leader alone is valid, though not readable yet.
+        // An offset acknowledged with `acks=1` is valid, though not readable yet.
         if !(self.log_start..=partition.log_end().0 as i64).contains(&self.next) {
             return Err(errors::OFFSET_OUT_OF_RANGE);
         }
@@ -144,12 +146,13 @@ impl<'a> Part<'a> {
             let (before, from) = (self.len, Offset(self.next as u64));
             let room_in_answer = fetch.bytes_max.saturating_sub(fetch.bytes);
             let room = self.bytes_max.saturating_sub(self.len).min(room_in_answer);
-            // A read checks at least one batch. The next one is about as long as the last.
+            // A read verifies at least one batch. Skip it if the next batch, assumed as long as the last,
+            // would not fit.
             if self.batches.last().is_some_and(|last| last.len() > room) {
                 break;
             }
             let read = reading.read(from, room).await?;
-            // Only the answer's first batch may be longer than what was asked for.
+            // Only the response's first batch may exceed the requested limits.
             let least = read.slice.bytes.saturating_sub(frame::HEADER_LEN);
             if least > room && fetch.bytes > 0 {
                 fetch.is_full = least > room_in_answer;
@@ -171,7 +174,7 @@ impl<'a> Part<'a> {
         Ok(())
     }
 
-    /// Cuts the batches out of their frames.
+    /// Strips the frame headers and keeps the batches.
     fn take(&mut self, frames: Bytes) {
         let mut at = 0;
         while at < frames.len() {
@@ -186,13 +189,13 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Compaction leaves batches without records. Old clients go on from one only where nothing follows it, and others wait for the end of
-/// the log to be shown.
+/// Compaction leaves empty batches. Old clients advance past one only if nothing follows it, and others need
+/// the last one to see the log end. So only the last one is sent.
 fn is_sent(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
     end >= readable_end || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
 }
 
-/// An in-sync replica in the client's rack, if this broker is in another.
+/// Returns an in-sync replica in the client's rack, if this broker is in another rack.
 fn replica_in_rack(fetch: &Fetch<'_, '_>, id: TopicPartition) -> Option<BrokerId> {
     let context = &fetch.client.caller.context;
     if fetch.rack.is_empty() || fetch.rack == context.config.rack {
@@ -224,7 +227,7 @@ mod tests {
         builder.push(&Record::default(), Timestamp(1)).expect("it fits");
         let mut batch = builder.finish().expect("nothing to compress").to_vec();
         assert!(is_sent(&batch, Offset(1), Offset(2)));
-        // The header ends with the count of records.
+        // The header ends with the record count.
         batch[HEADER_LEN - 1] = 0;
         assert!(!is_sent(&batch, Offset(1), Offset(2)) && is_sent(&batch, Offset(2), Offset(2)));
     }

@@ -13,10 +13,11 @@ use tokio::time::Instant;
 
 use super::request::Target;
 
-/// Batches that were on their way have arrived after so long. The first one may never come here again: another broker may have taken it.
+/// Batches in flight have arrived after this time. The first batch may never be retried here, because another
+/// broker may have accepted it.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 
-/// When first batches were refused, by a hash of producer and partition.
+/// When first batches were rejected, keyed by a hash of producer and partition.
 #[derive(Debug, Default)]
 pub(in crate::listeners::kafka) struct FirstBatches(HashMap<u64, Instant>);
 
@@ -25,7 +26,7 @@ impl FirstBatches {
         self.0.retain(|_, refused_at| now < *refused_at + KEPT_FOR);
     }
 
-    /// Notes a batch for a partition that is not led here.
+    /// Records a batch that was rejected because this broker does not lead the partition.
     pub(super) fn refused(&mut self, now: Instant, to: (&Target, i32), batch: &Numbering) {
         if batch.base_sequence == Sequence::ZERO && self.0.len() < limits::BROKER_PARTITIONS_MAX as usize {
             self.0.insert(self.key(to, batch), now);

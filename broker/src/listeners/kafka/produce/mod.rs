@@ -1,4 +1,4 @@
-//! Produce: one batch a partition, each handed to its shard before the next request is read.
+//! Produce: one batch for each partition. All are queued at their shards before the next request is read.
 
 pub(super) mod first_batches;
 mod refusal;
@@ -42,16 +42,16 @@ const HAS_NEW_LEADER: i16 = 10;
 const ALLOWS_ZSTD: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
 
-/// A batch on its way: refused before it reached its shard, or with it.
+/// One partition's batch: either rejected already, or queued at its shard.
 struct Sent {
     index: i32,
     id: Result<TopicPartition, i16>,
     refusal: Option<Refusal>,
-    /// Whether the log stamps its records.
+    /// Whether the topic uses `LogAppendTime`.
     has_append_time: bool,
 }
 
-/// Hands every batch to its shard. What is returned waits for the answers.
+/// Queues every batch at its shard. The returned future waits for the results.
 pub(super) async fn start<'a>(
     client: &'a Client,
     mut request: Request,
@@ -86,14 +86,14 @@ pub(super) async fn start<'a>(
     };
     let mut topics: Vec<_> =
         asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
-    // All are checked before the first is sent, so that a shard wakes once and syncs them in one round.
+    // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
     let passed = validate(client, checker.passed, &mut topics).await?;
     let (collected, slots) = Collected::new(passed.len());
     let traces =
         passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
     let traces: Vec<_> = traces.collect();
     send(passed, slots).await;
-    // The client's time limits the wait for other replicas only.
+    // The client's timeout limits only the wait for other replicas.
     let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
     let wait =
         if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
@@ -117,7 +117,7 @@ pub(super) async fn start<'a>(
     })
 }
 
-/// Checks the records of the batches that are not refused yet. Returns those that pass.
+/// Validates the records of the batches that are not rejected yet. Returns those that pass.
 async fn validate<'a>(
     client: &Client,
     batches: Vec<(Appender<'a>, Unvalidated)>,
@@ -145,7 +145,7 @@ async fn validate<'a>(
 
 async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
     for ((appender, batch), slot) in batches.into_iter().zip(slots) {
-        // A shard that has ended leaves the answer's place empty.
+        // A shard that has stopped leaves the reply slot empty.
         let _ = appender.append(batch, Reply::Once(slot)).await;
     }
 }
@@ -190,7 +190,7 @@ impl<'a> Checker<'a, '_> {
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
         drop_partial_batch(&mut bytes);
         produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
-        // Producers may send anything there.
+        // Producers may send any values in these fields.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
         batch::clear_ignored_fields(&mut bytes);
         let found = topic.map_err(Refusal::from).and_then(|topic| {
@@ -240,7 +240,7 @@ fn drop_partial_batch(bytes: &mut BytesMut) {
     }
 }
 
-/// With acks = 0 a failure can only be told by closing the connection.
+/// With `acks=0`, closing the connection is the only way to report a failure.
 fn silent(topics: &[(Target, Vec<Sent>)], replies: &[Option<ProduceReply>]) -> Result<(), Close> {
     let refused = topics.iter().flat_map(|(_, sent)| sent).find_map(|sent| sent.refusal.as_ref());
     let failed = replies.iter().flatten().find_map(|reply| reply.as_ref().err());
@@ -253,7 +253,7 @@ fn silent(topics: &[(Target, Vec<Sent>)], replies: &[Option<ProduceReply>]) -> R
     Err(Close::refused(format!("a batch sent with acks=0 was not appended: {why}")))
 }
 
-/// `replies` are those of the batches that reached their shards.
+/// `replies` has one entry for each batch that was sent to a shard.
 fn respond(
     client: &Client,
     version: i16,
@@ -293,7 +293,7 @@ fn answer(sent: Sent, reply: Option<ProduceReply>) -> PartitionProduceResponse {
         (None, Some(Ok(ack))) => return acknowledge(sent.index, sent.has_append_time, &ack),
         (Some(refusal), _) => refusal,
         (None, Some(Err(error))) => error.into(),
-        // Its time is over, or the shard is gone: what becomes of it is unknown.
+        // The request timed out, or the shard is gone: the outcome is unknown.
         (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
     };
     let record_error = |index: &u32| BatchIndexAndErrorMessage::default().with_batch_index(*index as i32);

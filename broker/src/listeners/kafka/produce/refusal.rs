@@ -1,4 +1,4 @@
-//! Why a partition's batch is refused, with the error number that Kafka has for that cause.
+//! Maps the rejection of a batch to the error code that Kafka returns for the same cause.
 
 use quire_protocol::Offset;
 use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsError, ValidationError};
@@ -9,13 +9,13 @@ use crate::listeners::kafka::errors::{self, About};
 
 const CORRUPT_MESSAGE: i16 = 2;
 
-/// The answer for one partition.
+/// The error response for one partition.
 pub(super) struct Refusal {
     pub(super) number: i16,
     pub(super) message: Option<String>,
-    /// Kafka reports it if the batch's content is wrong.
+    /// Kafka reports it if the batch's content is invalid.
     pub(super) log_start: Option<Offset>,
-    /// The numbers of the records at fault, if the others are right.
+    /// The indexes of the invalid records, if the others are valid.
     pub(super) records: Vec<u32>,
 }
 
@@ -42,7 +42,7 @@ impl Refusal {
 
     pub(super) fn of_records(error: ValidationError, log_start: Offset) -> Refusal {
         let (number, records) = match &error {
-            // Kafka has no number of its own for these. Clients do not retry either one.
+            // Kafka has no specific code for these. Clients retry neither.
             ValidationError::Records(RecordsError::Compression(CompressionError::Damaged(..)))
             | ValidationError::Offsets => (Some(errors::UNKNOWN_SERVER_ERROR), Vec::new()),
             ValidationError::Records(_) => (None, Vec::new()),

@@ -1,4 +1,5 @@
-//! Reads a Produce request without copying its records: each batch stays where it was received, and is stamped there.
+//! Parses a Produce request without copying its records: each batch stays in the receive buffer, and is
+//! modified in place.
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
@@ -24,7 +25,7 @@ pub(in crate::listeners::kafka) struct Target {
     pub id: Uuid,
 }
 
-/// `None` if it is malformed. The shape check has limited its counts.
+/// Returns `None` if the request is malformed. The schema check has bounded its counts.
 pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<Produce> {
     let mut fields = Fields { rest: body, is_flexible: version >= shapes::PRODUCE.flexible_from };
     let _transactional_id = fields.bytes(size_of::<i16>())?;
@@ -35,7 +36,8 @@ pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option
         if version >= NAMES_BY_ID {
             target.id = Uuid::from_u128(fields.rest.try_get_u128().ok()?);
         } else {
-            // A copy: the name is kept for the answer, the records only until they are written.
+            // Copy the name: it is kept for the response, while the buffer is released once the records are
+            // written.
             target.name = TopicName(String::from_utf8(fields.bytes(size_of::<i16>())?.to_vec()).ok()?.into());
         }
         let mut batches = Vec::new();
@@ -56,7 +58,7 @@ struct Fields {
 }
 
 impl Fields {
-    /// A length or a count, which has `width` bytes in older versions. Null is 0.
+    /// Reads a length or count, which has `width` bytes in non-flexible versions. Null is 0.
     fn length(&mut self, width: usize) -> Option<usize> {
         if !self.is_flexible {
             let bytes = self.rest.get(..width)?;

@@ -1,4 +1,4 @@
-//! The fields of every request that is served.
+//! The schema of every supported request.
 
 mod cluster;
 mod groups;

@@ -1,4 +1,4 @@
-//! Requests about records and where they are. The fields are those of Kafka's own message definitions.
+//! Requests about records and offsets. The fields are those of Kafka's own message definitions.
 
 use kafka_protocol::messages::{
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},

@@ -1,4 +1,4 @@
-//! Messages about brokers, and about where replicas and leaders are.
+//! Messages about brokers, and the placement of replicas and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
 use crate::handlers::{cluster, join};
 
-/// Most suspect replicas that one answer names; how many there are it says anyway.
+/// The maximum number of suspect replicas listed in one response. The total count is always reported.
 const SUSPECTS_SHOWN: usize = 100;
 
 pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
@@ -30,7 +30,7 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     let brokers = image.brokers().map(describe_broker);
     DescribeClusterResponse {
         cluster_id: context.identity.cluster_id.clone(),
-        // 0 while nobody leads the metadata.
+        // 0 while there is no active controller.
         controller_id: context.cluster.controller().map_or(0, |broker| broker.0),
         brokers: brokers.collect(),
     }

@@ -208,7 +208,7 @@ fn name_of(image: &Image, topic: TopicId) -> String {
     image.topic(topic).map(|topic| topic.name.to_string()).unwrap_or_default()
 }
 
-/// By topic.
+/// Encodes partitions, grouped by topic.
 fn write(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
     let mut topics: Vec<control::TopicPartitions> = Vec::new();
     for id in partitions {

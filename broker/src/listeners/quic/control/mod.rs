@@ -17,7 +17,7 @@ use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::producer_ids;
 
-/// Answers every request that follows the hello.
+/// Handles every request after the hello.
 pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, RequestError> {
     let context = &caller.context;
     Ok(match asked {
@@ -65,7 +65,7 @@ pub(super) async fn answer(caller: &Caller, asked: Asked) -> Result<Answered, Re
     })
 }
 
-/// The name of a request in metrics.
+/// Returns a request's name in metrics.
 pub(super) fn kind(asked: Option<&Asked>) -> &'static str {
     let Some(asked) = asked else { return "unknown" };
     match asked {

@@ -28,7 +28,7 @@ pub(super) async fn list(
             None => RequestError::invalid("a position is missing").into(),
         };
         let age_ms = match at {
-            // A deleted record counts as being as old as the oldest one that is left.
+            // A deleted record gets the age of the oldest remaining one.
             Some(Position::Offset(offset)) if asked.with_ages => {
                 finder.age_ms(index, offset.max(log_start)).await
             }

@@ -88,7 +88,6 @@ pub(super) async fn delete(
     topics::delete(caller, &asked.name).await.map(|()| DeleteTopicResponse {})
 }
 
-/// One topic in a list.
 fn summary(topic: &image::Topic) -> TopicSummary {
     TopicSummary {
         name: topic.name.to_string(),
@@ -98,7 +97,7 @@ fn summary(topic: &image::Topic) -> TopicSummary {
     }
 }
 
-/// Everything about a topic; with `logs`, also the offsets and sizes of the replicas on this broker.
+/// Encodes a topic; with `logs`, also the offsets and sizes of the replicas on this broker.
 fn write(topic: &image::Topic, logs: Option<&Context>) -> control::Topic {
     let described = topic.partitions.iter().map(|partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };

@@ -1,4 +1,4 @@
-//! Messages about users and the authority that certifies them.
+//! Messages about users and the certificate authority.
 
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{

@@ -1,4 +1,4 @@
-//! Values that stand in several kinds of message.
+//! Conversions that several kinds of message share.
 
 use quire_engine::controller::image;
 use quire_protocol::rpc::control;
@@ -20,7 +20,7 @@ pub(super) fn broker_ids(brokers: &[BrokerId]) -> Vec<u32> {
     brokers.iter().map(|broker| broker.0).collect()
 }
 
-/// A partition, without the state of its log.
+/// Encodes a partition, without the state of its log.
 pub(super) fn assignment(partition: &image::Partition) -> control::Partition {
     control::Partition {
         index: partition.index.0,

@@ -1,4 +1,5 @@
-//! Holds the tables against the decoder: whatever has the shape is decoded to its last byte, and nothing else gets that far.
+//! Checks the schemas against the decoder: a request that passes is decoded to its last byte, and no other
+//! reaches the decoder.
 
 mod served;
 
@@ -28,7 +29,8 @@ fn api_named(name: &str) -> &'static Api {
     APIS.iter().find(|api| api.name == name).expect("it is served")
 }
 
-/// Decodes a request; gives how many bytes were left and what it is encoded as, or `None` if it can not be decoded.
+/// Decodes a request. Returns the number of bytes left and the re-encoded request, or `None` if decoding
+/// fails.
 type Codec = fn(Bytes, i16) -> Option<(usize, Vec<u8>)>;
 
 fn codec<Q: Decodable + Encodable>(mut bytes: Bytes, version: i16) -> Option<(usize, Vec<u8>)> {
@@ -74,12 +76,12 @@ fn codec_of(api: &Api) -> Codec {
     }
 }
 
-/// Runs a table backwards: writes a request of its shape.
+/// Generates a random request from a schema.
 struct Writer<'a> {
     random: &'a mut SplitMix64,
     version: i16,
     is_flexible: bool,
-    /// Whether numbers are those that handlers treat specially.
+    /// Whether to pick numbers that handlers treat specially.
     is_plausible: bool,
     bytes: Vec<u8>,
 }
@@ -127,7 +129,8 @@ impl Writer<'_> {
                     [0, 0, 1, 2, 4, 1000, -1, -1, -3, i128::MAX >> (128 - 8 * len)][self.below(10) as usize];
                 self.bytes.extend_from_slice(&number.to_be_bytes()[16 - len..]);
             }
-            // Flags are one byte; any other number is no default, which would be left out where fields are tagged.
+            // Flags are one byte. Other numbers avoid default values, which the encoder would omit from
+            // tagged fields.
             Kind::Fixed(1) => self.bytes.push(self.random.next_u64() as u8 % 2),
             Kind::Fixed(len) => {
                 let number = self.random.next_id();
@@ -170,7 +173,7 @@ impl Writer<'_> {
     }
 }
 
-/// Whether the crate does not know this version, so that it is decoded by hand.
+/// Whether `kafka-protocol` lacks this version, so that it is decoded by hand.
 fn is_decoded_here(api: &Api, version: i16) -> bool {
     api.name == "OffsetCommit" && version == 1
 }
@@ -197,7 +200,7 @@ fn what_has_the_shape_is_decoded_to_its_last_byte() {
             for _ in 0..1000 {
                 let bytes = request(api, version, &mut random);
                 let name = api.name;
-                // librdkafka sends bytes behind the last field of a Metadata request.
+                // librdkafka sends bytes after the last field of a Metadata request.
                 let longer = [&bytes[..], &[0, 1, 0xff][..random.next_u64() as usize % 4]].concat();
                 assert_eq!(checked(api, version, &longer), Ok(bytes[..].into()), "{name} {version}");
                 let decoded = codec_of(api)(bytes.clone().into(), version);
@@ -254,7 +257,7 @@ fn fields_that_only_kafkas_parser_reads_are_rewritten() {
     assert!(checked(api_named("DeleteGroups"), 0, &too_long).is_err());
 }
 
-/// The decoder keeps each in a tree.
+/// The decoder stores each unknown tagged field in a tree.
 #[test]
 fn unknown_tagged_fields_count_as_memory() {
     let api = api_named("Metadata");
@@ -277,7 +280,7 @@ fn the_manual_lists_what_is_served() {
     }
 }
 
-/// Every count and length is a promise of bytes to come. The decoder takes memory on its word.
+/// The decoder allocates for every count and length before it sees the bytes.
 #[test]
 fn damaged_requests_take_no_memory() {
     // The limit holds for the whole process, so no other test may run in it.
@@ -323,7 +326,7 @@ fn damage(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
             0 => bytes[at] ^= 1 << (random.next_u64() % 8),
             1 => bytes.truncate(at),
             2 => bytes.insert(at, random.next_u64() as u8),
-            // The largest lengths there are.
+            // The largest possible lengths.
             _ => bytes[at..].iter_mut().take(4).for_each(|byte| *byte = 0x7f),
         }
     }

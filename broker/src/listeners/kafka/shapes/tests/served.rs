@@ -1,4 +1,5 @@
-//! Generated requests against a running broker: what is offered is served, and what is damaged harms no other client.
+//! Sends generated requests to a running broker: every advertised version is served, and damaged requests
+//! harm no other client.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,10 +12,11 @@ use tokio::time::timeout;
 use super::{APIS, Api, damage, request_with};
 use crate::Broker;
 
-/// An ApiVersions request. Behind another request, it ends a fetch's wait and is answered where that one is not.
+/// An ApiVersions request, sent after each request under test. It ends a long poll, and gets a response even
+/// if that request has none.
 const FOLLOWING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
 
-/// Whether the request is answered, or may still be. Otherwise the connection was closed.
+/// Whether the request got a response, or may still get one. Otherwise the connection was closed.
 async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) -> bool {
     let tags: &[u8] = if version >= api.shape.flexible_from { &[0] } else { &[] };
     let request =
@@ -24,7 +26,7 @@ async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) ->
         .write_all(&[&(request.len() as u32).to_be_bytes()[..], &request, FOLLOWING].concat())
         .await
         .expect("it reads");
-    // A member waits for the others of its group.
+    // A member waits for the rest of its group.
     let may_wait = api.name == "JoinGroup";
     let patience = Duration::from_millis(if may_wait { 100 } else { 60_000 });
     match timeout(patience, stream.read_u64()).await {
