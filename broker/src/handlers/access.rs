@@ -43,7 +43,7 @@ impl<'a> Permission<'a> {
     }
 
     /// Waits until the permission is revoked. Cancel-safe.
-    pub(crate) async fn withdrawn(&mut self) -> RequestError {
+    pub(crate) async fn revoked(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
             if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
                 return error;
@@ -71,7 +71,7 @@ fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str)
         Operation::Manage => format!("create, alter or delete topic {name:?}"),
         Operation::Administer => "administer the cluster".to_owned(),
     };
-    Err(refused(principal, &what, operation, name))
+    Err(denied(principal, &what, operation, name))
 }
 
 pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, name: &str) -> bool {
@@ -90,7 +90,7 @@ fn needed(operation: Operation, name: &str) -> Operation {
 /// Fails unless the caller may join the group. `what` is the verb for the error message, such as "look at".
 pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<(), RequestError> {
     authorize(caller, Operation::Join, group)
-        .map_err(|_| refused(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group))
+        .map_err(|_| denied(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group))
 }
 
 /// Whether a principal may join a group, which also lets it see the group.
@@ -117,20 +117,20 @@ pub(super) fn check_partition(
 }
 
 /// Whether a principal may describe a topic. Any permission on the topic is enough.
-pub(super) fn may_look(image: &Image, principal: &str, topic: &str) -> bool {
+pub(super) fn may_describe(image: &Image, principal: &str, topic: &str) -> bool {
     [Operation::Produce, Operation::Consume, Operation::Manage]
         .into_iter()
         .any(|operation| is_allowed(image, principal, operation, topic))
 }
 
 /// Returns the same error whether or not the topic exists.
-pub(super) fn may_not_look(principal: &str, topic: &str) -> RequestError {
-    refused(principal, &format!("look at topic {topic:?}"), Operation::Consume, topic)
+pub(super) fn describe_denied(principal: &str, topic: &str) -> RequestError {
+    denied(principal, &format!("look at topic {topic:?}"), Operation::Consume, topic)
 }
 
 /// Builds the error, including the command that grants the narrowest sufficient permission.
-fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> RequestError {
-    let (right, flag) = match needed(operation, name) {
+fn denied(principal: &str, what: &str, operation: Operation, name: &str) -> RequestError {
+    let (permission, flag) = match needed(operation, name) {
         Operation::Produce => ("produce", "--prefix"),
         Operation::Consume => ("consume", "--prefix"),
         Operation::Join => ("join", "--group"),
@@ -148,7 +148,7 @@ fn refused(principal: &str, what: &str, operation: Operation, name: &str) -> Req
         prefix => {
             let (principal, prefix) = (quoted(principal), quoted(prefix));
             format!(
-                "an administrator grants the permission with: quire acl add {principal} {right} {flag} {prefix}"
+                "an administrator grants the permission with: quire acl add {principal} {permission} {flag} {prefix}"
             )
         }
     };
@@ -171,13 +171,14 @@ mod tests {
     use quire_engine::controller::records::Record;
 
     #[test]
-    fn a_refusal_says_who_what_and_what_to_do() {
+    fn denial_names_principal_operation_and_fix() {
         let mut image = Image::default();
         let acl = Acl { principal: "billing".into(), operation: Operation::Consume, prefix: "bill.".into() };
-        image.apply(&Record::AclAdded(acl)).expect("a right fits every image");
+        image.apply(&Record::AclAdded(acl)).expect("an ACL applies to any image");
         assert!(check_topic(&image, "billing", Operation::Consume, "bill.eu").is_ok());
-        assert!(may_look(&image, "billing", "bill.eu") && !may_look(&image, "billing", "flights"));
-        let error = check_topic(&image, "billing", Operation::Produce, "bill.eu").expect_err("no such right");
+        assert!(may_describe(&image, "billing", "bill.eu") && !may_describe(&image, "billing", "flights"));
+        let error =
+            check_topic(&image, "billing", Operation::Produce, "bill.eu").expect_err("no such permission");
         assert_eq!(error.code, ErrorCode::NotAuthorized);
         assert_eq!(
             error.message,
@@ -189,23 +190,23 @@ mod tests {
     }
 
     #[test]
-    fn no_right_on_everything_is_recommended() {
-        let told = |operation, name: &str| {
-            check_topic(&Image::default(), "ops", operation, name).expect_err("no right").message
+    fn denial_never_suggests_the_empty_prefix() {
+        let message_of = |operation, name: &str| {
+            check_topic(&Image::default(), "ops", operation, name).expect_err("no permission").message
         };
         assert_eq!(
-            told(Operation::Administer, ""),
+            message_of(Operation::Administer, ""),
             "\"ops\" may not administer the cluster; that takes an administrator"
         );
         assert_eq!(
-            told(Operation::Consume, "\n"),
+            message_of(Operation::Consume, "\n"),
             "\"ops\" may not consume topic \"\\n\"; no such name exists"
         );
     }
 
     /// Regression: permission to consume all topics allowed reading every group's offsets.
     #[test]
-    fn administrators_alone_look_into_the_brokers_own_topics() {
+    fn only_administrators_read_internal_topics() {
         let mut image = Image::default();
         for (principal, operation) in [
             ("all", Operation::Consume),
@@ -214,45 +215,46 @@ mod tests {
             ("ops", Operation::Administer),
         ] {
             let acl = Acl { principal: principal.into(), operation, prefix: "".into() };
-            image.apply(&Record::AclAdded(acl)).expect("a right fits every image");
+            image.apply(&Record::AclAdded(acl)).expect("an ACL applies to any image");
         }
         let own = quire_protocol::OFFSETS_TOPIC;
         assert!(check_topic(&image, "all", Operation::Consume, "flights").is_ok());
-        assert!(!may_look(&image, "all", own) && may_look(&image, "ops", own));
+        assert!(!may_describe(&image, "all", own) && may_describe(&image, "ops", own));
         assert!(may_join(&image, "all", own), "a group is no topic");
-        let refused = check_topic(&image, "all", Operation::Consume, own).expect_err("not an administrator");
+        let denied = check_topic(&image, "all", Operation::Consume, own).expect_err("not an administrator");
         assert_eq!(
-            refused.message,
+            denied.message,
             "\"all\" may not consume topic \"__consumer_offsets\"; that takes an administrator"
         );
         assert!(check_topic(&image, "ops", Operation::Consume, own).is_ok());
     }
 
     #[test]
-    fn the_command_that_gives_a_right_can_be_copied() {
-        let told = |principal: &str, operation, name: &str| {
-            let refused = check_topic(&Image::default(), principal, operation, name).expect_err("no right");
+    fn suggested_acl_command_is_shell_quoted() {
+        let message_of = |principal: &str, operation, name: &str| {
+            let denied =
+                check_topic(&Image::default(), principal, operation, name).expect_err("no permission");
             let (what, command) =
-                refused.message.split_once("; an administrator grants the permission with: ")?;
+                denied.message.split_once("; an administrator grants the permission with: ")?;
             Some((what.to_owned(), command.to_owned()))
         };
         let expected = |what: &str, command: &str| Some((what.to_owned(), command.to_owned()));
         assert_eq!(
-            told("billing", Operation::Join, "billing"),
+            message_of("billing", Operation::Join, "billing"),
             expected(
                 "\"billing\" may not join group \"billing\"",
                 "quire acl add billing join --group billing"
             )
         );
         assert_eq!(
-            told("it's", Operation::Join, "two words"),
+            message_of("it's", Operation::Join, "two words"),
             expected(
                 "\"it's\" may not join group \"two words\"",
                 "quire acl add 'it'\\''s' join --group 'two words'"
             )
         );
         assert_eq!(
-            told("billing", Operation::Join, "two\nlines"),
+            message_of("billing", Operation::Join, "two\nlines"),
             expected(
                 "\"billing\" may not join group \"two\\nlines\"",
                 "quire acl add billing join --group two"

@@ -7,12 +7,12 @@ use quire_protocol::Timestamp;
 
 use super::access;
 use super::caller::Caller;
-use super::login::SPREAD_TIME;
+use super::login::PROPAGATION_TIME;
 use crate::error::RequestError;
 use crate::tls::renewal::Step;
 
 /// The certificate authority and the state of its rotation.
-pub(crate) struct Described {
+pub(crate) struct AuthorityStatus {
     pub(crate) name: String,
     pub(crate) expires_at: Timestamp,
     /// The certificate authority that will replace it.
@@ -23,20 +23,19 @@ pub(crate) struct Described {
     pub(crate) authority_pem: String,
 }
 
-pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
+pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let (image, certificates) = (caller.context.metadata.image(), &caller.context.certificates);
     let authorities = certificates.authorities()?;
-    let began =
+    let started_at =
         image.logins().rotation().filter(|rotation| !rotation.is_switched).map(|rotation| rotation.since);
-    let behind = image
-        .logins()
-        .users()
-        .filter(|user| user.expires_at.is_some() && began.is_some_and(|began| user.certified_at <= began));
-    Ok(Described {
+    let behind = image.logins().users().filter(|user| {
+        user.expires_at.is_some() && started_at.is_some_and(|started_at| user.certified_at <= started_at)
+    });
+    Ok(AuthorityStatus {
         name: authorities.of_brokers.name,
         expires_at: authorities.of_brokers.expires_at,
-        next_name: began.map(|_| authorities.of_clients.name),
+        next_name: started_at.map(|_| authorities.of_clients.name),
         users_behind: behind.map(|user| Arc::clone(&user.name)).collect(),
         authority_pem: certificates.with_external(&authorities.broker_issuers_pem),
     })
@@ -47,6 +46,6 @@ pub(crate) fn describe(caller: &Caller) -> Result<Described, RequestError> {
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;
-    tokio::time::sleep(SPREAD_TIME + caller.context.config.session().min(10 * SPREAD_TIME)).await;
+    tokio::time::sleep(PROPAGATION_TIME + caller.context.config.session().min(10 * PROPAGATION_TIME)).await;
     Ok(())
 }

@@ -112,8 +112,8 @@ pub(crate) async fn reassign(
     }
     let topic = find(caller, topic)?;
     let partition = TopicPartition { topic: topic.id, partition };
-    let asked = Request::Reassign(Reassign { partition, replicas });
-    match caller.context.metadata.propose(asked).await? {
+    let request = Request::Reassign(Reassign { partition, replicas });
+    match caller.context.metadata.propose(request).await? {
         Response::Partition { state, .. } => {
             tracing::info!(
                 topic = %topic.name, partition = %state.index, by = caller.principal, "the partition is reassigned"

@@ -45,7 +45,7 @@ pub(crate) struct Context {
     /// Admits brokers that join the cluster.
     pub(crate) gate: Arc<Gate>,
     /// Whether a heartbeat of this broker reached the controller within the session timeout.
-    pub(crate) is_heard: watch::Receiver<bool>,
+    pub(crate) is_alive: watch::Receiver<bool>,
     pub(crate) clock: SystemClock,
     pub(crate) certificates: Arc<Certificates>,
     /// Users whose login (`true`) or certificate renewal (`false`) is being proposed to the controller.

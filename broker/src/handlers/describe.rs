@@ -14,7 +14,7 @@ use crate::error::RequestError;
 const SUGGESTED_NAMES_MAX: usize = 16;
 
 /// Why a topic is not described.
-pub(crate) struct Missing {
+pub(crate) struct TopicLookupError {
     pub(crate) error: RequestError,
     /// A topic with a similar name.
     pub(crate) suggestion: Option<Arc<str>>,
@@ -40,12 +40,12 @@ pub(crate) fn list(caller: &Caller) -> Vec<Arc<Topic>> {
 
 /// Returns the topics that the caller has any permission on, in the image's order.
 pub(crate) fn visible<'a>(caller: &'a Caller, image: &'a Image) -> impl Iterator<Item = &'a Arc<Topic>> {
-    image.topics().filter(|topic| access::may_look(image, &caller.principal, &topic.name))
+    image.topics().filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
 /// Returns the topic with this id, if the caller has any permission on it.
 pub(crate) fn by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
-    image.topic(id).filter(|topic| access::may_look(image, &caller.principal, &topic.name))
+    image.topic(id).filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller has no permission on the name.
@@ -54,9 +54,9 @@ pub(crate) fn by_name<'a>(
     image: &'a Image,
     name: &str,
 ) -> Result<Option<&'a Arc<Topic>>, RequestError> {
-    match access::may_look(image, &caller.principal, name) {
+    match access::may_describe(image, &caller.principal, name) {
         true => Ok(image.topic_named(name)),
-        false => Err(access::may_not_look(&caller.principal, name)),
+        false => Err(access::describe_denied(&caller.principal, name)),
     }
 }
 
@@ -71,9 +71,9 @@ pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl It
 pub(crate) fn find(
     caller: &Caller,
     names: &[String],
-) -> Result<Vec<Result<Arc<Topic>, Missing>>, RequestError> {
+) -> Result<Vec<Result<Arc<Topic>, TopicLookupError>>, RequestError> {
     let image = caller.context.metadata.image();
-    let may_look = |name: &str| access::may_look(&image, &caller.principal, name);
+    let may_describe = |name: &str| access::may_describe(&image, &caller.principal, name);
     let known = names.iter().filter_map(|name| image.topic_named(name));
     let partitions: usize = known.map(|topic| topic.partitions.len()).sum();
     // Checked before the response is built, so that a name repeated thousands of times costs nothing.
@@ -85,11 +85,14 @@ pub(crate) fn find(
     // thousands.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
     let found = names.iter().map(|name| match by_name(caller, &image, name) {
-        Err(error) => Err(Missing { error, suggestion: None }),
+        Err(error) => Err(TopicLookupError { error, suggestion: None }),
         Ok(Some(topic)) => Ok(Arc::clone(topic)),
-        Ok(None) => Err(Missing {
+        Ok(None) => Err(TopicLookupError {
             error: RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\"")),
-            suggestion: is_typed.then(|| image.nearest_name(name)).flatten().filter(|name| may_look(name)),
+            suggestion: is_typed
+                .then(|| image.nearest_name(name))
+                .flatten()
+                .filter(|name| may_describe(name)),
         }),
     });
     Ok(found.collect())

@@ -144,7 +144,7 @@ pub(crate) async fn fetch(
     match group.send(Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
             let image = caller.context.metadata.image();
-            offsets.retain(|(id, _)| sees(caller, &image, id.topic));
+            offsets.retain(|(id, _)| may_describe_id(caller, &image, id.topic));
             Ok(offsets)
         }
         _ => Err(unexpected()),
@@ -162,7 +162,7 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
     });
     let visible = groups.filter(|group| access::may_join(&image, &caller.principal, &group.group));
     let shown = |mut group: GroupSummary| {
-        group.topics.retain(|topic| access::may_look(&image, &caller.principal, topic));
+        group.topics.retain(|topic| access::may_describe(&image, &caller.principal, topic));
         group
     };
     (visible.map(shown).collect(), loading)
@@ -176,7 +176,7 @@ pub(crate) async fn describe<'a>(
 ) -> Result<(Group<'a>, Box<GroupDescription>), RequestError> {
     let group = Group::open(caller, "look at", group)?;
     let description = group.description().await?;
-    check_looks(caller, &caller.image(), &description)?;
+    check_may_describe_topics(caller, &caller.image(), &description)?;
     Ok((group, description))
 }
 
@@ -229,17 +229,21 @@ fn check_partitions(
 }
 
 /// Fails unless the caller may describe every topic of the group.
-fn check_looks(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<(), RequestError> {
+fn check_may_describe_topics(
+    caller: &Caller,
+    image: &Image,
+    group: &GroupDescription,
+) -> Result<(), RequestError> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);
-    match names.find(|name| !access::may_look(image, &caller.principal, name)) {
-        Some(name) => Err(access::may_not_look(&caller.principal, name)),
+    match names.find(|name| !access::may_describe(image, &caller.principal, name)) {
+        Some(name) => Err(access::describe_denied(&caller.principal, name)),
         None => Ok(()),
     }
 }
 
-fn sees(caller: &Caller, image: &Image, topic: TopicId) -> bool {
-    image.topic(topic).is_none_or(|topic| access::may_look(image, &caller.principal, &topic.name))
+fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {
+    image.topic(topic).is_none_or(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
 fn unexpected() -> RequestError {

@@ -15,7 +15,7 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
     let (context, principal) = (&caller.context, &caller.principal);
     let image = context.metadata.image();
     let is_given =
-        image.acls().any(|right| right.operation == Operation::Administer && right.principal == *principal);
+        image.acls().any(|acl| acl.operation == Operation::Administer && acl.principal == *principal);
     if principal != ADMINISTRATOR && !is_given {
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));

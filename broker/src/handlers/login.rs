@@ -21,7 +21,7 @@ use crate::tls::parsed::Parsed;
 use crate::tls::peers::broker_named;
 
 /// The time after which a metadata change has reached every healthy broker.
-pub(super) const SPREAD_TIME: Duration = Duration::from_secs(1);
+pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
@@ -44,7 +44,7 @@ enum Proof {
 
 impl Login {
     /// Creates a login without credentials.
-    pub(crate) fn unproven(principal: &str) -> Login {
+    pub(crate) fn without_credentials(principal: &str) -> Login {
         Login { principal: principal.to_owned(), proof: Proof::None }
     }
 
@@ -73,8 +73,10 @@ impl Login {
         let login = Login { principal, proof: Proof::Cluster(Arc::new(holder.certificate)) };
         // Another broker may have created the user a moment ago.
         let mut images = context.metadata.changes();
-        let is_valid =
-            matches!(timeout(SPREAD_TIME, images.wait_for(|image| login.is_valid(image))).await, Ok(Ok(_)));
+        let is_valid = matches!(
+            timeout(PROPAGATION_TIME, images.wait_for(|image| login.is_valid(image))).await,
+            Ok(Ok(_))
+        );
         if is_valid { Ok(login) } else { Err(REVOKED) }
     }
 
@@ -132,7 +134,7 @@ impl Login {
         let (image, now) = (context.metadata.image(), authority::now());
         // Other brokers would reject a certificate until they have the new certificate authority.
         let is_spreading = image.logins().rotation().is_some_and(|rotation| {
-            (0..SPREAD_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
+            (0..PROPAGATION_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
         });
         let is_replaced =
             !is_spreading && certificate.issuer != context.certificates.authorities()?.of_clients.name;
@@ -175,12 +177,12 @@ impl Login {
         // controller's queue.
         let key = (self.principal.clone(), change == UserChange::Seen);
         let recording = Arc::clone(&context.recording);
-        if recording.lock().expect("nobody panics while holding it").insert(key.clone()) {
+        if recording.lock().expect("the lock is not poisoned").insert(key.clone()) {
             let proposed =
                 context.metadata.propose(Request::Login(LoginRequest::User(self.principal.clone(), change)));
             tokio::spawn(async move {
                 let _ = proposed.await;
-                recording.lock().expect("nobody panics while holding it").remove(&key);
+                recording.lock().expect("the lock is not poisoned").remove(&key);
             });
         }
     }

@@ -14,7 +14,7 @@ use crate::shard::{PartitionHandle, not_leader};
 
 /// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct FoundOffset {
     pub(crate) offset: Offset,
     pub(crate) timestamp: Timestamp,
 }
@@ -30,28 +30,28 @@ pub(crate) enum Position {
 }
 
 /// The result for one partition.
-pub(crate) struct Listed {
-    pub(crate) found: Result<Found, RequestError>,
+pub(crate) struct ListedOffset {
+    pub(crate) found: Result<FoundOffset, RequestError>,
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
 }
 
 /// Resolves positions in one topic.
-pub(crate) struct Finder<'a> {
+pub(crate) struct OffsetFinder<'a> {
     caller: &'a Caller,
     topic: TopicId,
 }
 
-impl<'a> Finder<'a> {
+impl<'a> OffsetFinder<'a> {
     /// Fails if the caller has no permission on the topic.
-    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<Finder<'a>, RequestError> {
+    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>, RequestError> {
         check_known(caller, topic)?;
-        Ok(Finder { caller, topic })
+        Ok(OffsetFinder { caller, topic })
     }
 
-    pub(crate) async fn find(&self, partition: PartitionIndex, at: Position) -> Listed {
+    pub(crate) async fn find(&self, partition: PartitionIndex, at: Position) -> ListedOffset {
         match self.caller.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
-            Ok(partition) => Listed {
+            Ok(partition) => ListedOffset {
                 log_start: partition.reader().log_start(),
                 found: find(self.caller, &partition, at).await,
                 // Read last, because `find` checks that it is confirmed.
@@ -74,14 +74,14 @@ impl ReadablePartition<'_> {
     }
 
     /// Finds the first readable record with this timestamp or a later one.
-    pub(crate) async fn first_at(&self, time: i64) -> Result<Option<Found>, RequestError> {
+    pub(crate) async fn first_at(&self, time: i64) -> Result<Option<FoundOffset>, RequestError> {
         let found = at_time(self.caller, &self.handle, Timestamp(time)).await?;
         Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
     /// this does a binary search.
-    pub(crate) async fn with_max_timestamp(&self) -> Result<Option<Found>, RequestError> {
+    pub(crate) async fn with_max_timestamp(&self) -> Result<Option<FoundOffset>, RequestError> {
         let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
         let (mut sought, mut best) = (high, None);
         while low <= high {
@@ -115,23 +115,27 @@ impl ReadablePartition<'_> {
     }
 }
 
-impl From<RequestError> for Listed {
-    fn from(error: RequestError) -> Listed {
-        Listed { found: Err(error), log_start: Offset::ZERO, high_watermark: Offset::ZERO }
+impl From<RequestError> for ListedOffset {
+    fn from(error: RequestError) -> ListedOffset {
+        ListedOffset { found: Err(error), log_start: Offset::ZERO, high_watermark: Offset::ZERO }
     }
 }
 
 fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
     let image = caller.context.metadata.image();
     match image.topic(topic) {
-        Some(known) if !access::may_look(&image, &caller.principal, &known.name) => {
-            Err(access::may_not_look(&caller.principal, &known.name))
+        Some(known) if !access::may_describe(&image, &caller.principal, &known.name) => {
+            Err(access::describe_denied(&caller.principal, &known.name))
         }
         _ => Ok(()),
     }
 }
 
-async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Result<Found, RequestError> {
+async fn find(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    at: Position,
+) -> Result<FoundOffset, RequestError> {
     if at != Position::Beginning {
         end_is_known(partition)?;
     }
@@ -143,7 +147,7 @@ async fn find(caller: &Caller, partition: &PartitionHandle, at: Position) -> Res
         Position::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
         Position::Timestamp(timestamp) => return at_time(caller, partition, timestamp).await,
     };
-    Ok(Found { offset, timestamp: Timestamp::NONE })
+    Ok(FoundOffset { offset, timestamp: Timestamp::NONE })
 }
 
 /// Fails with a retriable error unless this broker is the leader and its high watermark is confirmed. A new
@@ -187,10 +191,10 @@ pub(super) async fn frame_at(
     partition: &PartitionHandle,
     offset: Offset,
 ) -> Result<Option<FrameHeader>, RequestError> {
-    let turn = caller.time_lookups.take(1).await;
+    let permit = caller.time_lookups.take(1).await;
     let reader = partition.reader().clone();
     let look = move || {
-        let _turn = turn;
+        let _permit = permit;
         let slice = reader.read(offset, 1, reader.high_watermark(), Residency::Any);
         slice.map(|slice| slice.frames.first().and_then(|frame| FrameHeader::parse(frame).ok()))
     };
@@ -206,21 +210,21 @@ pub(super) async fn at_time(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
-) -> Result<Found, RequestError> {
-    let turn = caller.time_lookups.take(1).await;
+) -> Result<FoundOffset, RequestError> {
+    let permit = caller.time_lookups.take(1).await;
     let reader = partition.reader().clone();
     let end = readable_end(partition);
     let look = move || {
         // The lookup holds the permit, because it continues if the client disconnects.
-        let _turn = turn;
+        let _permit = permit;
         reader.offset_at_time(timestamp, end)
     };
     let found = tokio::task::spawn_blocking(look).await;
     let found =
         found.map_err(|_| RequestError::new(ErrorCode::Internal, "looking for a time was interrupted"))?;
     match found {
-        Ok(Some((offset, timestamp))) => Ok(Found { offset, timestamp }),
-        Ok(None) => Ok(Found { offset: end, timestamp: Timestamp::NONE }),
+        Ok(Some((offset, timestamp))) => Ok(FoundOffset { offset, timestamp }),
+        Ok(None) => Ok(FoundOffset { offset: end, timestamp: Timestamp::NONE }),
         Err(error) => Err(partition.read_failed(error).await),
     }
 }

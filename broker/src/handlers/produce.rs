@@ -105,7 +105,7 @@ impl<'a> Appender<'a> {
         let &Appender { leader_epoch, acks, unknown_producer, .. } = self;
         let request =
             ProduceRequest { header, batch: bytes, leader_epoch, acks, unknown_producer, permit, reply };
-        self.partition.handle.produce(request).await.map_err(|refused| refused.0)
+        self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)
     }
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), Requ
 pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
     let header = BatchHeader::check(batch)?;
     let numbering = header.numbering()?;
-    let refused = if header.is_control {
+    let rejected = if header.is_control {
         Some("only brokers write control batches")
     } else if header.is_transactional {
         Some("transactions are not supported")
@@ -171,7 +171,7 @@ pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), He
     } else {
         None
     };
-    refused.map_or(Ok((header, numbering)), |why| Err(HeaderError::NotAllowed(why)))
+    rejected.map_or(Ok((header, numbering)), |why| Err(HeaderError::NotAllowed(why)))
 }
 
 /// Why [`check`] rejects a batch.

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_named_from_thirty_days_before_they_expire() {
+    fn user_certificates_are_reported_thirty_days_before_expiry() {
         let day = |number: i64| Timestamp(number * 24 * 3_600_000);
         let users = vec![(day(131), "later"), (day(130), "billing"), (day(99), "old"), (day(103), "audit")];
         assert_eq!(users_finding(day(0), users.clone()), None);

@@ -97,11 +97,11 @@ pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Ve
 fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
     let broker = context.identity.broker;
     let own: BTreeSet<_> = context.partitions.suspects().into_iter().collect();
-    let told = image.topics().flat_map(|topic| {
+    let reported = image.topics().flat_map(|topic| {
         let suspects = topic.partitions.iter().filter(move |partition| partition.suspects.contains(&broker));
         suspects.map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
     });
-    let all: BTreeSet<_> = own.iter().copied().chain(told).collect();
+    let all: BTreeSet<_> = own.iter().copied().chain(reported).collect();
     let shown = all.into_iter().filter_map(|id| {
         let topic = image.topic(id.topic)?;
         let error = match context.partitions.find_replica(id) {

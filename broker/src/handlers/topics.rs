@@ -39,7 +39,7 @@ pub(crate) async fn create_on(
 ) -> Result<Arc<Topic>, RequestError> {
     let context = &caller.context;
     access::authorize(caller, Operation::Manage, &topic.name)?;
-    check_own(&topic.name, "is made by the brokers when it is needed")?;
+    reject_internal(&topic.name, "is made by the brokers when it is needed")?;
     let validate_only = topic.validate_only;
     let request = match chosen {
         Some(replicas) => Request::CreateTopicOn { topic, replicas },
@@ -66,7 +66,7 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topi
 /// Returns the topic as [`alter`] would leave it.
 pub(crate) fn preview(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
-    decide_here(&caller.context, Request::AlterTopic(alter))
+    dry_run(&caller.context, Request::AlterTopic(alter))
 }
 
 /// Raises a topic's partition count to `partitions`, with the replicas of each new partition if the caller
@@ -84,18 +84,18 @@ pub(crate) async fn grow(
         Some(replicas) => Request::AddPartitionsOn { name: alter.name, partitions, replicas },
         None => Request::AlterTopic(alter),
     };
-    if validate_only { decide_here(&caller.context, request) } else { change(caller, request).await }
+    if validate_only { dry_run(&caller.context, request) } else { change(caller, request).await }
 }
 
 fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Manage, &alter.name)?;
     if alter.partitions.is_some() {
-        check_own(&alter.name, "cannot get more partitions: groups are placed by their number")?;
+        reject_internal(&alter.name, "cannot get more partitions: groups are placed by their number")?;
     }
     let altered = alter.set_config.keys().chain(&alter.unset_config);
     let altered = altered.map(|key| key.strip_suffix(REQUESTED).unwrap_or(key));
-    for key in altered.filter(|key| OWN_SETTINGS.contains(key)) {
-        check_own(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
+    for key in altered.filter(|key| INTERNAL_TOPIC_FIXED_SETTINGS.contains(key)) {
+        reject_internal(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
     }
     Ok(())
 }
@@ -111,7 +111,7 @@ async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, Request
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Manage, name)?;
-    check_own(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
+    reject_internal(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
     let response = propose(&caller.context, Request::DeleteTopic { name: name.to_owned() }).await?;
     match response {
         Response::TopicDeleted { id } => {
@@ -123,7 +123,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
 }
 
 /// Settings of internal topics that cannot be changed, because other values could lose committed offsets.
-const OWN_SETTINGS: &[&str] = &[
+const INTERNAL_TOPIC_FIXED_SETTINGS: &[&str] = &[
     "cleanup.policy",
     "delete.retention.ms",
     "retention.bytes",
@@ -134,7 +134,7 @@ const OWN_SETTINGS: &[&str] = &[
 ];
 
 /// Fails if the topic is internal; `why` completes the error message.
-pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
+pub(crate) fn reject_internal(name: &str, why: &str) -> Result<(), RequestError> {
     if !is_internal_topic(name) {
         return Ok(());
     }
@@ -144,7 +144,7 @@ pub(crate) fn check_own(name: &str, why: &str) -> Result<(), RequestError> {
 
 /// Runs a request against a copy of the metadata, as a dry run. An older controller would ignore a dry-run
 /// flag and make the change.
-fn decide_here(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
+fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
         Timestamp::NONE,
         &mut SplitMix64::new(0),

@@ -16,13 +16,13 @@ use crate::shard::PartitionHandle;
 /// Which records to delete.
 pub(crate) struct Trim {
     pub(crate) topic: TopicId,
-    pub(crate) before: Vec<(PartitionIndex, Before)>,
+    pub(crate) before: Vec<(PartitionIndex, TrimPoint)>,
     pub(crate) validate_only: bool,
 }
 
 /// The first record to keep.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Before {
+pub(crate) enum TrimPoint {
     Offset(Offset),
     HighWatermark,
 }
@@ -40,7 +40,7 @@ pub(crate) async fn trim(
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
     access::authorize(caller, Operation::Manage, &known.name)?;
-    topics::check_own(&known.name, "cannot be trimmed: committed offsets would be lost")?;
+    topics::reject_internal(&known.name, "cannot be trimmed: committed offsets would be lost")?;
     check_named_once(&request.before)?;
     if !request.validate_only {
         let partitions = request.before.len();
@@ -60,7 +60,7 @@ pub(crate) async fn trim(
     Ok(join_all(trimmed).await)
 }
 
-fn check_named_once(partitions: &[(PartitionIndex, Before)]) -> Result<(), RequestError> {
+fn check_named_once(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<(), RequestError> {
     let mut named = BTreeSet::new();
     match partitions.iter().find(|(partition, _)| !named.insert(partition)) {
         Some((partition, _)) => {
@@ -75,7 +75,7 @@ fn check_named_once(partitions: &[(PartitionIndex, Before)]) -> Result<(), Reque
 async fn find_start(
     caller: &Caller,
     id: TopicPartition,
-    before: Before,
+    before: TrimPoint,
 ) -> Result<(PartitionHandle, Offset), RequestError> {
     let partition = caller.context.partitions.find(id)?;
     offsets::end_is_known(&partition)?;
@@ -85,8 +85,8 @@ async fn find_start(
     }
     let reader = partition.reader();
     let before = match before {
-        Before::Offset(offset) => offset,
-        Before::HighWatermark => reader.high_watermark(),
+        TrimPoint::Offset(offset) => offset,
+        TrimPoint::HighWatermark => reader.high_watermark(),
     };
     if before > reader.high_watermark() {
         return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
@@ -125,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_is_named_once() {
+    fn duplicate_partitions_are_rejected() {
         let named = |partitions: &[u32]| {
-            let asked: Vec<_> = partitions
+            let request: Vec<_> = partitions
                 .iter()
-                .map(|partition| (PartitionIndex(*partition), Before::HighWatermark))
+                .map(|partition| (PartitionIndex(*partition), TrimPoint::HighWatermark))
                 .collect();
-            check_named_once(&asked).is_ok()
+            check_named_once(&request).is_ok()
         };
         assert!(named(&[]) && named(&[2, 0, 1]) && !named(&[2, 0, 2]));
     }

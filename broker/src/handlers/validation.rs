@@ -43,7 +43,7 @@ pub(crate) struct Unvalidated {
 }
 
 /// The batches of one call, in order.
-struct Work {
+struct ValidationQueue {
     done: Vec<Result<Batch, ValidationError>>,
     waiting: VecDeque<Unvalidated>,
     /// Whether the first waiting batch did not fit into an ordinary turn.
@@ -76,7 +76,7 @@ impl Validator {
         if is_inline {
             return Ok(batches.into_iter().map(|mut one| one.validate(0).map(|_| one.batch)).collect());
         }
-        let mut work = Work { done: Vec::new(), waiting: batches.into(), is_next_large: false };
+        let mut work = ValidationQueue { done: Vec::new(), waiting: batches.into(), is_next_large: false };
         while !work.waiting.is_empty() {
             let turn = self.turn(work.is_next_large).await;
             let worked = tokio::task::spawn_blocking(move || {
@@ -107,7 +107,7 @@ impl Unvalidated {
     }
 }
 
-impl Work {
+impl ValidationQueue {
     /// Checks one large batch, or ordinary ones until the turn is used up.
     fn run_turn(&mut self) {
         let is_large = std::mem::take(&mut self.is_next_large);
@@ -161,8 +161,8 @@ mod tests {
         Unvalidated { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
     }
 
-    fn work(batches: impl IntoIterator<Item = Unvalidated>) -> Work {
-        Work { done: Vec::new(), waiting: batches.into_iter().collect(), is_next_large: false }
+    fn work(batches: impl IntoIterator<Item = Unvalidated>) -> ValidationQueue {
+        ValidationQueue { done: Vec::new(), waiting: batches.into_iter().collect(), is_next_large: false }
     }
 
     fn is_ready(future: impl Future) -> bool {

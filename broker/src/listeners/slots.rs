@@ -38,7 +38,7 @@ pub(super) struct Slot {
 }
 
 /// Marks a connection as busy while a request or stream is in progress.
-pub(super) struct Work(Arc<Activity>);
+pub(super) struct BusyGuard(Arc<Activity>);
 
 #[derive(Default)]
 struct Table {
@@ -63,7 +63,7 @@ struct Activity {
 /// Ordered from the least active to the most active.
 #[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Usage {
-    under_way: usize,
+    in_progress: usize,
     last_work: Option<Instant>,
 }
 
@@ -99,9 +99,9 @@ impl Slot {
     }
 
     /// The connection is busy until the result is dropped.
-    pub(super) fn work(&self) -> Work {
-        lock(&self.activity.usage).under_way += 1;
-        Work(Arc::clone(&self.activity))
+    pub(super) fn work(&self) -> BusyGuard {
+        lock(&self.activity.usage).in_progress += 1;
+        BusyGuard(Arc::clone(&self.activity))
     }
 
     /// Returns once the connection must be closed.
@@ -116,10 +116,10 @@ impl Drop for Slot {
     }
 }
 
-impl Drop for Work {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         let mut usage = lock(&self.0.usage);
-        *usage = Usage { under_way: usage.under_way - 1, last_work: Some(Instant::now()) };
+        *usage = Usage { in_progress: usage.in_progress - 1, last_work: Some(Instant::now()) };
     }
 }
 
@@ -159,7 +159,7 @@ impl Table {
 impl Entry {
     fn is_idle(&self, now: Instant) -> bool {
         match *lock(&self.activity.usage) {
-            Usage { under_way: 1.., .. } => false,
+            Usage { in_progress: 1.., .. } => false,
             Usage { last_work: Some(at), .. } => now >= at + limits::CONNECTION_IDLE_TIME,
             Usage { last_work: None, .. } => now >= self.opened + limits::CONNECTION_UNUSED_TIME,
         }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     /// Connects until a connection is rejected. Each connection stays busy.
-    fn fill(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(Work, Slot)> {
+    fn fill(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(BusyGuard, Slot)> {
         std::iter::from_fn(|| connect(slots, user, address, Instant::now()).map(|slot| (slot.work(), slot)))
             .collect()
     }
@@ -219,14 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn unused_connections_make_room_before_idle_ones_and_busy_ones_never() {
-        let (slots, began) = (Slots::new(3, 2), Instant::now());
-        let [busy, idle, unused] = [0; 3].map(|_| connect(&slots, "a", 1, began).expect("there is room"));
+    fn unused_connections_are_evicted_before_idle_ones_and_busy_ones_never() {
+        let (slots, started_at) = (Slots::new(3, 2), Instant::now());
+        let [busy, idle, unused] =
+            [0; 3].map(|_| connect(&slots, "a", 1, started_at).expect("there is room"));
         let _work = busy.work();
         drop(idle.work());
         let next = |now| connect(&slots, "a", 1, now).map(|slot| (slot.work(), slot));
-        assert!(next(began).is_none(), "a new connection has time for its first request");
-        let soon = began + limits::CONNECTION_UNUSED_TIME;
+        assert!(next(started_at).is_none(), "a new connection has time for its first request");
+        let soon = started_at + limits::CONNECTION_UNUSED_TIME;
         let first = next(soon);
         assert!(first.is_some() && is_evicted(&unused) && next(soon).is_none());
         let late = Instant::now() + limits::CONNECTION_IDLE_TIME;
@@ -235,13 +236,13 @@ mod tests {
     }
 
     #[test]
-    fn strangers_close_no_connection_of_a_user_and_keep_no_user_out() {
-        let (slots, began) = (Slots::new(4, 2), Instant::now());
-        let user = connect(&slots, "a", 1, began).expect("there is room");
-        let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(host(2), began)).collect();
+    fn unauthenticated_connections_neither_evict_nor_block_users() {
+        let (slots, started_at) = (Slots::new(4, 2), Instant::now());
+        let user = connect(&slots, "a", 1, started_at).expect("there is room");
+        let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(host(2), started_at)).collect();
         assert_eq!(strangers.len(), 5);
-        let later = slots.admit(host(2), began + limits::CONNECTION_IDLE_TIME);
+        let later = slots.admit(host(2), started_at + limits::CONNECTION_IDLE_TIME);
         assert!(later.is_some() && is_evicted(&strangers[0]) && !is_evicted(&user));
-        assert!(connect(&slots, "b", 3, began).is_some() && is_evicted(&strangers[1]));
+        assert!(connect(&slots, "b", 3, started_at).is_some() && is_evicted(&strangers[1]));
     }
 }

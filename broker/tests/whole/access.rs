@@ -12,17 +12,18 @@ use quire_protocol::stream::{Answer, Start};
 use crate::support::{RawClient, code, failure};
 
 /// Starts a broker that allows anonymous clients, and connects an administrator and an anonymous client.
-async fn admitted() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
+async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let admin = RawClient::connect(&broker).await?;
-    let nobody = RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;
+    let anonymous =
+        RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
-    match nobody.rpc(request::Body::Hello(hello)).await? {
+    match anonymous.rpc(request::Body::Hello(hello)).await? {
         response::Body::Hello(hello) if hello.principal == "anonymous" => {}
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
-    Ok((broker, dir, admin, nobody))
+    Ok((broker, dir, admin, anonymous))
 }
 
 fn change(operation: AclOperation, prefix: &str, remove: bool) -> request::Body {
@@ -46,13 +47,13 @@ fn create(name: &str) -> request::Body {
 async fn names(client: &RawClient) -> Result<Vec<String>> {
     match client.rpc(request::Body::ListTopics(ListTopicsRequest {})).await? {
         response::Body::ListTopics(listed) => Ok(listed.topics.into_iter().map(|t| t.name).collect()),
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn nobody_does_anything_without_a_right() -> Result<()> {
-    let (_broker, _dir, admin, nobody) = admitted().await?;
+async fn every_request_is_rejected_without_permission() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let flights = admin.create_topic("flights", &[]).await?;
 
     for body in [
@@ -76,22 +77,23 @@ async fn nobody_does_anything_without_a_right() -> Result<()> {
             partitions: Vec::new(),
         }),
     ] {
-        assert_eq!(code(nobody.rpc(body.clone()).await?)?, ErrorCode::NotAuthorized, "{body:?}");
+        assert_eq!(code(anonymous.rpc(body.clone()).await?)?, ErrorCode::NotAuthorized, "{body:?}");
     }
-    let (_stream, refused) = nobody.produce(flights).await?;
-    assert_eq!(failure(refused)?.code, ErrorCode::NotAuthorized);
-    let (_stream, refused) = nobody.consume(flights, Start::Beginning, 1024).await?;
-    assert_eq!(failure(refused)?.code, ErrorCode::NotAuthorized);
+    let (_stream, rejected) = anonymous.produce(flights).await?;
+    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
+    let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
+    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
 
-    assert_eq!(names(&nobody).await?, Vec::<String>::new(), "what one has no right on is not shown");
-    let asked =
+    assert_eq!(names(&anonymous).await?, Vec::<String>::new(), "topics without a permission are hidden");
+    let request =
         DescribeTopicsRequest { names: vec!["flights".into(), "flight".into()], with_log_state: true };
-    let response::Body::DescribeTopics(described) = nobody.rpc(request::Body::DescribeTopics(asked)).await?
+    let response::Body::DescribeTopics(described) =
+        anonymous.rpc(request::Body::DescribeTopics(request)).await?
     else {
         bail!("topics are described one by one")
     };
     for topic in described.topics {
-        let error = topic.error.context("it is refused")?;
+        let error = topic.error.context("it is rejected")?;
         assert_eq!(error.error_code(), ErrorCode::NotAuthorized, "alike whether it exists or not");
         assert_eq!(topic.suggestion, "");
     }
@@ -99,30 +101,30 @@ async fn nobody_does_anything_without_a_right() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_right_holds_for_its_operation_and_prefix_until_it_is_taken_away() -> Result<()> {
-    let (_broker, _dir, admin, nobody) = admitted().await?;
+async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let (flights, secret) =
         (admin.create_topic("flights", &[]).await?, admin.create_topic("secret", &[]).await?);
     admin.rpc(change(AclOperation::Consume, "fl", false)).await?;
-    assert_eq!(names(&nobody).await?, ["flights"]);
-    let (_stream, opened) = nobody.consume(flights, Start::Beginning, 1024).await?;
+    assert_eq!(names(&anonymous).await?, ["flights"]);
+    let (_stream, opened) = anonymous.consume(flights, Start::Beginning, 1024).await?;
     assert!(matches!(opened, Answer::Opened(_)), "{opened:?}");
-    let (_stream, refused) = nobody.consume(secret, Start::Beginning, 1024).await?;
-    assert_eq!(failure(refused)?.code, ErrorCode::NotAuthorized);
-    let (_stream, refused) = nobody.produce(flights).await?;
-    let refused = failure(refused)?;
+    let (_stream, rejected) = anonymous.consume(secret, Start::Beginning, 1024).await?;
+    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
+    let (_stream, rejected) = anonymous.produce(flights).await?;
+    let rejected = failure(rejected)?;
     assert_eq!(
-        refused.message,
+        rejected.message,
         "\"anonymous\" may not produce to topic \"flights\"; an administrator grants the permission with: \
          quire acl add anonymous produce --prefix flights"
     );
     admin.rpc(change(AclOperation::Manage, "own.", false)).await?;
-    nobody.create_topic("own.things", &[]).await?;
-    assert_eq!(code(nobody.rpc(create("others")).await?)?, ErrorCode::NotAuthorized);
+    anonymous.create_topic("own.things", &[]).await?;
+    assert_eq!(code(anonymous.rpc(create("others")).await?)?, ErrorCode::NotAuthorized);
 
     admin.rpc(change(AclOperation::Consume, "fl", true)).await?;
-    let (_stream, refused) = nobody.consume(flights, Start::Beginning, 1024).await?;
-    assert_eq!(failure(refused)?.code, ErrorCode::NotAuthorized);
+    let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
+    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
     assert_eq!(code(admin.rpc(change(AclOperation::Consume, "fl", true)).await?)?, ErrorCode::InvalidRequest);
     Ok(())
 }

@@ -14,7 +14,7 @@ use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{PATIENCE, RawClient};
+use crate::support::{RawClient, TIMEOUT};
 
 const TOKEN_AGE: Duration = Duration::from_secs(3600);
 
@@ -32,23 +32,23 @@ async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
     let client = RawClient::connect(broker).await?;
     match client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await? {
         response::Body::DescribeCluster(cluster) => Ok(cluster.brokers.iter().map(|b| b.id).collect()),
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 
 /// Waits until a client of the broker sees these broker ids.
-async fn sees(broker: &Broker, expected: &[u32]) -> Result<()> {
+async fn wait_for_brokers(broker: &Broker, expected: &[u32]) -> Result<()> {
     let seen = async {
         while brokers(broker).await? != expected {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, seen).await.context("not seen in time")?
+    tokio::time::timeout(TIMEOUT, seen).await.context("not seen in time")?
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
+async fn three_brokers_form_one_cluster() -> Result<()> {
     let Embedded { mut dirs, mut brokers } = Embedded::start(2, |_, builder| builder).await?;
     // Any broker of the cluster admits new ones.
     dirs.push(tempfile::tempdir()?);
@@ -57,7 +57,7 @@ async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
     ensure!(brokers.iter().map(Broker::id).map(|id| id.0).eq([1, 2, 3]));
     ensure!(brokers.iter().all(|broker| broker.cluster_id() == brokers[0].cluster_id()));
     for broker in &brokers {
-        sees(broker, &[1, 2, 3]).await?;
+        wait_for_brokers(broker, &[1, 2, 3]).await?;
     }
     // The certificate authority's key is now stored encrypted in the metadata, and in no file.
     for dir in &dirs {
@@ -70,7 +70,7 @@ async fn three_brokers_become_one_cluster_and_each_knows_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_comes_back_by_itself_after_all_of_it_stopped() -> Result<()> {
+async fn cluster_recovers_after_a_full_stop() -> Result<()> {
     let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
     let cluster = brokers[0].cluster_id().to_owned();
     let mut places = Vec::new();
@@ -89,7 +89,7 @@ async fn a_cluster_comes_back_by_itself_after_all_of_it_stopped() -> Result<()> 
     let (first, second, third) = tokio::try_join!(start(0), start(1), start(2))?;
     for broker in [&first, &second, &third] {
         ensure!(broker.cluster_id() == cluster);
-        sees(broker, &[1, 2, 3]).await?;
+        wait_for_brokers(broker, &[1, 2, 3]).await?;
     }
     Ok(())
 }
@@ -100,7 +100,7 @@ type Bound = (SocketAddr, Weak<dyn AsyncUdpSocket>);
 /// Wraps real sockets and files, and records which sockets were still open when the data directory was
 /// unlocked.
 #[derive(Debug, Clone, Default)]
-struct Watched {
+struct SocketWatcher {
     bound: Arc<Mutex<Vec<Bound>>>,
     taken_at_unlock: Arc<Mutex<Option<Vec<SocketAddr>>>>,
 }
@@ -109,7 +109,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Watched {
+impl SocketWatcher {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
@@ -122,7 +122,7 @@ impl Watched {
 
 struct WatchedLock {
     lock: Option<Box<dyn Send + Sync>>,
-    watched: Watched,
+    watched: SocketWatcher,
 }
 
 impl Drop for WatchedLock {
@@ -134,7 +134,7 @@ impl Drop for WatchedLock {
     }
 }
 
-impl Disk for Watched {
+impl Disk for SocketWatcher {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         OsDisk.create_dir_all(dir)
     }
@@ -176,26 +176,26 @@ impl Disk for Watched {
 /// A process that waits for a broker's data directory binds its addresses next. Regression: the broker's own
 /// handles kept the peer socket open until after the unlock, and a stop waited a second for it in vain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_stops_lets_go_of_its_addresses_before_its_directory() -> Result<()> {
-    let (dir, watched) = (tempfile::tempdir()?, Watched::default());
+async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Result<()> {
+    let (dir, watched) = (tempfile::tempdir()?, SocketWatcher::default());
     let sockets = Sockets::new({
         let watched = watched.clone();
         move |address| watched.bind(address)
     });
     let builder = Broker::builder().data_dir(dir.path()).shards(1).first_start(FirstStart::Found);
     let broker = builder.sockets(sockets).disk(Arc::new(watched.clone())).start().await?;
-    sees(&broker, &[1]).await?;
+    wait_for_brokers(&broker, &[1]).await?;
     let addresses = [broker.address(), broker.peer_address().context("it is in a cluster")?];
     ensure!(addresses.iter().all(|address| locked(&watched.bound).iter().any(|(bound, _)| bound == address)));
     ensure!(locked(&watched.taken_at_unlock).is_none(), "it has its directory");
     broker.shutdown().await;
-    let taken = locked(&watched.taken_at_unlock).take().context("nobody has the directory any more")?;
+    let taken = locked(&watched.taken_at_unlock).take().context("the directory is unlocked")?;
     ensure!(addresses.iter().all(|address| !taken.contains(address)), "{taken:?} of {addresses:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_lets_one_broker_in_and_says_so_to_the_next() -> Result<()> {
+async fn join_token_admits_only_one_broker() -> Result<()> {
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     let founder = start(dirs[0].path(), FirstStart::Found).await?;
     let token = founder.join_token(TOKEN_AGE).await?;
@@ -205,11 +205,11 @@ async fn a_token_lets_one_broker_in_and_says_so_to_the_next() -> Result<()> {
     // The directory is still unused, so a new token is enough.
     let token = founder.join_token(TOKEN_AGE).await?;
     let third = start(dirs[2].path(), join(&founder, &token)).await?;
-    sees(&third, &[1, 2, 3]).await
+    wait_for_brokers(&third, &[1, 2, 3]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_token_is_told_from_a_used_one() -> Result<()> {
+async fn expired_join_token_has_its_own_error() -> Result<()> {
     let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     let founder = start(dirs[0].path(), FirstStart::Found).await?;
     let token = founder.join_token(Duration::from_millis(100)).await?;
@@ -220,14 +220,14 @@ async fn an_expired_token_is_told_from_a_used_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_join_a_broker_that_began_alone() -> Result<()> {
+async fn brokers_can_join_a_standalone_broker() -> Result<()> {
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     let first = start(dirs[0].path(), FirstStart::Alone).await?;
-    sees(&first, &[1]).await?;
+    wait_for_brokers(&first, &[1]).await?;
     let (cluster, listens) = (first.cluster_id().to_owned(), first.peer_address());
     ensure!(
         listens.is_some_and(|address| address.ip().is_loopback()),
-        "nobody chose another address: {listens:?}"
+        "the default peer address is loopback: {listens:?}"
     );
     first.shutdown().await;
 
@@ -238,23 +238,23 @@ async fn others_join_a_broker_that_began_alone() -> Result<()> {
     let second = start(dirs[1].path(), join(&first, &token)).await?;
     let token = first.join_token(TOKEN_AGE).await?;
     let third = start(dirs[2].path(), join(&second, &token)).await?;
-    sees(&third, &[1, 2, 3]).await?;
+    wait_for_brokers(&third, &[1, 2, 3]).await?;
     first.shutdown().await;
     let error = start(dirs[0].path(), join(&second, &token)).await.expect_err("it has a cluster");
     ensure!(error.to_string().contains("cannot join another"), "{error}");
     let first = start(dirs[0].path(), FirstStart::Alone).await?;
-    sees(&first, &[1, 2, 3]).await
+    wait_for_brokers(&first, &[1, 2, 3]).await
 }
 
 #[tokio::test]
-async fn a_client_without_a_certificate_is_turned_away_where_brokers_can_join() -> Result<()> {
+async fn client_without_certificate_is_rejected_on_the_join_port() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let founder = start(dir.path(), FirstStart::Found).await?;
     let authority = founder.credentials().authority_pem;
-    let refused = match RawClient::connect_as(founder.address(), &authority, None).await {
+    let rejected = match RawClient::connect_as(founder.address(), &authority, None).await {
         Ok(client) => client.connection.closed().await.to_string(),
         Err(error) => error.to_string(),
     };
-    ensure!(refused.contains("a client certificate of the cluster's authority is needed"), "{refused}");
-    sees(&founder, &[1]).await
+    ensure!(rejected.contains("a client certificate of the cluster's authority is needed"), "{rejected}");
+    wait_for_brokers(&founder, &[1]).await
 }

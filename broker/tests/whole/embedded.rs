@@ -25,8 +25,8 @@ pub struct Embedded {
 impl Embedded {
     /// Starts brokers with one shard each, on loopback. `adjust` gets each one's index and builder.
     pub async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Embedded> {
-        Embedded::start_by(count, |place, dir, first_start| {
-            adjust(place, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
+        Embedded::start_by(count, |index, dir, first_start| {
+            adjust(index, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
         })
         .await
     }
@@ -37,7 +37,7 @@ impl Embedded {
         start: impl Fn(usize, &Path, FirstStart) -> F,
     ) -> Result<Embedded> {
         let mut cluster = Embedded { brokers: Vec::new(), dirs: Vec::new() };
-        for place in 0..count {
+        for index in 0..count {
             let first_start = match cluster.brokers.first() {
                 None => FirstStart::Found,
                 Some(founder) => FirstStart::Join {
@@ -46,8 +46,8 @@ impl Embedded {
                 },
             };
             let dir = tempfile::tempdir()?;
-            let started = tokio::time::timeout(START_TIME_MAX, start(place, dir.path(), first_start)).await;
-            cluster.brokers.push(started.with_context(|| format!("broker {} does not start", place + 1))??);
+            let started = tokio::time::timeout(START_TIME_MAX, start(index, dir.path(), first_start)).await;
+            cluster.brokers.push(started.with_context(|| format!("broker {} does not start", index + 1))??);
             cluster.dirs.push(dir);
         }
         Ok(cluster)

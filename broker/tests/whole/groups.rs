@@ -11,33 +11,33 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
 use crate::embedded::Embedded;
-use crate::support::{PATIENCE, RawClient, TestBroker, code, start};
+use crate::support::{RawClient, TIMEOUT, TestBroker, code, start};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
 
-/// Polls until `asked` returns a value.
-async fn until<T>(what: &str, asked: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+/// Polls until `request` returns a value.
+async fn until<T>(what: &str, request: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let answered = async {
         loop {
-            match asked().await? {
+            match request().await? {
                 Some(answer) => return Ok(answer),
                 None => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    tokio::time::timeout(PATIENCE, answered).await.with_context(|| format!("not in time: {what}"))?
+    tokio::time::timeout(TIMEOUT, answered).await.with_context(|| format!("not in time: {what}"))?
 }
 
-struct Three {
+struct ThreeBrokers {
     brokers: Vec<Broker>,
     clients: Vec<RawClient>,
     _dirs: Vec<tempfile::TempDir>,
 }
 
-impl Three {
+impl ThreeBrokers {
     /// Three brokers that all hold the topic.
-    async fn start() -> Result<Three> {
+    async fn start() -> Result<ThreeBrokers> {
         let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
         let mut clients = Vec::new();
         for broker in &brokers {
@@ -50,13 +50,13 @@ impl Three {
             Ok(matches!(created, response::Body::CreateTopic(_)).then_some(()))
         })
         .await?;
-        Ok(Three { brokers, clients, _dirs: dirs })
+        Ok(ThreeBrokers { brokers, clients, _dirs: dirs })
     }
 
     /// Returns the group's coordinator and partition, according to one broker.
     async fn coordinator(&self, at: usize) -> Result<Option<(u32, u32)>> {
-        let asked = FindCoordinatorRequest { group: GROUP.into() };
-        Ok(match self.clients[at].rpc(request::Body::FindCoordinator(asked)).await? {
+        let request = FindCoordinatorRequest { group: GROUP.into() };
+        Ok(match self.clients[at].rpc(request::Body::FindCoordinator(request)).await? {
             response::Body::FindCoordinator(found) => Some((found.broker_id, found.partition)),
             _ => None,
         })
@@ -89,25 +89,25 @@ fn beat(member: &str, epoch: i32) -> GroupHeartbeatRequest {
 }
 
 /// Sends a heartbeat and returns the response.
-async fn says(
+async fn send_heartbeat(
     client: &RawClient,
     heartbeat: GroupHeartbeatRequest,
 ) -> Result<Result<GroupHeartbeatResponse, control::Error>> {
     match client.rpc(request::Body::GroupHeartbeat(heartbeat)).await? {
         response::Body::GroupHeartbeat(answer) => Ok(Ok(answer)),
         response::Body::Error(error) => Ok(Err(error)),
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 
 /// Regression: a coordinator that lost its partition while all brokers were up reported forever that it was
 /// loading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
-    let three = Three::start().await?;
+async fn member_continues_after_the_coordinator_moves() -> Result<()> {
+    let three = ThreeBrokers::start().await?;
     let (first, partition) = until("there is a coordinator", async || three.coordinator(0).await).await?;
     let joined = until("the member has joined", async || {
-        Ok(says(three.client_of(first)?, join("m1", &[TOPIC])).await?.ok())
+        Ok(send_heartbeat(three.client_of(first)?, join("m1", &[TOPIC])).await?.ok())
     })
     .await?;
 
@@ -116,7 +116,7 @@ async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     let preferred = replicas[0];
     let reassign = ReassignRequest { topic: OFFSETS_TOPIC.into(), partition, replicas, give_up: false };
     let reassigned = three.clients[0].rpc(request::Body::Reassign(reassign)).await?;
-    ensure!(matches!(reassigned, response::Body::Reassign(_)), "answered {reassigned:?}");
+    ensure!(matches!(reassigned, response::Body::Reassign(_)), "unexpected response {reassigned:?}");
     until("another leads", async || {
         let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), ..ElectLeadersRequest::default() };
         three.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
@@ -125,39 +125,40 @@ async fn a_member_finds_the_coordinator_that_it_was_moved_to() -> Result<()> {
     .await?;
 
     // The old coordinator may stop before its broker has the metadata that names the new one.
-    until("the one before says who is", async || {
-        let answer = says(three.client_of(first)?, beat("m1", joined.member_epoch)).await?;
-        let refused = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
-        Ok(refused.filter(|error| error.message.contains(&preferred.to_string())))
+    until("the old coordinator names the new one", async || {
+        let answer = send_heartbeat(three.client_of(first)?, beat("m1", joined.member_epoch)).await?;
+        let rejected = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
+        Ok(rejected.filter(|error| error.message.contains(&preferred.to_string())))
     })
     .await?;
-    let answer = until("the other one decides", async || {
-        Ok(says(three.client_of(preferred)?, beat("m1", joined.member_epoch)).await?.ok())
+    let answer = until("the new coordinator responds", async || {
+        Ok(send_heartbeat(three.client_of(preferred)?, beat("m1", joined.member_epoch)).await?.ok())
     })
     .await?;
-    ensure!(answer.member_epoch == joined.member_epoch, "it goes on as it was: {answer:?}");
-    ensure!(!answer.has_assignment, "and has what it had");
+    ensure!(answer.member_epoch == joined.member_epoch, "the member epoch is unchanged: {answer:?}");
+    ensure!(!answer.has_assignment, "the assignment is unchanged");
     Ok(())
 }
 
 /// Starts a broker that allows anonymous clients and coordinates groups, and connects an administrator and an
 /// anonymous client.
-async fn admitted() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
+async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let admin = RawClient::connect(&broker).await?;
-    let nobody = RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;
+    let anonymous =
+        RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;
     let hello = control::HelloRequest { version_min: 1, version_max: 1, ..Default::default() };
-    nobody.rpc(request::Body::Hello(hello)).await?;
+    anonymous.rpc(request::Body::Hello(hello)).await?;
     until("there is a coordinator", async || {
-        let found = admin.rpc(finds(GROUP)).await?;
+        let found = admin.rpc(find_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
     .await?;
-    Ok((broker, dir, admin, nobody))
+    Ok((broker, dir, admin, anonymous))
 }
 
-fn finds(group: &str) -> request::Body {
+fn find_request(group: &str) -> request::Body {
     request::Body::FindCoordinator(FindCoordinatorRequest { group: group.into() })
 }
 
@@ -173,44 +174,51 @@ async fn change(admin: &RawClient, operation: AclOperation, prefix: &str, remove
     };
     let changed =
         admin.rpc(request::Body::ChangeAcl(control::ChangeAclRequest { acl: Some(acl), remove })).await?;
-    ensure!(matches!(changed, response::Body::ChangeAcl(_)), "answered {changed:?}");
+    ensure!(matches!(changed, response::Body::ChangeAcl(_)), "unexpected response {changed:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn only_who_joined_speaks_for_a_member() -> Result<()> {
-    let (_broker, _dir, admin, nobody) = admitted().await?;
+async fn only_the_joining_principal_acts_for_a_member() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
     for (operation, prefix) in [(AclOperation::Join, GROUP), (AclOperation::Consume, TOPIC)] {
         change(&admin, operation, prefix, false).await?;
     }
     let joined =
-        until("the member has joined", async || Ok(says(&admin, join("m1", &[TOPIC])).await?.ok())).await?;
+        until("the member has joined", async || Ok(send_heartbeat(&admin, join("m1", &[TOPIC])).await?.ok()))
+            .await?;
 
-    let refused = async |heartbeat: GroupHeartbeatRequest| {
-        let answer = says(&nobody, heartbeat.clone()).await?;
-        let error = answer.err().with_context(|| format!("{heartbeat:?} is taken"))?;
+    let rejected = async |heartbeat: GroupHeartbeatRequest| {
+        let answer = send_heartbeat(&anonymous, heartbeat.clone()).await?;
+        let error = answer.err().with_context(|| format!("{heartbeat:?} is accepted"))?;
         anyhow::Ok(error.error_code())
     };
     for epoch in [joined.member_epoch, 0, -1, -2] {
-        let said = GroupHeartbeatRequest { member_epoch: epoch, ..join("m1", &[TOPIC]) };
-        ensure!(refused(said).await? == ErrorCode::NotAuthorized, "in epoch {epoch}");
+        let auth_message = GroupHeartbeatRequest { member_epoch: epoch, ..join("m1", &[TOPIC]) };
+        ensure!(rejected(auth_message).await? == ErrorCode::NotAuthorized, "in epoch {epoch}");
     }
-    let commit = commits(topic, "m1", joined.member_epoch);
-    ensure!(code(nobody.rpc(commit.clone()).await?)? == ErrorCode::NotAuthorized, "in the member's name");
-    let unnamed = says(&admin, join("", &[TOPIC])).await?.err().context("whoever joins draws an id")?;
+    let commit = commit_request(topic, "m1", joined.member_epoch);
+    ensure!(code(anonymous.rpc(commit.clone()).await?)? == ErrorCode::NotAuthorized, "in the member's name");
+    let unnamed = send_heartbeat(&admin, join("", &[TOPIC]))
+        .await?
+        .err()
+        .context("a joining member must choose an id")?;
     ensure!(unnamed.error_code() == ErrorCode::InvalidRequest, "{}", unnamed.message);
-    ensure!(refused(join("m2", &[])).await? == ErrorCode::InvalidRequest, "whoever joins names topics");
-    ensure!(refused(join("m2", &["secret"])).await? == ErrorCode::NotAuthorized, "that it may consume");
-    ensure!(says(&admin, beat("m1", joined.member_epoch)).await?.is_ok(), "the member is there");
+    ensure!(
+        rejected(join("m2", &[])).await? == ErrorCode::InvalidRequest,
+        "a joining member must name topics"
+    );
+    ensure!(rejected(join("m2", &["secret"])).await? == ErrorCode::NotAuthorized, "that it may consume");
+    ensure!(send_heartbeat(&admin, beat("m1", joined.member_epoch)).await?.is_ok(), "the member is there");
     let committed = admin.rpc(commit).await?;
-    ensure!(is_committed(&committed), "by who it joined as: {committed:?}");
-    ensure!(says(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
+    ensure!(is_committed(&committed), "by the member's principal: {committed:?}");
+    ensure!(send_heartbeat(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
     Ok(())
 }
 
 /// Builds a commit of offset 1. Without a member id it is a standalone consumer's.
-fn commits(topic: TopicId, member: &str, epoch: i32) -> request::Body {
+fn commit_request(topic: TopicId, member: &str, epoch: i32) -> request::Body {
     let offset =
         control::CommittedOffset { topic_id: topic.as_bytes().to_vec(), offset: 1, ..Default::default() };
     request::Body::CommitOffsets(control::CommitOffsetsRequest {
@@ -222,10 +230,10 @@ fn commits(topic: TopicId, member: &str, epoch: i32) -> request::Body {
 }
 
 fn is_committed(answer: &response::Body) -> bool {
-    matches!(answer, response::Body::CommitOffsets(told) if told.errors.iter().all(|error| error.code == 0))
+    matches!(answer, response::Body::CommitOffsets(reported) if reported.errors.iter().all(|error| error.code == 0))
 }
 
-fn describes() -> request::Body {
+fn describe_request() -> request::Body {
     request::Body::DescribeGroup(control::DescribeGroupRequest { group: GROUP.into() })
 }
 
@@ -235,22 +243,23 @@ async fn listed(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
         response::Body::ListGroups(listed) => {
             Ok(listed.groups.into_iter().map(|group| (group.group, group.topics)).collect())
         }
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 
 /// Regression: permission to consume a topic gave access to every group.
 #[tokio::test]
-async fn a_group_is_nobodys_who_may_not_join_it() -> Result<()> {
-    let (_broker, _dir, admin, nobody) = admitted().await?;
+async fn every_group_request_needs_join_permission() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
     change(&admin, AclOperation::Consume, "", false).await?;
     change(&admin, AclOperation::Join, "bills", false).await?;
     let joined =
-        until("the member has joined", async || Ok(says(&admin, join("m1", &[TOPIC])).await?.ok())).await?;
-    ensure!(is_committed(&admin.rpc(commits(topic, "m1", joined.member_epoch)).await?));
+        until("the member has joined", async || Ok(send_heartbeat(&admin, join("m1", &[TOPIC])).await?.ok()))
+            .await?;
+    ensure!(is_committed(&admin.rpc(commit_request(topic, "m1", joined.member_epoch)).await?));
 
-    let simple = || commits(topic, "", 0);
+    let simple = || commit_request(topic, "", 0);
     let fetch = request::Body::FetchOffsets(control::FetchOffsetsRequest {
         group: GROUP.into(),
         ..Default::default()
@@ -261,94 +270,107 @@ async fn a_group_is_nobodys_who_may_not_join_it() -> Result<()> {
     });
     let delete = request::Body::DeleteGroup(control::DeleteGroupRequest { group: GROUP.into() });
     for (body, what) in [
-        (finds(GROUP), "join"),
+        (find_request(GROUP), "join"),
         (request::Body::GroupHeartbeat(join("m2", &[TOPIC])), "join"),
         (request::Body::GroupHeartbeat(beat("m1", joined.member_epoch)), "join"),
         (simple(), "commit offsets of"),
-        (commits(topic, "m1", joined.member_epoch), "commit offsets of"),
+        (commit_request(topic, "m1", joined.member_epoch), "commit offsets of"),
         (fetch.clone(), "look at"),
-        (describes(), "look at"),
+        (describe_request(), "look at"),
         (reset, "reset"),
         (delete.clone(), "delete"),
     ] {
-        let response::Body::Error(error) = nobody.rpc(body.clone()).await? else {
-            bail!("{body:?} is taken")
+        let response::Body::Error(error) = anonymous.rpc(body.clone()).await? else {
+            bail!("{body:?} is accepted")
         };
         ensure!(error.error_code() == ErrorCode::NotAuthorized, "{body:?}");
-        let told = format!(
+        let reported = format!(
             "\"anonymous\" may not {what} group \"billing\"; an administrator grants the permission with: \
              quire acl add anonymous join --group billing"
         );
-        ensure!(error.message == told, "{}", error.message);
+        ensure!(error.message == reported, "{}", error.message);
     }
     let unknown = request::Body::DescribeGroup(control::DescribeGroupRequest { group: "unknown".into() });
     ensure!(
-        code(nobody.rpc(unknown).await?)? == ErrorCode::NotAuthorized,
+        code(anonymous.rpc(unknown).await?)? == ErrorCode::NotAuthorized,
         "alike whether there is one or not"
     );
-    ensure!(listed(&nobody).await?.is_empty(), "what one has no right to is not shown");
+    ensure!(listed(&anonymous).await?.is_empty(), "groups without a permission are hidden");
     ensure!(listed(&admin).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
-    let response::Body::DescribeGroup(group) = admin.rpc(describes()).await? else { bail!("it is there") };
+    let response::Body::DescribeGroup(group) = admin.rpc(describe_request()).await? else {
+        bail!("it is there")
+    };
     ensure!((group.members.len(), group.offsets.len()) == (1, 1), "nothing of it happened: {group:?}");
 
-    ensure!(says(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
+    ensure!(send_heartbeat(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
     change(&admin, AclOperation::Join, "billing", false).await?;
-    ensure!(is_committed(&nobody.rpc(simple()).await?), "who reads by itself needs the same right");
+    ensure!(is_committed(&anonymous.rpc(simple()).await?), "a standalone consumer needs the same permission");
     ensure!(
-        matches!(nobody.rpc(fetch).await?, response::Body::FetchOffsets(told) if told.offsets.len() == 1)
+        matches!(anonymous.rpc(fetch).await?, response::Body::FetchOffsets(reported) if reported.offsets.len() == 1)
     );
     ensure!(
-        matches!(nobody.rpc(delete).await?, response::Body::DeleteGroup(_)),
-        "it is whose who may join it"
+        matches!(anonymous.rpc(delete).await?, response::Body::DeleteGroup(_)),
+        "join permission allows deleting the group"
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn who_joins_a_group_needs_a_right_to_it_and_one_to_what_it_consumes() -> Result<()> {
-    let (_broker, _dir, admin, nobody) = admitted().await?;
+async fn joining_needs_group_and_topic_permissions() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
     change(&admin, AclOperation::Join, "bill", false).await?;
-    let refused = says(&nobody, join("m1", &[TOPIC])).await?.err().context("it may not consume")?;
+    let rejected =
+        send_heartbeat(&anonymous, join("m1", &[TOPIC])).await?.err().context("it may not consume")?;
     ensure!(
-        refused.message
+        rejected.message
             == "\"anonymous\" may not consume topic \"flights\"; an administrator grants the permission with: \
                 quire acl add anonymous consume --prefix flights",
         "{}",
-        refused.message
+        rejected.message
     );
-    ensure!(code(nobody.rpc(commits(topic, "", 0)).await?)? == ErrorCode::NotAuthorized, "nor by itself");
+    ensure!(
+        code(anonymous.rpc(commit_request(topic, "", 0)).await?)? == ErrorCode::NotAuthorized,
+        "nor by itself"
+    );
     change(&admin, AclOperation::Consume, TOPIC, false).await?;
-    let joined =
-        until("the member has joined", async || Ok(says(&nobody, join("m1", &[TOPIC])).await?.ok())).await?;
-    let committed = nobody.rpc(commits(topic, "m1", joined.member_epoch)).await?;
+    let joined = until("the member has joined", async || {
+        Ok(send_heartbeat(&anonymous, join("m1", &[TOPIC])).await?.ok())
+    })
+    .await?;
+    let committed = anonymous.rpc(commit_request(topic, "m1", joined.member_epoch)).await?;
     ensure!(is_committed(&committed), "{committed:?}");
-    ensure!(matches!(nobody.rpc(describes()).await?, response::Body::DescribeGroup(_)));
-    ensure!(listed(&nobody).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
+    ensure!(matches!(anonymous.rpc(describe_request()).await?, response::Body::DescribeGroup(_)));
+    ensure!(listed(&anonymous).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
 
     change(&admin, AclOperation::Consume, TOPIC, true).await?;
     ensure!(
-        listed(&nobody).await? == [(GROUP.to_owned(), Vec::new())],
-        "topics are shown by their own right"
+        listed(&anonymous).await? == [(GROUP.to_owned(), Vec::new())],
+        "listing a topic needs a permission on it"
     );
-    ensure!(code(nobody.rpc(describes()).await?)? == ErrorCode::NotAuthorized);
+    ensure!(code(anonymous.rpc(describe_request()).await?)? == ErrorCode::NotAuthorized);
     change(&admin, AclOperation::Join, "bill", true).await?;
-    let refused = says(&nobody, beat("m1", joined.member_epoch)).await?.err().context("its right is gone")?;
-    ensure!(refused.error_code() == ErrorCode::NotAuthorized, "{}", refused.message);
-    ensure!(says(&nobody, beat("m1", -1)).await?.is_ok(), "it leaves, and holds up nobody for its session");
-    let response::Body::DescribeGroup(group) = admin.rpc(describes()).await? else { bail!("it is there") };
+    let rejected = send_heartbeat(&anonymous, beat("m1", joined.member_epoch))
+        .await?
+        .err()
+        .context("its permission is revoked")?;
+    ensure!(rejected.error_code() == ErrorCode::NotAuthorized, "{}", rejected.message);
+    ensure!(send_heartbeat(&anonymous, beat("m1", -1)).await?.is_ok(), "leaving needs no permission");
+    let response::Body::DescribeGroup(group) = admin.rpc(describe_request()).await? else {
+        bail!("it is there")
+    };
     ensure!(group.members.is_empty(), "{group:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_right_names_topics_or_groups_and_is_listed_so() -> Result<()> {
-    let (_broker, _dir, admin, _nobody) = admitted().await?;
+async fn acl_has_either_a_topic_or_a_group_prefix() -> Result<()> {
+    let (_broker, _dir, admin, _anonymous) = start_with_anonymous().await?;
     change(&admin, AclOperation::Join, "bill", false).await?;
-    let response::Body::ListAcls(told) =
+    let response::Body::ListAcls(reported) =
         admin.rpc(request::Body::ListAcls(control::ListAclsRequest {})).await?
     else {
-        bail!("rights are listed")
+        bail!("ACLs are listed")
     };
     let given = control::Acl {
         principal: "anonymous".into(),
@@ -356,7 +378,7 @@ async fn a_right_names_topics_or_groups_and_is_listed_so() -> Result<()> {
         topic_prefix: String::new(),
         group_prefix: "bill".into(),
     };
-    ensure!(told.acls == [given.clone()], "{told:?}");
+    ensure!(reported.acls == [given.clone()], "{reported:?}");
     for (operation, topic_prefix, group_prefix) in
         [(AclOperation::Join, "t", ""), (AclOperation::Join, "t", "g"), (AclOperation::Consume, "", "g")]
     {
@@ -373,22 +395,22 @@ async fn a_right_names_topics_or_groups_and_is_listed_so() -> Result<()> {
 }
 
 #[tokio::test]
-async fn no_group_comes_to_be_with_a_name_that_breaks_lines() -> Result<()> {
-    let (_broker, _dir, admin, _nobody) = admitted().await?;
+async fn names_with_control_characters_are_rejected() -> Result<()> {
+    let (_broker, _dir, admin, _anonymous) = start_with_anonymous().await?;
     admin.create_topic(TOPIC, &[]).await?;
     for joins in [
         GroupHeartbeatRequest { group: "two\nlines".into(), ..join("m1", &[TOPIC]) },
         join("bell\u{7}", &[TOPIC]),
         GroupHeartbeatRequest { client_name: "\u{1b}[2J".into(), ..join("m1", &[TOPIC]) },
     ] {
-        let refused = until("it is decided", async || {
-            let answer = says(&admin, joins.clone()).await?;
+        let rejected = until("it is decided", async || {
+            let answer = send_heartbeat(&admin, joins.clone()).await?;
             let error = answer.err().context("it joins")?;
             Ok((error.error_code() != ErrorCode::CoordinatorLoading).then_some(error))
         })
         .await?;
-        ensure!(refused.error_code() == ErrorCode::InvalidRequest, "{}", refused.message);
-        ensure!(refused.message.ends_with("all characters are allowed but control characters"));
+        ensure!(rejected.error_code() == ErrorCode::InvalidRequest, "{}", rejected.message);
+        ensure!(rejected.message.ends_with("all characters are allowed but control characters"));
     }
     ensure!(listed(&admin).await?.is_empty());
     Ok(())
@@ -396,39 +418,39 @@ async fn no_group_comes_to_be_with_a_name_that_breaks_lines() -> Result<()> {
 
 /// Regression: members waited forever, or every heartbeat reloaded the whole log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_too_few_replicas_are_in_sync_members_are_told_so() -> Result<()> {
-    let mut three = Three::start().await?;
+async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
+    let mut three = ThreeBrokers::start().await?;
     let (leader, _) = until("there is a coordinator", async || three.coordinator(0).await).await?;
     let joined = until("the member has joined", async || {
-        Ok(says(three.client_of(leader)?, join("m1", &[TOPIC])).await?.ok())
+        Ok(send_heartbeat(three.client_of(leader)?, join("m1", &[TOPIC])).await?.ok())
     })
     .await?;
-    let needs = async |three: &Three, replicas: &str| {
+    let needs = async |three: &ThreeBrokers, replicas: &str| {
         let alter = control::AlterTopicRequest {
             name: OFFSETS_TOPIC.into(),
             set_config: [("min.insync.replicas".to_owned(), replicas.to_owned())].into(),
             ..Default::default()
         };
         let altered = three.client_of(leader)?.rpc(request::Body::AlterTopic(alter)).await?;
-        ensure!(matches!(altered, response::Body::AlterTopic(_)), "answered {altered:?}");
+        ensure!(matches!(altered, response::Body::AlterTopic(_)), "unexpected response {altered:?}");
         Ok(())
     };
     needs(&three, "3").await?;
     let away = three.brokers.iter().position(|broker| broker.id().0 != leader).context("there are others")?;
     three.clients.remove(away);
     three.brokers.remove(away).shutdown().await;
-    until("it is told", async || {
-        let answer = says(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
+    until("the heartbeat fails", async || {
+        let answer = send_heartbeat(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
         Ok(answer.err().filter(|error| error.error_code() == ErrorCode::NotEnoughReplicas))
     })
     .await?;
     let listed =
         three.client_of(leader)?.rpc(request::Body::ListGroups(control::ListGroupsRequest {})).await?;
-    let response::Body::ListGroups(listed) = listed else { bail!("answered {listed:?}") };
-    ensure!(!listed.loading.is_empty(), "a list says of whom it does not know: {listed:?}");
+    let response::Body::ListGroups(listed) = listed else { bail!("unexpected response {listed:?}") };
+    ensure!(!listed.loading.is_empty(), "the list reports loading partitions: {listed:?}");
     needs(&three, "2").await?;
     let answer = until("it goes on", async || {
-        Ok(says(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?.ok())
+        Ok(send_heartbeat(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?.ok())
     })
     .await?;
     ensure!(answer.member_epoch == joined.member_epoch && !answer.has_assignment, "as it was: {answer:?}");
@@ -436,12 +458,12 @@ async fn while_too_few_replicas_are_in_sync_members_are_told_so() -> Result<()> 
 }
 
 #[tokio::test]
-async fn what_groups_are_kept_in_is_not_set_to_lose_them() -> Result<()> {
+async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
     let TestBroker { broker, dir: _dir } = start().await?;
     let client = RawClient::connect(&broker).await?;
     until("the topic is there", async || {
-        let asked = FindCoordinatorRequest { group: GROUP.into() };
-        let found = client.rpc(request::Body::FindCoordinator(asked)).await?;
+        let request = FindCoordinatorRequest { group: GROUP.into() };
+        let found = client.rpc(request::Body::FindCoordinator(request)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
     .await?;
@@ -465,6 +487,6 @@ async fn what_groups_are_kept_in_is_not_set_to_lose_them() -> Result<()> {
         ensure!(code(client.rpc(alter(&[], &[setting.0])).await?)? == ErrorCode::NotPossible, "{setting:?}");
     }
     let harmless = client.rpc(alter(&[("segment.bytes", "1048576")], &[])).await?;
-    ensure!(matches!(harmless, response::Body::AlterTopic(_)), "answered {harmless:?}");
+    ensure!(matches!(harmless, response::Body::AlterTopic(_)), "unexpected response {harmless:?}");
     Ok(())
 }

@@ -10,10 +10,10 @@ use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{PATIENCE, RawClient, batch, failure, start};
+use crate::support::{RawClient, TIMEOUT, batch, failure, start};
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_restart() -> Result<()> {
+async fn acknowledged_records_survive_a_restart() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -28,7 +28,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() -> Result<()> {
     assert_eq!(broker.credentials(), credentials, "clients need no new certificate");
     let client = RawClient::connect(&broker).await?;
     let (mut consumer, opened) = client.consume(partition, Start::Beginning, 1 << 20).await?;
-    let Answer::Opened(opened) = opened else { bail!("answered {opened:?}") };
+    let Answer::Opened(opened) = opened else { bail!("unexpected response {opened:?}") };
     assert_eq!(opened.high_watermark, Offset(1));
     let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
     assert_eq!(consumer.frames(partition, announced).await?.len(), 1);
@@ -36,7 +36,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_shutdown_leaves_no_appended_batch_without_its_answer() -> Result<()> {
+async fn shutdown_acknowledges_every_appended_batch() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -57,8 +57,8 @@ async fn a_shutdown_leaves_no_appended_batch_without_its_answer() -> Result<()> 
     let broker = Broker::builder().data_dir(started.dir.path()).shards(1).start().await?;
     let client = RawClient::connect(&broker).await?;
     let (_, opened) = client.consume(partition, Start::End, 0).await?;
-    let Answer::Opened(opened) = opened else { bail!("answered {opened:?}") };
-    assert_eq!(opened.high_watermark, Offset(acknowledged), "what is kept is what was acknowledged");
+    let Answer::Opened(opened) = opened else { bail!("unexpected response {opened:?}") };
+    assert_eq!(opened.high_watermark, Offset(acknowledged), "exactly the acknowledged records are kept");
     Ok(())
 }
 
@@ -73,7 +73,7 @@ async fn a_data_directory_serves_one_broker_and_is_free_again_after_a_drop() -> 
         other => bail!("started: {other:?}"),
     }
     drop(started.broker);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = Broker::builder().data_dir(started.dir.path()).start().await {
         ensure!(Instant::now() < deadline, "still not free: {error}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -82,7 +82,7 @@ async fn a_data_directory_serves_one_broker_and_is_free_again_after_a_drop() -> 
 }
 
 #[tokio::test]
-async fn two_brokers_in_one_process_do_not_touch_each_other() -> Result<()> {
+async fn two_brokers_in_one_process_are_independent() -> Result<()> {
     let (first, second) = (start().await?, start().await?);
     ensure!(first.broker.cluster_id() != second.broker.cluster_id(), "two clusters");
     let client = RawClient::connect(&first.broker).await?;
@@ -94,7 +94,7 @@ async fn two_brokers_in_one_process_do_not_touch_each_other() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_admin_server_tells_health_metrics_and_topics() -> Result<()> {
+async fn admin_server_serves_health_metrics_and_topics() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let admin = Some("127.0.0.1:0".parse()?);
     let broker = Broker::builder().data_dir(dir.path()).shards(1).admin(admin).start().await?;
@@ -132,12 +132,12 @@ async fn the_address_is_free_when_the_shutdown_returns() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_broker_that_stops_says_so_until_it_has() -> Result<()> {
+async fn readyz_reports_stopping_during_shutdown() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut config = quire_broker::Config::new(dir.path());
     config.network.listen = "127.0.0.1:0".parse()?;
     config.admin_listen = Some("127.0.0.1:0".parse()?);
-    config.drain = PATIENCE;
+    config.drain = TIMEOUT;
     let broker = Broker::from_config(config).await?;
     let address = broker.admin_address().expect("it was asked for");
     let client = RawClient::connect(&broker).await?;

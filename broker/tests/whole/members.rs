@@ -13,7 +13,7 @@ use quire_protocol::{Offset, TopicPartition};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, RawClient, batch};
+use crate::support::{RawClient, TIMEOUT, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Longer than a discovery round in which one member does not respond.
@@ -50,7 +50,7 @@ impl Members {
 
     async fn start_all(&self) -> Result<[Broker; 3]> {
         let [a, b, c] = [0, 1, 2].map(|member| Box::pin(self.start(member, SECRET)));
-        let started = timeout(3 * PATIENCE, async { tokio::try_join!(a, b, c) }).await;
+        let started = timeout(3 * TIMEOUT, async { tokio::try_join!(a, b, c) }).await;
         Ok(started.context("the members form no cluster")??.into())
     }
 }
@@ -67,7 +67,7 @@ async fn all_vote(broker: &Broker) -> Result<()> {
         }
         Ok(())
     };
-    timeout(PATIENCE, voting).await.context("not all vote")?
+    timeout(TIMEOUT, voting).await.context("not all vote")?
 }
 
 /// Appends one record at the partition's leader, and returns its offset.
@@ -83,7 +83,7 @@ async fn append(brokers: &[Broker], partition: TopicPartition) -> Result<Offset>
             }
         }
     };
-    timeout(PATIENCE, appending).await.context("the partition has no leader")?
+    timeout(TIMEOUT, appending).await.context("the partition has no leader")?
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,8 +92,8 @@ async fn a_standalone_directory_is_refused_unless_it_is_the_first_member() -> Re
     for member in [0, 1] {
         Broker::builder().data_dir(members.data(member)).shards(1).start().await?.shutdown().await;
     }
-    let refused = members.start(1, SECRET).await.err().context("it serves a second cluster")?;
-    ensure!(format!("{refused:#}").contains("a cluster of its own"), "{refused:#}");
+    let rejected = members.start(1, SECRET).await.err().context("it serves a second cluster")?;
+    ensure!(format!("{rejected:#}").contains("a cluster of its own"), "{rejected:#}");
     members.start(0, SECRET).await?.shutdown().await;
     Ok(())
 }
@@ -115,7 +115,7 @@ async fn members_form_one_cluster_and_keep_their_ids_and_records_when_disks_are_
         let id = lost.id();
         lost.shutdown_without_handover().await;
         std::fs::remove_dir_all(members.data(member))?;
-        let returned = timeout(PATIENCE, members.start(member, SECRET)).await??;
+        let returned = timeout(TIMEOUT, members.start(member, SECRET)).await??;
         ensure!((returned.id(), returned.cluster_id()) == (id, cluster.as_str()));
         brokers.insert(member, returned);
         all_vote(&brokers[2]).await?;
@@ -142,7 +142,7 @@ async fn a_first_member_without_its_disk_founds_no_second_cluster() -> Result<()
     let all = async {
         tokio::try_join!(first, Box::pin(members.start(1, SECRET)), Box::pin(members.start(2, SECRET)))
     };
-    let (first, _second, _third) = timeout(3 * PATIENCE, all).await??;
+    let (first, _second, _third) = timeout(3 * TIMEOUT, all).await??;
     ensure!((first.id().0, first.cluster_id()) == (1, cluster.as_str()));
     Ok(())
 }

@@ -17,11 +17,11 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition,
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{PATIENCE, RawClient, Stream, batch, failure};
+use crate::support::{RawClient, Stream, TIMEOUT, batch, failure};
 
 /// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
-struct Gated(Arc<Gate>);
+struct GatedDisk(Arc<Gate>);
 
 #[derive(Debug, Default)]
 struct Gate {
@@ -29,23 +29,23 @@ struct Gate {
     opened: Condvar,
 }
 
-impl Gated {
+impl GatedDisk {
     fn shut(&self, is_shut: bool) {
         *self.0.is_shut.lock().unwrap_or_else(PoisonError::into_inner) = is_shut;
         self.0.opened.notify_all();
     }
 }
 
-impl Drop for Opener<'_> {
+impl Drop for GateGuard<'_> {
     fn drop(&mut self) {
         self.0.shut(false);
     }
 }
 
 /// Opens the gate on drop, so that a failing test leaves no broker waiting for its disk.
-struct Opener<'a>(&'a Gated);
+struct GateGuard<'a>(&'a GatedDisk);
 
-impl Disk for Gated {
+impl Disk for GatedDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         OsDisk.create_dir_all(dir)
     }
@@ -130,7 +130,7 @@ impl DiskFile for GatedFile {
 /// Brokers 1, 2 and 3 in racks a, b and c, and a topic that all of them hold.
 struct Racks {
     brokers: Vec<Broker>,
-    disks: Vec<Gated>,
+    disks: Vec<GatedDisk>,
     partition: TopicPartition,
     leader: usize,
     _dirs: Vec<tempfile::TempDir>,
@@ -138,7 +138,7 @@ struct Racks {
 
 impl Racks {
     async fn start() -> Result<Racks> {
-        let disks: Vec<_> = (0..3).map(|_| Gated::default()).collect();
+        let disks: Vec<_> = (0..3).map(|_| GatedDisk::default()).collect();
         let starting = Embedded::start(3, |at, builder| {
             builder.rack(["a", "b", "c"][at]).disk(Arc::new(disks[at].clone()))
         });
@@ -161,7 +161,7 @@ impl Racks {
 
 async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
     let client = RawClient::connect(broker).await?;
-    let asked = async {
+    let request = async {
         loop {
             let create = CreateTopicRequest {
                 name: "flights".into(),
@@ -181,34 +181,38 @@ async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, asked).await.context("the topic is not created")?
+    tokio::time::timeout(TIMEOUT, request).await.context("the topic is not created")?
 }
 
 /// Polls this broker's description of the partition until the condition holds.
-async fn wait_for(client: &RawClient, what: &str, is_so: impl Fn(&Partition) -> bool) -> Result<Partition> {
+async fn wait_for(
+    client: &RawClient,
+    what: &str,
+    condition: impl Fn(&Partition) -> bool,
+) -> Result<Partition> {
     let seen = async {
         loop {
-            let asked = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
+            let request = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
             let response::Body::DescribeTopics(described) =
-                client.rpc(request::Body::DescribeTopics(asked)).await?
+                client.rpc(request::Body::DescribeTopics(request)).await?
             else {
                 bail!("topics are described")
             };
             let partition =
                 described.topics.into_iter().next().context("a topic")?.partitions.into_iter().next();
             match partition {
-                Some(partition) if is_so(&partition) => return Ok(partition),
+                Some(partition) if condition(&partition) => return Ok(partition),
                 _ => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         }
     };
-    tokio::time::timeout(PATIENCE, seen).await.with_context(|| format!("not in time: {what}"))?
+    tokio::time::timeout(TIMEOUT, seen).await.with_context(|| format!("not in time: {what}"))?
 }
 
 async fn opened(client: &RawClient, partition: TopicPartition, start: Start) -> Result<(Stream, Opened)> {
     match client.consume(partition, start, 1 << 20).await? {
         (stream, Answer::Opened(opened)) => Ok((stream, opened)),
-        (_, other) => bail!("answered {other:?}"),
+        (_, other) => bail!("unexpected response {other:?}"),
     }
 }
 
@@ -228,7 +232,7 @@ async fn read_to(stream: &mut Stream, partition: TopicPartition, from: u64, to: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Result<()> {
+async fn in_sync_follower_serves_only_committed_records() -> Result<()> {
     let racks = Racks::start().await?;
     let partition = racks.partition;
     let leader = RawClient::connect(&racks.brokers[racks.leader]).await?;
@@ -242,7 +246,7 @@ async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Resul
     wait_for(&follower, "the follower knows what is committed", |p| p.high_watermark == 2).await?;
 
     // From here on the leader cannot sync, so nothing more is committed.
-    let gate = Opener(&racks.disks[racks.leader]);
+    let gate = GateGuard(&racks.disks[racks.leader]);
     gate.0.shut(true);
     producer.send.write_all(&batch(&["c", "d"])?).await?;
     let state = wait_for(&follower, "the follower has it", |p| p.log_end_offset == 4).await?;
@@ -256,10 +260,10 @@ async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Resul
     ensure!((start.next_offset, start.high_watermark) == (Offset(4), Offset(2)), "{start:?}");
     // Only the leader can resolve the end, or an offset beyond the follower's log end.
     for start in [Start::Offset(Offset(5)), Start::End] {
-        let refused = failure(follower.consume(partition, start, 1024).await?.1)?;
+        let rejected = failure(follower.consume(partition, start, 1024).await?.1)?;
         ensure!(
-            refused.code == ErrorCode::NotLeader && refused.code.is_retriable(),
-            "{start:?}: {refused:?}"
+            rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(),
+            "{start:?}: {rejected:?}"
         );
     }
 
@@ -271,7 +275,7 @@ async fn a_follower_in_sync_serves_what_is_committed_and_nothing_else() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() -> Result<()> {
+async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     let racks = Racks::start().await?;
     let partition = racks.partition;
     let leader = RawClient::connect(&racks.brokers[racks.leader]).await?;
@@ -285,7 +289,7 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
     read_to(&mut consumer, partition, 0, 1).await?;
 
     // Too large for an inline sync: the shard keeps running while its flusher threads block.
-    let gate = Opener(&racks.disks[near]);
+    let gate = GateGuard(&racks.disks[near]);
     gate.0.shut(true);
     let large = "x".repeat(2 * limits::LONE_SYNC_BYTES_MAX as usize);
     producer.send.write_all(&batch(&[&large])?).await?;
@@ -296,14 +300,14 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
                 Answer::Failure(failure) => return Ok::<_, anyhow::Error>(failure),
                 // Committed records can be read until the follower learns that it left the ISR.
                 Answer::Frames(announced) => drop(consumer.frames(partition, announced).await?),
-                other => bail!("answered {other:?}"),
+                other => bail!("unexpected response {other:?}"),
             }
         }
     };
-    let refused = tokio::time::timeout(PATIENCE, sent_away).await.context("its readers wait")??;
-    ensure!(refused.code == ErrorCode::NotLeader && refused.code.is_retriable(), "{refused:?}");
-    let refused = failure(follower.consume(partition, Start::Offset(Offset(1)), 1024).await?.1)?;
-    ensure!(refused.code == ErrorCode::NotLeader, "{refused:?}");
+    let rejected = tokio::time::timeout(TIMEOUT, sent_away).await.context("its readers wait")??;
+    ensure!(rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(), "{rejected:?}");
+    let rejected = failure(follower.consume(partition, Start::Offset(Offset(1)), 1024).await?.1)?;
+    ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
 
     drop(gate);
     let served = async {
@@ -315,23 +319,23 @@ async fn a_follower_that_leaves_the_in_sync_replicas_sends_its_consumers_away() 
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let mut consumer = tokio::time::timeout(PATIENCE, served).await.context("it is in sync again")??;
+    let mut consumer = tokio::time::timeout(TIMEOUT, served).await.context("it is in sync again")??;
     read_to(&mut consumer, partition, 1, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_no_controller_hears_sends_its_consumers_away() -> Result<()> {
+async fn follower_redirects_consumers_after_losing_the_controller() -> Result<()> {
     let mut racks = Racks::start().await?;
     let partition = racks.partition;
     // Pick a follower that is not the controller.
     let client = RawClient::connect(&racks.brokers[racks.leader]).await?;
     let cluster = client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await?;
-    let response::Body::DescribeCluster(cluster) = cluster else { bail!("answered {cluster:?}") };
+    let response::Body::DescribeCluster(cluster) = cluster else { bail!("unexpected response {cluster:?}") };
     let places: Vec<_> = cluster.brokers.iter().map(|b| (b.rack.as_str(), b.state())).collect();
     let there = BrokerState::Unfenced;
     ensure!(places == [("a", there), ("b", there), ("c", there)], "{places:?}");
-    let is_heard = |at: &usize| racks.brokers[*at].id().0 != cluster.controller_id;
-    let near = racks.followers().find(is_heard).context("one of two is no controller")?;
+    let is_not_controller = |at: &usize| racks.brokers[*at].id().0 != cluster.controller_id;
+    let near = racks.followers().find(is_not_controller).context("one of two is no controller")?;
     let follower = RawClient::connect(&racks.brokers[near]).await?;
     let (mut consumer, _) = opened(&follower, partition, Start::Beginning).await?;
 
@@ -347,10 +351,10 @@ async fn a_follower_that_no_controller_hears_sends_its_consumers_away() -> Resul
             }
         }
     };
-    let refused = tokio::time::timeout(PATIENCE, sent_away).await.context("its readers wait")??;
-    ensure!(refused.code == ErrorCode::NotLeader && refused.code.is_retriable(), "{refused:?}");
-    let refused = failure(follower.consume(partition, Start::Beginning, 1024).await?.1)?;
-    ensure!(refused.code == ErrorCode::NotLeader, "{refused:?}");
+    let rejected = tokio::time::timeout(TIMEOUT, sent_away).await.context("its readers wait")??;
+    ensure!(rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(), "{rejected:?}");
+    let rejected = failure(follower.consume(partition, Start::Beginning, 1024).await?.1)?;
+    ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
     drop(alone);
     Ok(())
 }

@@ -11,18 +11,18 @@ use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
 
-use crate::support::{PATIENCE, RawClient, batch, code, failure, start};
+use crate::support::{RawClient, TIMEOUT, batch, code, failure, start};
 
 #[tokio::test]
-async fn what_is_acknowledged_is_consumed_with_its_offsets() -> Result<()> {
+async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
     let (mut consumer, opened) = client.consume(partition, Start::Beginning, 1 << 20).await?;
-    ensure!(matches!(opened, Answer::Opened(_)), "answered {opened:?}");
+    ensure!(matches!(opened, Answer::Opened(_)), "unexpected response {opened:?}");
 
     let (mut producer, opened) = client.produce(partition).await?;
-    let Answer::Opened(opened) = opened else { bail!("answered {opened:?}") };
+    let Answer::Opened(opened) = opened else { bail!("unexpected response {opened:?}") };
     assert_eq!(opened.window, limits::PRODUCE_WINDOW_BATCHES);
     // Send a whole window at once; it is acknowledged in order.
     for _ in 0..limits::PRODUCE_WINDOW_BATCHES {
@@ -45,7 +45,7 @@ async fn what_is_acknowledged_is_consumed_with_its_offsets() -> Result<()> {
 }
 
 #[tokio::test]
-async fn more_than_the_window_is_read_only_as_it_is_answered() -> Result<()> {
+async fn batches_beyond_the_window_are_acknowledged_in_order() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -61,7 +61,7 @@ async fn more_than_the_window_is_read_only_as_it_is_answered() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_batch_too_large_is_refused_by_its_length_alone() -> Result<()> {
+async fn oversized_batch_is_rejected_by_its_length_field() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("small", &[("max.message.bytes", "1024")]).await?;
@@ -160,7 +160,7 @@ async fn garbage_ends_its_stream_and_never_the_connection() -> Result<()> {
 async fn nothing_is_served_before_hello() -> Result<()> {
     let started = start().await?;
     let credentials = started.broker.credentials();
-    let client = RawClient::connect_unannounced(started.broker.address(), &credentials).await?;
+    let client = RawClient::connect_without_hello(started.broker.address(), &credentials).await?;
     let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
     let (_, answer) = client.consume(partition, Start::Beginning, 0).await?;
     assert_eq!(failure(answer)?.code, ErrorCode::InvalidRequest);
@@ -170,22 +170,22 @@ async fn nothing_is_served_before_hello() -> Result<()> {
 }
 
 #[tokio::test]
-async fn many_streams_are_permitted_though_few_are_at_first() -> Result<()> {
+async fn stream_limit_grows_as_streams_are_opened() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
     let mut open = Vec::new();
     while open.len() < 8 * limits::STREAMS_AT_FIRST as usize {
         let opening = client.consume(partition, Start::End, 0);
-        let (stream, opened) = tokio::time::timeout(PATIENCE, opening).await??;
-        ensure!(matches!(opened, Answer::Opened(_)), "answered {opened:?}");
+        let (stream, opened) = tokio::time::timeout(TIMEOUT, opening).await??;
+        ensure!(matches!(opened, Answer::Opened(_)), "unexpected response {opened:?}");
         open.push(stream);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn unknown_partitions_and_old_leaderships_are_told_apart() -> Result<()> {
+async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -205,7 +205,7 @@ async fn unknown_partitions_and_old_leaderships_are_told_apart() -> Result<()> {
     };
     header.encode(&mut bytes);
     let (_, answer) = client.open(&bytes).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::NotLeader, "the broker has not heard of that leadership");
+    assert_eq!(failure(answer)?.code, ErrorCode::NotLeader, "the leader epoch is newer than the broker's");
     Ok(())
 }
 
@@ -249,7 +249,7 @@ async fn frames_stop_where_credit_does() -> Result<()> {
 }
 
 #[tokio::test]
-async fn too_much_credit_is_refused() -> Result<()> {
+async fn too_much_credit_is_rejected() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -269,7 +269,7 @@ async fn every_kind_of_position_is_found() -> Result<()> {
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b", "c", "d"])?).await?;
     producer.ack().await?;
-    let asked = [
+    let request = [
         At::Beginning(true),
         At::End(true),
         At::Offset(2),
@@ -283,10 +283,10 @@ async fn every_kind_of_position_is_found() -> Result<()> {
     let list = ListOffsetsRequest {
         with_ages: false,
         topic_id: partition.topic.as_bytes().to_vec(),
-        partitions: asked.into_iter().map(position).collect(),
+        partitions: request.into_iter().map(position).collect(),
     };
     let response = client.rpc(request::Body::ListOffsets(list)).await?;
-    let response::Body::ListOffsets(listed) = response else { bail!("answered {response:?}") };
+    let response::Body::ListOffsets(listed) = response else { bail!("unexpected response {response:?}") };
     let offsets: Vec<_> = listed.partitions.iter().map(|found| (found.offset, found.timestamp)).collect();
     assert_eq!(offsets, [(0, -1), (4, -1), (2, -1), (3, -1), (0, -1), (0, 1), (4, -1), (0, -1)]);
     let errors: Vec<_> = listed.partitions.iter().map(|found| found.error.is_some()).collect();
@@ -295,14 +295,16 @@ async fn every_kind_of_position_is_found() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_unknown_topic_is_answered_with_a_suggestion_beside_the_known_one() -> Result<()> {
+async fn unknown_topic_gets_a_suggestion_and_fails_no_other() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     client.create_topic("flights", &[]).await?;
     let names = vec!["flihgts".to_owned(), "flights".to_owned()];
     let describe = request::Body::DescribeTopics(DescribeTopicsRequest { names, with_log_state: true });
     let response = client.rpc(describe).await?;
-    let response::Body::DescribeTopics(described) = response else { bail!("answered {response:?}") };
+    let response::Body::DescribeTopics(described) = response else {
+        bail!("unexpected response {response:?}")
+    };
     let [unknown, known] = described.topics.as_slice() else { bail!("one answer for each name") };
     assert_eq!(unknown.suggestion, "flights");
     assert_eq!(unknown.error.as_ref().map(|error| error.error_code()), Some(ErrorCode::UnknownTopic));
@@ -313,16 +315,18 @@ async fn an_unknown_topic_is_answered_with_a_suggestion_beside_the_known_one() -
     let names = vec!["flihgts".to_owned(); 1_000];
     let describe = request::Body::DescribeTopics(DescribeTopicsRequest { names, with_log_state: false });
     let response = client.rpc(describe).await?;
-    let response::Body::DescribeTopics(described) = response else { bail!("answered {response:?}") };
+    let response::Body::DescribeTopics(described) = response else {
+        bail!("unexpected response {response:?}")
+    };
     ensure!(
         described.topics.iter().all(|topic| topic.suggestion.is_empty()),
-        "nobody typed a thousand names"
+        "long lists get no suggestions"
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn a_shutdown_answers_what_was_taken_and_tells_every_stream() -> Result<()> {
+async fn shutdown_ends_every_stream_with_shutting_down() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -336,7 +340,7 @@ async fn a_shutdown_answers_what_was_taken_and_tells_every_stream() -> Result<()
     let shutdown = tokio::spawn(started.broker.shutdown());
     assert_eq!(producer.failure().await?.code, ErrorCode::ShuttingDown);
     assert_eq!(consumer.failure().await?.code, ErrorCode::ShuttingDown);
-    let closed = tokio::time::timeout(PATIENCE, client.connection.closed()).await?;
+    let closed = tokio::time::timeout(TIMEOUT, client.connection.closed()).await?;
     let quinn::ConnectionError::ApplicationClosed(close) = closed else { bail!("closed by {closed}") };
     assert_eq!(close.error_code.into_inner(), u64::from(ErrorCode::ShuttingDown.number()));
     let report = shutdown.await?;
@@ -345,7 +349,7 @@ async fn a_shutdown_answers_what_was_taken_and_tells_every_stream() -> Result<()
 }
 
 #[tokio::test]
-async fn a_client_that_stalls_its_requests_keeps_nobody_else_waiting() -> Result<()> {
+async fn stalled_requests_do_not_block_other_clients() -> Result<()> {
     let started = start().await?;
     let stalling = RawClient::connect(&started.broker).await?;
     let mut stalled = Vec::new();
@@ -358,16 +362,16 @@ async fn a_client_that_stalls_its_requests_keeps_nobody_else_waiting() -> Result
         stalled.push((send, recv));
     }
     // One more request on the same connection gives the broker time to receive the stalled ones.
-    let asked = request::Body::ListTopics(Default::default());
-    let _ = tokio::time::timeout(std::time::Duration::from_millis(100), stalling.rpc(asked.clone())).await;
+    let request = request::Body::ListTopics(Default::default());
+    let _ = tokio::time::timeout(std::time::Duration::from_millis(100), stalling.rpc(request.clone())).await;
     let client = RawClient::connect(&started.broker).await?;
-    let answer = client.rpc(asked).await?;
-    ensure!(matches!(answer, response::Body::ListTopics(_)), "answered {answer:?}");
+    let answer = client.rpc(request).await?;
+    ensure!(matches!(answer, response::Body::ListTopics(_)), "unexpected response {answer:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_client_that_stalls_its_batches_keeps_nobody_else_from_producing() -> Result<()> {
+async fn stalled_batches_do_not_block_other_producers() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut config = quire_broker::Config::new(dir.path());
     config.network.listen = "127.0.0.1:0".parse()?;
@@ -387,8 +391,8 @@ async fn a_client_that_stalls_its_batches_keeps_nobody_else_from_producing() -> 
     }
     // One stream gets the connection's share of memory, the other does not.
     let (first, second) = stalled.split_at_mut(1);
-    let refused = tokio::select! { one = first[0].failure() => one?, other = second[0].failure() => other? };
-    assert_eq!(refused.code, ErrorCode::MemoryFull);
+    let rejected = tokio::select! { one = first[0].failure() => one?, other = second[0].failure() => other? };
+    assert_eq!(rejected.code, ErrorCode::MemoryFull);
 
     let client = RawClient::connect(&broker).await?;
     let (mut producer, _) = client.produce(partition).await?;
@@ -398,7 +402,7 @@ async fn a_client_that_stalls_its_batches_keeps_nobody_else_from_producing() -> 
 }
 
 #[tokio::test]
-async fn a_consumer_that_catches_up_on_a_deleted_topic_is_told() -> Result<()> {
+async fn lagging_consumer_of_a_deleted_topic_gets_unknown_topic() -> Result<()> {
     let started = start().await?;
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
@@ -412,7 +416,7 @@ async fn a_consumer_that_catches_up_on_a_deleted_topic_is_told() -> Result<()> {
     let (mut consumer, _) = client.consume(partition, Start::Beginning, 64 << 20).await?;
     let delete = DeleteTopicRequest { name: "flights".to_owned() };
     let response = client.rpc(request::Body::DeleteTopic(delete)).await?;
-    ensure!(matches!(response, response::Body::DeleteTopic(_)), "answered {response:?}");
+    ensure!(matches!(response, response::Body::DeleteTopic(_)), "unexpected response {response:?}");
     let mut frames = 0;
     let failure = loop {
         match consumer.answer().await? {

@@ -23,7 +23,7 @@ async fn is_served(broker: &Broker, authority: &str, identity: Option<(&str, &st
 }
 
 #[tokio::test]
-async fn only_a_certificate_of_the_own_authority_gets_in() -> Result<()> {
+async fn only_certificates_of_the_cluster_authority_are_accepted() -> Result<()> {
     let (ours, theirs) = (start().await?, start().await?);
     let (own, foreign) = (ours.broker.credentials(), theirs.broker.credentials());
     let identity = Some((own.certificate_pem.as_str(), own.key_pem.as_str()));
@@ -44,7 +44,7 @@ async fn only_a_certificate_of_the_own_authority_gets_in() -> Result<()> {
 }
 
 #[tokio::test]
-async fn anonymous_clients_are_let_in_only_where_that_is_set() -> Result<()> {
+async fn anonymous_clients_are_accepted_when_enabled() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let authority = broker.credentials().authority_pem;

@@ -1,6 +1,6 @@
 //! Tails one partition from a position: reads committed frames, then waits for more.
 
-mod parting;
+mod divergence;
 
 use quire_engine::controller::image::Operation;
 use quire_protocol::stream::{Diverging, Start};
@@ -13,7 +13,7 @@ use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
 use super::offsets;
-use super::reading::{Read, Reading, readable_end};
+use super::reading::{FrameReader, Read, readable_end};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
@@ -22,10 +22,10 @@ use crate::shutdown::Stopping;
 pub(crate) struct Reader<'a> {
     context: &'a Context,
     permission: Permission<'a>,
-    reading: Reading<'a>,
+    reading: FrameReader<'a>,
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
-    is_heard: watch::Receiver<bool>,
+    is_alive: watch::Receiver<bool>,
     /// The first offset not read yet.
     next: Offset,
 }
@@ -43,7 +43,7 @@ pub(crate) async fn open(
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
     if let Start::After { offset, last_epoch } = start
-        && let Some(diverging) = parting::find(&partition.handle, offset, last_epoch)?
+        && let Some(diverging) = divergence::find(&partition.handle, offset, last_epoch)?
     {
         return Ok(Err(diverging));
     }
@@ -53,8 +53,8 @@ pub(crate) async fn open(
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
-        is_heard: context.is_heard.clone(),
-        reading: Reading::new(partition),
+        is_alive: context.is_alive.clone(),
+        reading: FrameReader::new(partition),
         next,
     }))
 }
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>, RequestError> {
         // Mark the change as seen before reading any state, so that `changed` misses nothing.
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
-            return Err(self.why_closed());
+            return Err(self.closed_error());
         }
         self.permission.check()?;
         self.reading.partition.check_readable()?;
@@ -101,14 +101,14 @@ impl<'a> Reader<'a> {
     /// revoked, the partition is closed, or the broker stops.
     pub(crate) async fn changed(&mut self) -> Result<(), RequestError> {
         tokio::select! {
-            error = self.permission.withdrawn() => Err(error),
-            Ok(()) = self.is_heard.changed() => Ok(()),
-            changed = self.changes.changed() => changed.map_err(|_| self.why_closed()),
+            error = self.permission.revoked() => Err(error),
+            Ok(()) = self.is_alive.changed() => Ok(()),
+            changed = self.changes.changed() => changed.map_err(|_| self.closed_error()),
             () = self.stopping.requested() => Err(RequestError::shutting_down()),
         }
     }
 
-    fn why_closed(&self) -> RequestError {
+    fn closed_error(&self) -> RequestError {
         if self.stopping.is_requested() {
             return RequestError::shutting_down();
         }
@@ -129,7 +129,7 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
         // The consumer may have read further at the leader. This follower's high watermark will catch up
         // shortly.
         Start::Offset(offset) | Start::After { offset, .. }
-            if !partition.standing().is_leading && is_held(reader, offset) =>
+            if !partition.standing().is_leading && is_in_log(reader, offset) =>
         {
             Ok(offset)
         }
@@ -148,6 +148,6 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
 }
 
 /// Whether the offset is between log start and log end, inclusive.
-fn is_held(reader: &LogReader, offset: Offset) -> bool {
+fn is_in_log(reader: &LogReader, offset: Offset) -> bool {
     reader.log_start() <= offset && offset <= reader.end_offset()
 }

@@ -11,61 +11,61 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 /// The read-ahead state of one consumer.
 #[derive(Debug, Default)]
-pub(crate) enum Ahead {
+pub(crate) enum ReadAheadState {
     /// The consumer reads from memory.
     #[default]
     Off,
     /// This range was requested from the disk.
-    Asked(ReadAhead),
+    Requested(ReadAhead),
     /// A call is in progress.
-    Asking(JoinHandle<Option<ReadAhead>>),
+    InProgress(JoinHandle<Option<ReadAhead>>),
 }
 
-impl Ahead {
+impl ReadAheadState {
     /// Enables read-ahead from `next`, after a consumer had to wait for the disk.
     pub(super) fn start(&mut self, next: Offset) {
-        if matches!(self, Ahead::Off) {
-            *self = Ahead::Asked(ReadAhead::due_at(next));
+        if matches!(self, ReadAheadState::Off) {
+            *self = ReadAheadState::Requested(ReadAhead::due_at(next));
         }
     }
 
     /// Requests more data if the consumer, now at `next`, is close to needing it. Without a free permit, a
     /// later call does so.
-    pub(super) fn advance(&mut self, turns: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
-        if let Ahead::Asking(call) = self {
-            let Some(asked) = outcome(call) else {
+    pub(super) fn advance(&mut self, permits: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
+        if let ReadAheadState::InProgress(call) = self {
+            let Some(requested) = outcome(call) else {
                 return;
             };
-            *self = asked.map_or(Ahead::Off, Ahead::Asked);
+            *self = requested.map_or(ReadAheadState::Off, ReadAheadState::Requested);
         }
-        if let Ahead::Asked(asked) = self
-            && asked.is_due(next)
-            && let Ok(turn) = Arc::clone(turns).try_acquire_owned()
+        if let ReadAheadState::Requested(requested) = self
+            && requested.is_due(next)
+            && let Ok(permit) = Arc::clone(permits).try_acquire_owned()
         {
-            *self = Ahead::Asking(ask(reader.clone(), next, *asked, turn));
+            *self = ReadAheadState::InProgress(spawn_read_ahead(reader.clone(), next, *requested, permit));
         }
     }
 }
 
-impl Drop for Ahead {
+impl Drop for ReadAheadState {
     /// Cancels a call that has not started yet.
     fn drop(&mut self) {
-        if let Ahead::Asking(call) = self {
+        if let ReadAheadState::InProgress(call) = self {
             call.abort();
         }
     }
 }
 
-fn ask(
+fn spawn_read_ahead(
     reader: LogReader,
     next: Offset,
-    asked: ReadAhead,
-    turn: OwnedSemaphorePermit,
+    requested: ReadAhead,
+    permit: OwnedSemaphorePermit,
 ) -> JoinHandle<Option<ReadAhead>> {
     spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         // The actual read will report any error.
-        reader.read_ahead(next, asked).ok().flatten()
+        reader.read_ahead(next, requested).ok().flatten()
     })
 }
 
@@ -118,41 +118,41 @@ mod tests {
         open(&disk)
     }
 
-    async fn answered(ahead: &mut Ahead) {
-        let Ahead::Asking(call) = ahead else { panic!("{ahead:?}") };
-        let asked = call.await.expect("no panic");
-        *ahead = asked.map_or(Ahead::Off, Ahead::Asked);
+    async fn finish_call(ahead: &mut ReadAheadState) {
+        let ReadAheadState::InProgress(call) = ahead else { panic!("{ahead:?}") };
+        let requested = call.await.expect("no panic");
+        *ahead = requested.map_or(ReadAheadState::Off, ReadAheadState::Requested);
     }
 
     #[tokio::test]
-    async fn who_waited_for_the_disk_is_read_ahead_for_up_to_the_end() {
+    async fn cold_read_starts_read_ahead_until_the_log_end() {
         let log = old_log();
-        let (reader, turns) = (log.reader(), Arc::new(Semaphore::new(1)));
-        let mut ahead = Ahead::default();
-        ahead.advance(&turns, &reader, Offset(0));
-        assert!(matches!(ahead, Ahead::Off), "it never waited");
+        let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
+        let mut ahead = ReadAheadState::default();
+        ahead.advance(&permits, &reader, Offset(0));
+        assert!(matches!(ahead, ReadAheadState::Off), "it never waited");
         ahead.start(Offset(0));
-        ahead.advance(&turns, &reader, Offset(0));
-        answered(&mut ahead).await;
-        ahead.advance(&turns, &reader, Offset(0));
-        assert!(matches!(ahead, Ahead::Asked(_)), "asked for once");
-        ahead.advance(&turns, &reader, log.end_offset());
-        answered(&mut ahead).await;
-        assert!(matches!(ahead, Ahead::Off), "nothing old is left");
-        assert_eq!(turns.available_permits(), 1);
+        ahead.advance(&permits, &reader, Offset(0));
+        finish_call(&mut ahead).await;
+        ahead.advance(&permits, &reader, Offset(0));
+        assert!(matches!(ahead, ReadAheadState::Requested(_)), "requested once");
+        ahead.advance(&permits, &reader, log.end_offset());
+        finish_call(&mut ahead).await;
+        assert!(matches!(ahead, ReadAheadState::Off), "nothing old is left");
+        assert_eq!(permits.available_permits(), 1);
     }
 
     #[tokio::test]
-    async fn one_more_than_may_ask_asks_later() {
+    async fn read_ahead_is_deferred_without_a_permit() {
         let log = old_log();
-        let (reader, turns) = (log.reader(), Arc::new(Semaphore::new(1)));
-        let turn = Arc::clone(&turns).try_acquire_owned().expect("free");
-        let mut ahead = Ahead::default();
+        let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
+        let permit = Arc::clone(&permits).try_acquire_owned().expect("free");
+        let mut ahead = ReadAheadState::default();
         ahead.start(Offset(0));
-        ahead.advance(&turns, &reader, Offset(0));
-        assert!(matches!(ahead, Ahead::Asked(_)));
-        drop(turn);
-        ahead.advance(&turns, &reader, Offset(0));
-        assert!(matches!(ahead, Ahead::Asking(_)));
+        ahead.advance(&permits, &reader, Offset(0));
+        assert!(matches!(ahead, ReadAheadState::Requested(_)));
+        drop(permit);
+        ahead.advance(&permits, &reader, Offset(0));
+        assert!(matches!(ahead, ReadAheadState::InProgress(_)));
     }
 }

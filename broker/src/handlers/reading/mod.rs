@@ -11,7 +11,7 @@ use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{ReadError, Residency, Slice};
 use tokio::sync::{SemaphorePermit, watch};
 
-pub(crate) use self::ahead::Ahead;
+pub(crate) use self::ahead::ReadAheadState;
 use super::authorized::ReadablePartition;
 use crate::budget::Held;
 use crate::error::RequestError;
@@ -27,22 +27,22 @@ pub(crate) struct Read<'a> {
 /// The resources of a read from disk: the connection's permit, then the broker's memory, acquired in this
 /// order.
 pub(crate) struct ColdRead<'a> {
-    _turn: SemaphorePermit<'a>,
+    _permit: SemaphorePermit<'a>,
     _memory: Held,
 }
 
 /// Reads frames of one partition for one consumer.
-pub(crate) struct Reading<'a> {
+pub(crate) struct FrameReader<'a> {
     pub(super) partition: ReadablePartition<'a>,
     /// Kafka's listener keeps this between Fetch requests.
-    pub(crate) ahead: Ahead,
+    pub(crate) ahead: ReadAheadState,
     topic_bytes: Counter,
 }
 
-impl<'a> Reading<'a> {
-    pub(crate) fn new(partition: ReadablePartition<'a>) -> Reading<'a> {
+impl<'a> FrameReader<'a> {
+    pub(crate) fn new(partition: ReadablePartition<'a>) -> FrameReader<'a> {
         let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.of(&partition.id().topic);
-        Reading { topic_bytes, partition, ahead: Ahead::default() }
+        FrameReader { topic_bytes, partition, ahead: ReadAheadState::default() }
     }
 
     /// Reads committed frames from `next`: up to `bytes_max`, or a single longer frame.
@@ -75,9 +75,10 @@ impl<'a> Reading<'a> {
         let reader = self.partition.handle.reader().clone();
         // One frame may exceed `bytes_max`.
         let needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
-        let turn =
+        let permit =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
-        let memory = ColdRead { _turn: turn, _memory: self.partition.caller.cold_read.take(needed).await };
+        let memory =
+            ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.take(needed).await };
         self.partition.caller.context.metrics.consume_cold_reads.increment(1);
         let read = move || reader.read(next, bytes_max, end, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
@@ -139,7 +140,7 @@ impl ReadablePartition<'_> {
     /// unawares, and its consumers would wait for records that others have long read.
     pub(crate) fn check_readable(&self) -> Result<(), RequestError> {
         let standing = self.handle.standing();
-        if standing.is_leading || (standing.is_readable && *self.caller.context.is_heard.borrow()) {
+        if standing.is_leading || (standing.is_readable && *self.caller.context.is_alive.borrow()) {
             return Ok(());
         }
         Err(not_leader(standing.leader))

@@ -33,7 +33,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         groups(&mut page, &coordinated, &image);
         if context.cluster.is_controller() {
             members(&mut page, &context, &image);
-            troubled_partitions(&mut page, &image);
+            unhealthy_partitions(&mut page, &image);
         }
         page
     })
@@ -245,7 +245,7 @@ fn members(page: &mut Page, context: &Context, image: &Image) {
     }
 }
 
-fn troubled_partitions(page: &mut Page, image: &Image) {
+fn unhealthy_partitions(page: &mut Page, image: &Image) {
     type IsIn = fn(&Topic, &Partition) -> bool;
     // The worst first, because the last series may be omitted.
     const STATES: [(&str, IsIn); 4] = [

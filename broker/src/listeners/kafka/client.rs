@@ -10,7 +10,7 @@ use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
 use tokio_rustls::TlsAcceptor;
 
-use super::fetch::interest::Interest;
+use super::fetch::state::FetchState;
 use super::produce::first_batches::FirstBatches;
 use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
@@ -29,11 +29,11 @@ pub(super) struct Listener {
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.
     pub(super) requests: Arc<Budget>,
     /// Memory for long responses that are being written (bytes).
-    pub(super) answers: Arc<Budget>,
-    /// Memory for long responses that wait for `answers` (bytes).
-    pub(super) waiting_answers: Arc<Budget>,
+    pub(super) responses: Arc<Budget>,
+    /// Memory for long responses that wait for `responses` (bytes).
+    pub(super) waiting_responses: Arc<Budget>,
     /// Keeps rejected connections from flooding the log.
-    pub(super) refusals: LogThrottle,
+    pub(super) rejections: LogThrottle,
     /// By API key.
     pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
     /// The file system of the data directory.
@@ -41,9 +41,9 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn log_refusal(&self, address: SocketAddr, why: &str) {
+    pub(super) fn log_rejection(&self, address: SocketAddr, why: &str) {
         let listener = &self.listen.name;
-        match self.refusals.admit() {
+        match self.rejections.admit() {
             Some(not_logged) => {
                 tracing::warn!(%address, listener, why, not_logged, "closed a Kafka connection")
             }
@@ -58,16 +58,16 @@ pub(super) struct Client {
     pub(super) listener: Arc<Listener>,
     /// The connection's accounts in the listener's budgets of the same names.
     pub(super) requests: Account,
-    pub(super) answers: Account,
-    pub(super) waiting_answers: Account,
+    pub(super) responses: Account,
+    pub(super) waiting_responses: Account,
     pub(super) address: SocketAddr,
     /// The host name or address that the client connected to.
     pub(super) arrived_at: String,
     /// Set while another request is queued behind the current one.
-    pub(super) hurry: Hurry,
+    pub(super) fetch_interrupt: FetchInterrupt,
     /// Notified when the client must switch to another broker.
-    pub(super) must_leave: Notify,
-    pub(super) interest: Mutex<Interest>,
+    pub(super) close_soon: Notify,
+    pub(super) fetch_state: Mutex<FetchState>,
     pub(super) first_batches: Mutex<FirstBatches>,
 }
 
@@ -82,15 +82,15 @@ impl Client {
         let caller = Caller::new(context, principal, address.ip());
         Client {
             requests: listener.requests.account(&caller.principal),
-            answers: listener.answers.account(&caller.principal),
-            waiting_answers: listener.waiting_answers.account(&caller.principal),
+            responses: listener.responses.account(&caller.principal),
+            waiting_responses: listener.waiting_responses.account(&caller.principal),
             caller,
             listener,
             address,
             arrived_at,
-            hurry: Hurry::default(),
-            must_leave: Notify::new(),
-            interest: Mutex::default(),
+            fetch_interrupt: FetchInterrupt::default(),
+            close_soon: Notify::new(),
+            fetch_state: Mutex::default(),
             first_batches: Mutex::default(),
         }
     }
@@ -98,12 +98,12 @@ impl Client {
 
 /// Ends a long-polling fetch early when another request is queued behind it.
 #[derive(Debug, Default)]
-pub(super) struct Hurry {
+pub(super) struct FetchInterrupt {
     is_on: AtomicBool,
     changed: Notify,
 }
 
-impl Hurry {
+impl FetchInterrupt {
     pub(super) fn set(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Release);
         if is_on {
@@ -112,7 +112,7 @@ impl Hurry {
     }
 
     /// Waits until another request is queued.
-    pub(super) async fn wanted(&self) {
+    pub(super) async fn requested(&self) {
         let mut changed = std::pin::pin!(self.changed.notified());
         // Enable before checking the flag, so that a change in between is not missed.
         changed.as_mut().enable();

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_slow_item_takes_one_place_and_keeps_its_position() {
+    async fn slow_item_blocks_no_others_and_order_is_kept() {
         let (started, gates) = (&Cell::new(0), &[Semaphore::new(0), Semaphore::new(0)]);
         let items: Vec<usize> = (0..limits::KAFKA_ITEMS_AT_ONCE + 5).collect();
         let mut all = Box::pin(tokio::task::unconstrained(concurrently(items.clone(), |item| async move {

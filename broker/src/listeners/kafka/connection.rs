@@ -1,11 +1,11 @@
-//! One connection: requests in, answers out, in the order of the requests.
+//! One connection: reads requests, and writes responses in request order.
 //!
 //! ```text
-//! read:   length ─► limit ─► memory ─► frame ─► header ─► shape ─► decode ─► start ─┐
-//! write:  socket ◄── answers, in the order of the requests ◄──── done ◄─────────────┘
+//! read:   length ─► limit ─► memory ─► frame ─► header ─► schema ─► decode ─► start ─┐
+//! write:  socket ◄── responses, in request order ◄────────────────── done ◄──────────┘
 //! ```
-//! Requests with records overlap: each is with its shards before the next one is read, so that one connection keeps group
-//! commit busy. Any other request starts once everything before it is answered.
+//! Produce requests are pipelined: each is queued at its shards before the next one is read, so that one
+//! connection keeps group commit busy. Any other request starts once all earlier ones have their responses.
 
 use std::collections::VecDeque;
 use std::future::{Future, pending};
@@ -18,13 +18,13 @@ use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::api::{self, Answer, Api};
+use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
-use super::frames::{Close, Request, RequestMemory, Requests};
+use super::frames::{Close, Request, RequestMemory, RequestReader};
 use super::produce;
 use crate::budget::{Account, Pace};
 use crate::handlers::producer_ids::is_producer;
-use crate::listeners::slots::{Slot, Work};
+use crate::listeners::slots::{BusyGuard, Slot};
 use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// The maximum number of buffers in one vectored write, within the kernel's limit.
@@ -34,19 +34,20 @@ const PIECES_MAX: usize = 256;
 const OVERLAP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Yields `None` if the request has no response (`acks=0`).
-type Answering<'a> = Pin<Box<dyn Future<Output = Result<Option<Answer<'a>>, Close>> + Send + 'a>>;
+type PendingResponse<'a> =
+    Pin<Box<dyn Future<Output = Result<Option<EncodedResponse<'a>>, Close>> + Send + 'a>>;
 
 /// A request whose response is pending.
-struct Started<'a> {
+struct InFlight<'a> {
     is_produce: bool,
     len: usize,
-    answer: Answering<'a>,
+    response: PendingResponse<'a>,
     api: &'static str,
     totals: &'a Metrics,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
     /// `None` for ApiVersions and Metadata, which idle clients send too.
-    _work: Option<Work>,
+    _work: Option<BusyGuard>,
 }
 
 /// Serves a client until it disconnects, or the broker stops.
@@ -62,51 +63,60 @@ pub(super) async fn serve(
         control: &client.requests,
         may_produce: &|| is_producer(&client.caller),
     };
-    exchange(stream, client, slot, Requests::new(memory)).await
+    exchange(stream, client, slot, RequestReader::new(memory)).await
 }
 
 async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
     slot: &Slot,
-    mut requests: Requests<'_>,
+    mut requests: RequestReader<'_>,
 ) -> Result<(), Close> {
-    let mut started = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
-    let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.answers];
+    let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
-        if let Some(request) = waiting.take_if(|request| Room::behind(&started).fits(request.api)) {
-            client.hurry.set(false);
+        if let Some(request) = waiting.take_if(|request| Admission::behind(&in_flight).fits(request.api)) {
+            client.fetch_interrupt.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
             let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
             metrics.received_bytes.increment(len as u64);
             let work = (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.work());
-            let answer: Answering<'_> = match is_produce {
+            let response: PendingResponse<'_> = match is_produce {
                 true => Box::pin(
                     produce::start(client, request)
                         .await
                         .inspect_err(|_| totals.kafka_answered(api, None))?,
                 ),
-                false => Box::pin(async move { api::answer(client, request).await.map(Some) }),
+                false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
-            started.push_back(Started { is_produce, len, answer, api, totals, metrics, at, _work: work });
+            in_flight.push_back(InFlight {
+                is_produce,
+                len,
+                response,
+                api,
+                totals,
+                metrics,
+                at,
+                _work: work,
+            });
         }
-        let is_idle = started.is_empty() && waiting.is_none();
+        let is_idle = in_flight.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
             return Ok(());
         }
-        let room = Room::behind(&started);
+        let admission = Admission::behind(&in_flight);
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
-            client.hurry.set(room != Room::Any && api.key != api::FETCH);
-            room.fits(api)
+            client.fetch_interrupt.set(admission != Admission::Any && api.key != api::FETCH);
+            admission.fits(api)
         };
         tokio::select! {
-            answer = first(&mut started) => {
-                write_ready(stream, answer?, &mut started, &accounts).await?;
+            response = first(&mut in_flight) => {
+                write_ready(stream, response?, &mut in_flight, &accounts).await?;
                 last = Instant::now();
             }
             request = requests.next(stream, can_start), if waiting.is_none() && !stopping.is_requested() => {
@@ -122,68 +132,68 @@ async fn exchange(
 
 /// Which requests can start behind those in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Room {
+enum Admission {
     Any,
     Produce,
     None,
 }
 
-impl Room {
-    fn behind(started: &VecDeque<Started<'_>>) -> Room {
-        let Some(first) = started.front() else { return Room::Any };
+impl Admission {
+    fn behind(in_flight: &VecDeque<InFlight<'_>>) -> Admission {
+        let Some(first) = in_flight.front() else { return Admission::Any };
         let overlaps = first.is_produce
-            && started.len() < limits::PRODUCE_WINDOW_BATCHES as usize
-            && started.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
-        if overlaps { Room::Produce } else { Room::None }
+            && in_flight.len() < limits::PRODUCE_WINDOW_BATCHES as usize
+            && in_flight.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
+        if overlaps { Admission::Produce } else { Admission::None }
     }
 
     fn fits(self, api: &Api) -> bool {
-        self == Room::Any || (self == Room::Produce && api.key == api::PRODUCE)
+        self == Admission::Any || (self == Admission::Produce && api.key == api::PRODUCE)
     }
 }
 
 /// Waits for the oldest request's response and removes the request. Cancel-safe.
-async fn first<'a>(started: &mut VecDeque<Started<'a>>) -> Result<Option<Answer<'a>>, Close> {
-    let Some(oldest) = started.front_mut() else { return pending().await };
-    let answer = (&mut oldest.answer).await;
+async fn first<'a>(in_flight: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedResponse<'a>>, Close> {
+    let Some(oldest) = in_flight.front_mut() else { return pending().await };
+    let response = (&mut oldest.response).await;
     oldest.metrics.seconds.record(oldest.at.elapsed());
-    if let Ok(Some(answer)) = &answer {
-        oldest.metrics.sent_bytes.increment(answer.pieces.iter().map(|piece| piece.len() as u64).sum());
+    if let Ok(Some(response)) = &response {
+        oldest.metrics.sent_bytes.increment(response.pieces.iter().map(|piece| piece.len() as u64).sum());
     }
-    let errors = answer.as_ref().ok().map(|answer| answer.as_ref().map_or(&[][..], |it| &it.errors.0));
+    let errors = response.as_ref().ok().map(|response| response.as_ref().map_or(&[][..], |it| &it.errors.0));
     oldest.totals.kafka_answered(oldest.api, errors);
-    started.pop_front();
-    answer
+    in_flight.pop_front();
+    response
 }
 
 /// Writes a response together with those that are ready behind it: one sync commits the records of many
 /// requests.
 async fn write_ready<'a>(
     to: &mut (impl AsyncWrite + Unpin),
-    answer: Option<Answer<'a>>,
-    started: &mut VecDeque<Started<'a>>,
+    response: Option<EncodedResponse<'a>>,
+    in_flight: &mut VecDeque<InFlight<'a>>,
     accounts: &[&Account],
 ) -> Result<(), Close> {
-    let Some(mut answer) = answer else { return Ok(()) };
+    let Some(mut response) = response else { return Ok(()) };
     let mut outcome = Ok(());
     while outcome.is_ok()
-        && let Some(next) = first(started).now_or_never()
+        && let Some(next) = first(in_flight).now_or_never()
     {
-        outcome = next.map(|next| answer.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
+        outcome = next.map(|next| response.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
     }
-    write(to, answer, accounts).await.and(outcome)
+    write(to, response, accounts).await.and(outcome)
 }
 
 /// `accounts` are all that hold memory for the connection; none of it is released while the client does not
 /// read.
 pub(super) async fn write(
     to: &mut (impl AsyncWrite + Unpin),
-    answer: Answer<'_>,
+    response: EncodedResponse<'_>,
     accounts: &[&Account],
 ) -> Result<(), Close> {
-    let Answer { pieces, cold_read: _cold_read, control: _control, errors: _ } = answer;
+    let EncodedResponse { pieces, cold_read: _cold_read, control: _control, errors: _ } = response;
     let written = timeout(limits::CONSUME_STALL_MAX, write_all(to, pieces, accounts)).await;
-    written.unwrap_or_else(|_| Err(Close::refused("the client did not take an answer in time")))
+    written.unwrap_or_else(|_| Err(Close::rejected("the client did not take an answer in time")))
 }
 
 /// Writes the buffers with vectored writes, without copying.

@@ -10,26 +10,26 @@ use quire_protocol::{Offset, is_internal_topic};
 
 use super::client::Client;
 use super::concurrently::concurrently;
-use super::errors::{self, About};
+use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::topics;
-use crate::handlers::trim::{self, Before, Trim};
+use crate::handlers::trim::{self, Trim, TrimPoint};
 
 /// The offset that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
 /// Returns one result for each partition. If the request names a partition twice, the last offset counts, as
 /// in Kafka.
-pub(super) async fn delete(client: &Client, asked: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub(super) async fn delete(client: &Client, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let mut wanted = BTreeMap::<TopicName, BTreeMap<i32, i64>>::new();
-    for topic in asked.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+    for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
         wanted.entry(topic.name).or_default().extend(offsets);
     }
     let topics = concurrently(Vec::from_iter(wanted), |(name, offsets)| async move {
         let starts = delete_in(client, &name, &offsets).await;
-        let starts = starts.unwrap_or_else(|number| vec![Err(number); offsets.len()]);
+        let starts = starts.unwrap_or_else(|error_code| vec![Err(error_code); offsets.len()]);
         let partitions = offsets.keys().zip(starts).map(|(index, start)| {
             DeleteRecordsPartitionResult::default()
                 .with_partition_index(*index)
@@ -47,27 +47,27 @@ async fn delete_in(
     name: &str,
     offsets: &BTreeMap<i32, i64>,
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
-    let topic = topics::find_managed(&client.caller, name).map_err(number)?;
+    let topic = topics::find_managed(&client.caller, name).map_err(error_code)?;
     let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
     if is_internal_topic(name) {
         return Err(errors::INVALID_TOPIC);
     }
     for index in offsets.keys() {
-        client.check_leader_known(partitions::partition(topic, *index)).map_err(number)?;
+        client.check_leader_known(partitions::partition(topic, *index)).map_err(error_code)?;
     }
     let before = offsets.iter().map(|(index, offset)| {
         let before = match *offset {
-            HIGH_WATERMARK => Before::HighWatermark,
+            HIGH_WATERMARK => TrimPoint::HighWatermark,
             // Any other negative offset wraps to a value beyond the end, and so is out of range.
-            offset => Before::Offset(Offset(offset as u64)),
+            offset => TrimPoint::Offset(Offset(offset as u64)),
         };
         (partitions::partition(topic, *index).partition, before)
     });
     let request = Trim { topic, before: before.collect(), validate_only: false };
-    let starts = trim::trim(&client.caller, request).await.map_err(number)?;
-    Ok(starts.into_iter().map(|start| start.map_err(number)).collect())
+    let starts = trim::trim(&client.caller, request).await.map_err(error_code)?;
+    Ok(starts.into_iter().map(|start| start.map_err(error_code)).collect())
 }
 
-fn number(error: RequestError) -> i16 {
-    errors::number(error.code, About::DeleteRecords)
+fn error_code(error: RequestError) -> i16 {
+    errors::error_code(error.code, RequestKind::DeleteRecords)
 }

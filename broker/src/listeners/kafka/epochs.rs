@@ -10,20 +10,20 @@ use quire_protocol::LeaderEpoch;
 use super::client::Client;
 use super::partitions;
 
-pub(super) fn ends(client: &Client, asked: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
-    let topics = asked.topics.into_iter().map(|topic| {
+pub(super) fn ends(client: &Client, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+    let topics = request.topics.into_iter().map(|topic| {
         let found = partitions::consumable(client, &topic.topic);
-        let ends = topic.partitions.iter().map(|asked| {
-            let answer = EpochEndOffset::default().with_partition(asked.partition);
+        let ends = topic.partitions.iter().map(|request| {
+            let response = EpochEndOffset::default().with_partition(request.partition);
             let led = found.and_then(|topic| {
-                partitions::led(client, topic, asked.partition, asked.current_leader_epoch)
+                partitions::led_partition(client, topic, request.partition, request.current_leader_epoch)
             });
-            match led.map(|led| led.epoch_end(LeaderEpoch(asked.leader_epoch.try_into().ok()?))) {
+            match led.map(|led| led.epoch_end(LeaderEpoch(request.leader_epoch.try_into().ok()?))) {
                 Ok(Some((epoch, end))) => {
-                    answer.with_leader_epoch(epoch.0 as i32).with_end_offset(end.0 as i64)
+                    response.with_leader_epoch(epoch.0 as i32).with_end_offset(end.0 as i64)
                 }
-                Ok(None) => answer,
-                Err(number) => answer.with_error_code(number),
+                Ok(None) => response,
+                Err(error_code) => response.with_error_code(error_code),
             }
         });
         OffsetForLeaderTopicResult::default().with_partitions(ends.collect()).with_topic(topic.topic)

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::api::{self, Api};
-use super::shape;
+use super::schema;
 use crate::budget::{Account, Held, Stalled, Upload, UploadError};
 
 /// Length, API key and version.
@@ -39,7 +39,7 @@ pub(super) enum Close {
     Gone,
     /// The broker closes the connection for this reason.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl From<std::io::Error> for Close {
@@ -50,7 +50,7 @@ impl From<std::io::Error> for Close {
 
 impl From<Stalled> for Close {
     fn from(stalled: Stalled) -> Close {
-        Close::refused(stalled.to_string())
+        Close::rejected(stalled.to_string())
     }
 }
 
@@ -58,14 +58,14 @@ impl From<UploadError> for Close {
     fn from(error: UploadError) -> Close {
         match error {
             UploadError::Gone => Close::Gone,
-            error => Close::refused(error.to_string()),
+            error => Close::rejected(error.to_string()),
         }
     }
 }
 
 impl Close {
-    pub(super) fn refused(why: impl Into<String>) -> Close {
-        Close::Refused(why.into())
+    pub(super) fn rejected(why: impl Into<String>) -> Close {
+        Close::Rejected(why.into())
     }
 }
 
@@ -82,17 +82,17 @@ pub(super) struct RequestMemory<'a> {
 }
 
 /// Reads the requests of one connection.
-pub(super) struct Requests<'a> {
+pub(super) struct RequestReader<'a> {
     budget: RequestMemory<'a>,
     start: [u8; START_LEN],
     filled: usize,
     /// The deadline for the current request to arrive completely.
     due: Option<Instant>,
-    rest: Option<Rest>,
+    rest: Option<PartialRequest>,
 }
 
 /// A request whose first eight bytes have arrived.
-struct Rest {
+struct PartialRequest {
     api: &'static Api,
     version: i16,
     body: Body,
@@ -112,9 +112,9 @@ enum Body {
     Arriving(Upload),
 }
 
-impl<'a> Requests<'a> {
-    pub(super) fn new(budget: RequestMemory<'a>) -> Requests<'a> {
-        Requests { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
+impl<'a> RequestReader<'a> {
+    pub(super) fn new(budget: RequestMemory<'a>) -> RequestReader<'a> {
+        RequestReader { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
     }
 
     /// Reads the next request. Calls `can_start` before acquiring memory for it; if that returns `false`,
@@ -143,7 +143,7 @@ impl<'a> Requests<'a> {
     ) -> Result<Request, Close> {
         let rest = match &mut self.rest {
             Some(rest) => rest,
-            None => self.rest.insert(begin(&self.budget, &self.start)?),
+            None => self.rest.insert(start_request(&self.budget, &self.start)?),
         };
         if let Body::Announced { account, len } = &rest.body {
             if !can_start(rest.api) {
@@ -162,8 +162,10 @@ impl<'a> Requests<'a> {
             Body::Announced { .. } => {}
         }
         match self.rest.take() {
-            Some(Rest { api, version, body: Body::Short { bytes, .. } }) => parse(api, version, bytes, None),
-            Some(Rest { api, version, body: Body::Arriving(upload) }) => {
+            Some(PartialRequest { api, version, body: Body::Short { bytes, .. } }) => {
+                parse(api, version, bytes, None)
+            }
+            Some(PartialRequest { api, version, body: Body::Arriving(upload) }) => {
                 let (bytes, memory) = upload.finish();
                 parse(api, version, bytes, Some(memory))
             }
@@ -177,7 +179,7 @@ async fn in_time(
     reading: impl Future<Output = std::io::Result<usize>>,
 ) -> Result<usize, Close> {
     let received = timeout_at(due.unwrap_or_else(Instant::now), read(reading)).await;
-    received.map_err(|_| Close::refused("a request took too long to arrive"))?
+    received.map_err(|_| Close::rejected("a request took too long to arrive"))?
 }
 
 async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<usize, Close> {
@@ -188,12 +190,12 @@ async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<u
 }
 
 /// Validates a request's first bytes and chooses its memory budget.
-fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Close> {
+fn start_request(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<PartialRequest, Close> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
     check_protocol(start)?;
     let Some(api) = api::find(key) else {
-        return Err(Close::refused(format!("the client sent a request with the unknown API key {key}")));
+        return Err(Close::rejected(format!("the client sent a request with the unknown API key {key}")));
     };
     let (memory, max) = match key == api::PRODUCE && (budget.may_produce)() {
         true => (budget.records, budget.records_bytes_max),
@@ -201,7 +203,7 @@ fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Cl
     };
     let len = usize::try_from(length).ok().and_then(|length| length.checked_sub(START_LEN - LENGTH_LEN));
     let Some(len) = len.filter(|len| *len <= max) else {
-        return Err(Close::refused(format!(
+        return Err(Close::rejected(format!(
             "a {} request of {length} bytes; at most {max} are allowed",
             api.name
         )));
@@ -211,17 +213,17 @@ fn begin(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<Rest, Cl
         true => Body::Announced { account: memory.clone(), len },
         false => Body::Short { bytes: BytesMut::with_capacity(len), len },
     };
-    Ok(Rest { api, version, body })
+    Ok(PartialRequest { api, version, body })
 }
 
 /// Rejects a client that speaks TLS or HTTP on this port, by its first bytes.
 pub(super) fn check_protocol(start: &[u8]) -> Result<(), Close> {
     match start.first_chunk::<4>() {
-        Some([0x16, 3, ..]) => Err(Close::refused(
+        Some([0x16, 3, ..]) => Err(Close::rejected(
             "this listener has no TLS: set security.protocol to PLAINTEXT or SASL_PLAINTEXT",
         )),
         Some(b"GET " | b"POST" | b"HEAD") => {
-            Err(Close::refused("this is a port for Kafka's protocol, and the client speaks HTTP"))
+            Err(Close::rejected("this is a port for Kafka's protocol, and the client speaks HTTP"))
         }
         _ => Ok(()),
     }
@@ -234,7 +236,7 @@ pub(super) fn parse(
     mut body: BytesMut,
     memory: Option<Held>,
 ) -> Result<Request, Close> {
-    let short = || Close::refused(format!("the client sent a {} request that ends in its header", api.name));
+    let short = || Close::rejected(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;
     if !api.is_served(version) {
         // An ApiVersions request may have a version whose header this broker cannot parse.
@@ -247,8 +249,8 @@ pub(super) fn parse(
         return Err(short());
     }
     let client_id = client_id(&body.split_to(length));
-    if version >= api.shape.flexible_from {
-        let tags = shape::tags_len(&body).ok_or_else(short)?;
+    if version >= api.schema.flexible_from {
+        let tags = schema::tags_len(&body).ok_or_else(short)?;
         body.advance(tags);
     }
     Ok(Request { api, version, correlation, client_id, body, memory })

@@ -22,10 +22,10 @@ use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
 use quire_protocol::ErrorCode;
 
+use super::classic_group::{GroupError, send_to_coordinator};
 use super::client::Client;
 use super::concurrently::concurrently;
-use super::errors::{self, About};
-use super::members::{Refused, ask_group};
+use super::errors::{self, RequestKind};
 use super::metadata::text;
 use super::partitions::{self, partition};
 use super::{consumer_protocol, operations};
@@ -37,11 +37,11 @@ const REPORTS_UNKNOWN: i16 = 6;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 
 /// Lists the groups that this broker coordinates.
-pub(super) async fn list(client: &Client, asked: &ListGroupsRequest) -> ListGroupsResponse {
+pub(super) async fn list(client: &Client, request: &ListGroupsRequest) -> ListGroupsResponse {
     let (groups, loading) = groups::list(&client.caller).await;
     let lowered =
         |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect::<BTreeSet<_>>();
-    let (states, types) = (lowered(&asked.states_filter), lowered(&asked.types_filter));
+    let (states, types) = (lowered(&request.states_filter), lowered(&request.types_filter));
     let passes = |filter: &BTreeSet<String>, word: &str| {
         filter.is_empty() || filter.contains(&word.to_ascii_lowercase())
     };
@@ -60,37 +60,37 @@ pub(super) async fn list(client: &Client, asked: &ListGroupsRequest) -> ListGrou
 /// Returns one result for each distinct group.
 pub(super) async fn describe(
     client: &Client,
-    mut asked: DescribeGroupsRequest,
+    mut request: DescribeGroupsRequest,
     version: i16,
 ) -> DescribeGroupsResponse {
     let mut seen = BTreeSet::new();
-    asked.groups.retain(|group| seen.insert(group.clone()));
-    let with_operations = asked.include_authorized_operations;
-    let answers = concurrently(asked.groups, |group| async move {
-        let mut answer = DescribedGroup::default();
+    request.groups.retain(|group| seen.insert(group.clone()));
+    let with_operations = request.include_authorized_operations;
+    let results = concurrently(request.groups, |group| async move {
+        let mut response = DescribedGroup::default();
         let describing = async {
             client.check_coordinator_known(&group)?;
             groups::describe(&client.caller, &group).await.map(|(_, description)| description)
         };
         match describing.await {
-            Ok(description) => answer = write(&client.caller.image(), &description),
+            Ok(description) => response = write(&client.caller.image(), &description),
             Err(error) => {
                 let is_unknown = error.code == ErrorCode::UnknownGroup;
                 if is_unknown {
-                    answer.group_state = "Dead".into();
+                    response.group_state = "Dead".into();
                 }
                 if !is_unknown || version >= REPORTS_UNKNOWN {
-                    answer.error_code = errors::number(error.code, About::Group);
+                    response.error_code = errors::error_code(error.code, RequestKind::Group);
                 }
-                answer.error_message = (version >= REPORTS_UNKNOWN).then(|| error.message.into());
+                response.error_message = (version >= REPORTS_UNKNOWN).then(|| error.message.into());
             }
         }
-        if with_operations && answer.error_code == errors::NONE {
-            answer.authorized_operations = operations::ON_GROUP;
+        if with_operations && response.error_code == errors::NONE {
+            response.authorized_operations = operations::ON_GROUP;
         }
-        answer.with_group_id(group)
+        response.with_group_id(group)
     });
-    DescribeGroupsResponse::default().with_groups(answers.await)
+    DescribeGroupsResponse::default().with_groups(results.await)
 }
 
 /// While a classic group rebalances it has no protocol, and its members have no assignment.
@@ -143,25 +143,26 @@ fn protocol_type(group: &GroupSummary) -> &str {
 }
 
 /// Returns one result for each distinct group.
-pub(super) async fn delete(client: &Client, asked: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let groups = Vec::from_iter(BTreeSet::from_iter(asked.groups_names));
+pub(super) async fn delete(client: &Client, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    let groups = Vec::from_iter(BTreeSet::from_iter(request.groups_names));
     let results = concurrently(groups, |group| async move {
         let deleting = async {
             client.check_coordinator_known(&group)?;
             groups::delete(&client.caller, &group).await
         };
-        let refused = deleting.await.err();
-        let number = refused.map_or(errors::NONE, |error| errors::number(error.code, About::Group));
-        DeletableGroupResult::default().with_group_id(group).with_error_code(number)
+        let rejected = deleting.await.err();
+        let error_code =
+            rejected.map_or(errors::NONE, |error| errors::error_code(error.code, RequestKind::Group));
+        DeletableGroupResult::default().with_group_id(group).with_error_code(error_code)
     });
     DeleteGroupsResponse::default().with_results(results.await)
 }
 
 /// Removes committed offsets, except those of topics that members subscribe to.
-pub(super) async fn delete_offsets(client: &Client, asked: OffsetDeleteRequest) -> OffsetDeleteResponse {
+pub(super) async fn delete_offsets(client: &Client, message: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let image = client.caller.image();
     let mut topics = Vec::new();
-    for topic in asked.topics {
+    for topic in message.topics {
         let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
         let find = |index| {
             Some(partition(found?, index))
@@ -173,25 +174,28 @@ pub(super) async fn delete_offsets(client: &Client, asked: OffsetDeleteRequest) 
         topics.push((topic.name, ids));
     }
     let partitions = topics.iter().flat_map(|(_, ids)| ids).filter_map(|(_, id)| id.ok()).collect();
-    let request = Request::DeleteOffsets(DeleteOffsets { group: asked.group_id.as_str().into(), partitions });
-    let failed = |number| OffsetDeleteResponse::default().with_error_code(number);
-    let outcomes = match ask_group(client, &asked.group_id, request).await {
+    let request =
+        Request::DeleteOffsets(DeleteOffsets { group: message.group_id.as_str().into(), partitions });
+    let failed = |error_code| OffsetDeleteResponse::default().with_error_code(error_code);
+    let outcomes = match send_to_coordinator(client, &message.group_id, request).await {
         Ok(Response::OffsetsDeleted(outcomes)) => BTreeMap::from_iter(outcomes),
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
-        Err(Refused::Refusal(GroupRefusal::GroupNotEmpty { .. })) => return failed(errors::NON_EMPTY_GROUP),
-        Err(refused) => return failed(refused.number()),
+        Err(GroupError::Rejected(GroupRefusal::GroupNotEmpty { .. })) => {
+            return failed(errors::NON_EMPTY_GROUP);
+        }
+        Err(rejected) => return failed(rejected.error_code()),
     };
     let topics = topics.into_iter().map(|(name, ids)| {
-        let answers = ids.into_iter().map(|(index, id)| {
-            let number = match id.map(|id| outcomes.get(&id)) {
+        let results = ids.into_iter().map(|(index, id)| {
+            let error_code = match id.map(|id| outcomes.get(&id)) {
                 Ok(Some(DeleteOutcome::Deleted)) => errors::NONE,
                 Ok(Some(DeleteOutcome::Subscribed)) => GROUP_SUBSCRIBED_TO_TOPIC,
                 Ok(None) => errors::UNKNOWN_SERVER_ERROR,
-                Err(number) => number,
+                Err(error_code) => error_code,
             };
-            OffsetDeleteResponsePartition::default().with_partition_index(index).with_error_code(number)
+            OffsetDeleteResponsePartition::default().with_partition_index(index).with_error_code(error_code)
         });
-        OffsetDeleteResponseTopic::default().with_name(name).with_partitions(answers.collect())
+        OffsetDeleteResponseTopic::default().with_name(name).with_partitions(results.collect())
     });
     OffsetDeleteResponse::default().with_topics(topics.collect())
 }

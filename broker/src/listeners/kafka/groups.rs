@@ -5,7 +5,7 @@ use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::client::Client;
-use super::errors::{self, About, Failure};
+use super::errors::{self, Failure, RequestKind};
 use super::metadata::text;
 use crate::handlers::groups;
 
@@ -17,11 +17,11 @@ const OF_TRANSACTION: i8 = 1;
 
 pub(super) async fn find(
     client: &Client,
-    asked: FindCoordinatorRequest,
+    request: FindCoordinatorRequest,
     version: i16,
 ) -> FindCoordinatorResponse {
     if version < FINDS_MANY {
-        let found = find_one(client, asked.key, asked.key_type).await;
+        let found = find_one(client, request.key, request.key_type).await;
         return FindCoordinatorResponse::default()
             .with_error_code(found.error_code)
             .with_error_message(found.error_message)
@@ -29,9 +29,9 @@ pub(super) async fn find(
             .with_host(found.host)
             .with_port(found.port);
     }
-    let mut found = Vec::with_capacity(asked.coordinator_keys.len());
-    for key in asked.coordinator_keys {
-        found.push(find_one(client, key, asked.key_type).await);
+    let mut found = Vec::with_capacity(request.coordinator_keys.len());
+    for key in request.coordinator_keys {
+        found.push(find_one(client, key, request.key_type).await);
     }
     FindCoordinatorResponse::default().with_coordinators(found)
 }
@@ -43,7 +43,9 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
             Ok(()) => groups::coordinator_of(&client.caller, &key).await,
             Err(error) => Err(error),
         }
-        .map_err(|error| Failure::new(errors::number(error.code, About::Coordinator), error.message)),
+        .map_err(|error| {
+            Failure::new(errors::error_code(error.code, RequestKind::Coordinator), error.message)
+        }),
         // librdkafka retries forever unless the code is 31 or 53. Java's client drops the message of 53.
         OF_TRANSACTION => {
             Err(Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, "transactions are not supported"))
@@ -57,7 +59,7 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
         },
         Err(failure) => coordinator
             .with_key(key)
-            .with_error_code(failure.number)
+            .with_error_code(failure.error_code)
             .with_error_message(Some(text(&failure.message))),
     }
 }

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client::Listener;
-use super::entry;
+use super::handshake;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 
@@ -41,14 +41,14 @@ pub(super) async fn serve(
         };
         let Some(slot) = slots.admit(address.ip(), Instant::now()) else {
             context.metrics.connections_refused.increment(1);
-            listener.log_refusal(address, entry::FULL);
+            listener.log_rejection(address, handshake::FULL);
             continue;
         };
         let (listener, context) = (Arc::clone(&listener), Arc::clone(&context));
         let alive = (context.connections.enter(), context.streams.enter());
         connections.spawn(async move {
             let _alive = alive;
-            entry::serve(stream, address, slot, listener, context).await;
+            handshake::serve(stream, address, slot, listener, context).await;
         });
     }
     drop(socket);

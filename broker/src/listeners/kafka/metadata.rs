@@ -23,13 +23,13 @@ use uuid::Uuid;
 use super::addresses::Endpoint;
 use super::client::Client;
 use super::concurrently::concurrently;
-use super::errors::{self, About};
+use super::errors::{self, RequestKind};
 use super::{operations, topics};
 use crate::handlers::describe;
 use crate::handlers::topics::find_managed;
 
 /// From this version on, requests have `allow_auto_topic_creation`.
-const ASKS_FOR_CREATION: i16 = 4;
+const HAS_AUTO_CREATION_FLAG: i16 = 4;
 /// From this version on, an unknown topic id gets a null name.
 const OMITS_NAMES: i16 = 12;
 /// Kafka's endpoint types. Controllers have no endpoints of their own here.
@@ -38,9 +38,10 @@ const OF_CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
-pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
-    let may_create = (asked.allow_auto_topic_creation || version < ASKS_FOR_CREATION) && !client.is_cut_off();
-    let mut topics = match asked.topics {
+pub(super) async fn describe(client: &Client, request: MetadataRequest, version: i16) -> MetadataResponse {
+    let may_create =
+        (request.allow_auto_topic_creation || version < HAS_AUTO_CREATION_FLAG) && !client.is_isolated();
+    let mut topics = match request.topics {
         Some(mut topics) if version > 0 || !topics.is_empty() => {
             // Drop duplicates, or the response could be far longer than the request.
             let mut seen = BTreeSet::new();
@@ -55,7 +56,7 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
         }
     };
     let image = client.caller.image();
-    if asked.include_topic_authorized_operations {
+    if request.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
             topic.topic_authorized_operations =
                 operations::on_topic(client, &image, topic.name.as_ref().map_or("", |name| name.as_str()));
@@ -72,14 +73,14 @@ pub(super) async fn describe(client: &Client, asked: MetadataRequest, version: i
         .with_cluster_authorized_operations(on_cluster(
             client,
             &image,
-            asked.include_cluster_authorized_operations,
+            request.include_cluster_authorized_operations,
         ))
 }
 
-pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
-    if asked.endpoint_type != OF_BROKERS {
+pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
+    if request.endpoint_type != OF_BROKERS {
         return DescribeClusterResponse::default()
-            .with_error_code(match asked.endpoint_type {
+            .with_error_code(match request.endpoint_type {
                 OF_CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
                 _ => UNSUPPORTED_ENDPOINT_TYPE,
             })
@@ -87,8 +88,8 @@ pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) 
     }
     let image = client.caller.image();
     let brokers =
-        listed(client, &image, asked.include_fenced_brokers).map(|Endpoint { id, host, port, rack }| {
-            let is_fenced = asked.include_fenced_brokers && !image.is_active(BrokerId(id.0 as u32));
+        listed(client, &image, request.include_fenced_brokers).map(|Endpoint { id, host, port, rack }| {
+            let is_fenced = request.include_fenced_brokers && !image.is_active(BrokerId(id.0 as u32));
             DescribeClusterBroker::default()
                 .with_broker_id(id)
                 .with_host(host)
@@ -100,7 +101,7 @@ pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) 
         .with_cluster_authorized_operations(on_cluster(
             client,
             &image,
-            asked.include_cluster_authorized_operations,
+            request.include_cluster_authorized_operations,
         ))
         .with_cluster_id(text(&client.caller.context.identity.cluster_id))
         .with_controller_id(node(client.caller.context.identity.broker))
@@ -124,28 +125,29 @@ fn listed<'a>(
 }
 
 /// Returns `None` if the topic is named by its id. Java sends an empty name then, other clients null.
-fn name_of(asked: &MetadataRequestTopic) -> Option<TopicName> {
-    asked.name.clone().filter(|name| !name.is_empty() || asked.topic_id.is_nil())
+fn name_of(request: &MetadataRequestTopic) -> Option<TopicName> {
+    request.name.clone().filter(|name| !name.is_empty() || request.topic_id.is_nil())
 }
 
 async fn describe_one(
     client: &Client,
-    asked: MetadataRequestTopic,
+    request: MetadataRequestTopic,
     may_create: bool,
     version: i16,
 ) -> MetadataResponseTopic {
     let image = client.caller.image();
-    let Some(name) = name_of(&asked) else {
-        return match describe::by_id(&client.caller, &image, topic_id(asked.topic_id)) {
+    let Some(name) = name_of(&request) else {
+        return match describe::by_id(&client.caller, &image, topic_id(request.topic_id)) {
             Some(topic) => describe_known(client, &image, topic),
             None => MetadataResponseTopic::default()
                 .with_error_code(errors::UNKNOWN_TOPIC_ID)
-                .with_topic_id(asked.topic_id)
+                .with_topic_id(request.topic_id)
                 .with_name((version < OMITS_NAMES).then(TopicName::default)),
         };
     };
-    let failed =
-        |number| MetadataResponseTopic::default().with_error_code(number).with_name(Some(name.clone()));
+    let failed = |error_code| {
+        MetadataResponseTopic::default().with_error_code(error_code).with_name(Some(name.clone()))
+    };
     match describe::by_name(&client.caller, &image, &name) {
         Err(_) => return failed(errors::TOPIC_AUTHORIZATION_FAILED),
         Ok(Some(topic)) => return describe_known(client, &image, topic),
@@ -170,7 +172,7 @@ async fn describe_one(
             ErrorCode::TopicAlreadyExists => errors::LEADER_NOT_AVAILABLE,
             // The internal topic, which is created for the first group.
             ErrorCode::NotPossible => errors::UNKNOWN_TOPIC_OR_PARTITION,
-            code => errors::number(code, About::Metadata),
+            code => errors::error_code(code, RequestKind::Metadata),
         }),
     }
 }

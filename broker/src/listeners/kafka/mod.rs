@@ -12,30 +12,30 @@
 //! | `errors/` | maps our errors to Kafka's codes |
 //! | `addresses.rs` | broker addresses for clients |
 //! | `partitions.rs` | gets authorized topics and partitions from the handlers |
-//! | `cut_off.rs` | redirects clients away from an isolated broker |
+//! | `isolation.rs` | redirects clients away from an isolated broker |
 //! | `concurrently.rs` | processes the topics or groups of one request concurrently |
 //! | all others | one kind of request each |
 
 mod addresses;
 mod api;
+mod classic_group;
 mod client;
-mod commits;
 mod concurrently;
 mod configs;
 mod connection;
 mod consumer_protocol;
-mod cut_off;
 mod delete_records;
-mod entry;
 mod epochs;
 mod errors;
 mod fetch;
 mod frames;
 mod group_admin;
 mod groups;
+mod handshake;
+mod isolation;
 mod listener;
-mod members;
 mod metadata;
+mod offset_commit;
 mod offsets;
 mod operations;
 pub(super) mod outcomes;
@@ -45,9 +45,9 @@ mod produce;
 mod producers;
 mod replicas;
 mod sasl;
+mod schema;
+mod schemas;
 mod scram;
-mod shape;
-mod shapes;
 mod topics;
 mod versions;
 
@@ -133,9 +133,9 @@ pub(crate) fn serve(
             tls,
             plain_checks: Arc::clone(&plain_checks),
             requests: memory(),
-            answers: memory(),
-            waiting_answers: memory(),
-            refusals: LogThrottle::default(),
+            responses: memory(),
+            waiting_responses: memory(),
+            rejections: LogThrottle::default(),
             metrics,
             disk: Arc::clone(disk),
         });

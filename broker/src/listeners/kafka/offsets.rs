@@ -8,11 +8,11 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use quire_protocol::{Offset, Timestamp};
 
 use super::client::Client;
-use super::errors::{self, About};
+use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
-use crate::handlers::offsets::Found;
+use crate::handlers::offsets::FoundOffset;
 
 /// The first version whose responses have a leader epoch.
 const HAS_EPOCH: i16 = 4;
@@ -27,69 +27,71 @@ const LATEST_TIERED: i64 = -5;
 
 /// Returns one result for each partition. The replica id is ignored: replicas use another protocol, and Kafka
 /// accepts any.
-pub(super) async fn list(client: &Client, asked: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
-    let mut topics = Vec::with_capacity(asked.topics.len());
-    for ListOffsetsTopic { name, partitions, .. } in asked.topics {
+pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let found = partitions::consumable(client, &name);
-        let mut answers = Vec::with_capacity(partitions.len());
+        let mut results = Vec::with_capacity(partitions.len());
         for partition in partitions {
-            answers.push(match found {
+            results.push(match found {
                 Ok(topic) => {
-                    let mut answer = answer(client, topic, &partition).await;
+                    let mut response = partition_response(client, topic, &partition).await;
                     if version < KNOWS_UNAVAILABLE_OFFSETS
-                        && answer.error_code == errors::OFFSET_NOT_AVAILABLE
+                        && response.error_code == errors::OFFSET_NOT_AVAILABLE
                     {
-                        answer.error_code = errors::LEADER_NOT_AVAILABLE;
+                        response.error_code = errors::LEADER_NOT_AVAILABLE;
                     }
-                    if version < HAS_EPOCH { answer.with_leader_epoch(-1) } else { answer }
+                    if version < HAS_EPOCH { response.with_leader_epoch(-1) } else { response }
                 }
-                Err(number) => refused(&partition, number),
+                Err(error_code) => empty_response(&partition, error_code),
             });
         }
-        topics.push(ListOffsetsTopicResponse::default().with_name(name).with_partitions(answers));
+        topics.push(ListOffsetsTopicResponse::default().with_name(name).with_partitions(results));
     }
     ListOffsetsResponse::default().with_topics(topics)
 }
 
-fn refused(asked: &ListOffsetsPartition, number: i16) -> ListOffsetsPartitionResponse {
+fn empty_response(request: &ListOffsetsPartition, error_code: i16) -> ListOffsetsPartitionResponse {
     ListOffsetsPartitionResponse::default()
-        .with_partition_index(asked.partition_index)
-        .with_error_code(number)
+        .with_partition_index(request.partition_index)
+        .with_error_code(error_code)
 }
 
-async fn answer(
+async fn partition_response(
     client: &Client,
     topic: AuthorizedTopic<'_, ToConsume>,
-    asked: &ListOffsetsPartition,
+    request: &ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
-    let partition = match partitions::led(client, topic, asked.partition_index, asked.current_leader_epoch) {
-        Ok(partition) => partition,
-        Err(number) => return refused(asked, number),
-    };
-    match find(&partition, asked.timestamp).await {
-        Ok(None) => refused(asked, errors::NONE),
-        Ok(Some(Found { offset, timestamp })) => refused(asked, errors::NONE)
+    let partition =
+        match partitions::led_partition(client, topic, request.partition_index, request.current_leader_epoch)
+        {
+            Ok(partition) => partition,
+            Err(error_code) => return empty_response(request, error_code),
+        };
+    match find(&partition, request.timestamp).await {
+        Ok(None) => empty_response(request, errors::NONE),
+        Ok(Some(FoundOffset { offset, timestamp })) => empty_response(request, errors::NONE)
             .with_offset(offset.0 as i64)
             .with_timestamp(timestamp.0)
             .with_leader_epoch(partition.epoch_at(offset).0 as i32),
-        Err(number) => refused(asked, number),
+        Err(error_code) => empty_response(request, error_code),
     }
 }
 
 /// Returns `None` if no record matches.
-async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<Found>, i16> {
-    let at = |offset: Offset| Ok(Some(Found { offset, timestamp: Timestamp::NONE }));
-    let number = |error: RequestError| errors::number(error.code, About::Offsets);
+async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
+    let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
+    let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
     if matches!(time, EARLIEST | EARLIEST_LOCAL) {
         return at(partition.log_start());
     }
-    partition.check_end_known().map_err(number)?;
+    partition.check_end_known().map_err(error_code)?;
     match time {
         LATEST => at(partition.readable_end()),
         // There is no tiered storage.
         LATEST_TIERED => Ok(None),
-        OF_MAX_TIMESTAMP => partition.with_max_timestamp().await.map_err(number),
+        OF_MAX_TIMESTAMP => partition.with_max_timestamp().await.map_err(error_code),
         ..0 => Err(errors::UNSUPPORTED_VERSION),
-        time => partition.first_at(time).await.map_err(number),
+        time => partition.first_at(time).await.map_err(error_code),
     }
 }

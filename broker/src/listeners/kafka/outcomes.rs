@@ -39,8 +39,8 @@ macro_rules! error_codes {
             error_codes!(@add $errors item $($rest)*);
         }
     };
-    ($($answer:ident $([$($list:ident)*])+;)+) => {$(
-        impl HasErrors for messages::$answer {
+    ($($response:ident $([$($list:ident)*])+;)+) => {$(
+        impl HasErrors for messages::$response {
             fn errors(&self) -> Errors {
                 let mut errors = Errors::default();
                 $(error_codes!(@add errors self $($list)*);)+

@@ -5,7 +5,7 @@ use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
 use super::client::Client;
-use super::errors::{self, About};
+use super::errors::{self, RequestKind};
 use super::metadata::topic_id;
 use crate::handlers::authorized::{
     AuthorizedTopic, Purpose, ReadablePartition, ToConsume, TopicDenial, TopicRef,
@@ -40,7 +40,7 @@ pub(super) fn partition(topic: TopicId, index: i32) -> TopicPartition {
 }
 
 /// Returns a partition that this broker leads, after checking the client's leader epoch.
-pub(super) fn led<'a>(
+pub(super) fn led_partition<'a>(
     client: &Client,
     topic: AuthorizedTopic<'a, ToConsume>,
     index: i32,
@@ -48,7 +48,8 @@ pub(super) fn led<'a>(
 ) -> Result<ReadablePartition<'a>, i16> {
     let id = partition(topic.id(), index);
     client.check_leader_known(id).map_err(|_| errors::NOT_LEADER_OR_FOLLOWER)?;
-    let partition = topic.leader(id.partition).map_err(|error| errors::number(error.code, About::Fetch))?;
+    let partition =
+        topic.leader(id.partition).map_err(|error| errors::error_code(error.code, RequestKind::Fetch))?;
     check_epoch(&partition, known_epoch).map(|()| partition)
 }
 

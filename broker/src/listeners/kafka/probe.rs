@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::entry::Stream;
+use super::handshake::Stream;
 use super::{api, errors, scram};
 use crate::config::HostPort;
 use crate::tls::password::Hash;
@@ -78,15 +78,19 @@ impl KafkaProbe {
                 (Some(_), None) => "the listener may need a client certificate",
                 (Some(_), Some(_)) => "the client certificate may be revoked, expired or of another cluster",
             };
-            ask(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
+            round_trip(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
             if let Some((user, password)) = &self.login {
                 log_in(&mut stream, user, password).await?;
             }
             // An empty list of topics.
-            let answer =
-                ask(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
-                    .await?;
-            let view = view(answer, missing_root).ok_or(NOT_KAFKA)?;
+            let response = round_trip(
+                &mut stream,
+                (api::METADATA, 2),
+                &[0; 4],
+                "the listener needs a user and a password",
+            )
+            .await?;
+            let view = view(response, missing_root).ok_or(NOT_KAFKA)?;
             match view.broker {
                 0.. => Ok(view),
                 _ => Err("the broker is cut off from its cluster: see 'quire cluster status'".to_owned()),
@@ -131,15 +135,20 @@ fn about_tls(error: &io::Error) -> String {
 }
 
 async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Result<(), String> {
-    let mut answer =
-        ask(stream, (api::SASL_HANDSHAKE, 1), b"\0\x0dSCRAM-SHA-512", "the listener takes no password")
-            .await?;
-    if answer.try_get_i16() != Ok(errors::NONE) {
+    let mut response = round_trip(
+        stream,
+        (api::SASL_HANDSHAKE, 1),
+        b"\0\x0dSCRAM-SHA-512",
+        "the listener takes no password",
+    )
+    .await?;
+    if response.try_get_i16() != Ok(errors::NONE) {
         return Err("the listener takes no password".to_owned());
     }
-    let first = scram::greet(user);
+    let first = scram::client_first(user);
     let (last, expected) =
-        scram::prove(Hash::Sha512, password, &first, &exchange(stream, &first).await?).ok_or(NOT_KAFKA)?;
+        scram::client_final(Hash::Sha512, password, &first, &exchange(stream, &first).await?)
+            .ok_or(NOT_KAFKA)?;
     if exchange(stream, &last).await? != expected {
         return Err("the broker does not know the password that it accepted".to_owned());
     }
@@ -148,10 +157,11 @@ async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Res
 
 /// Sends one SASL token, and returns the broker's.
 async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
-    let mut answer =
-        ask(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed").await?;
-    match (answer.try_get_i16(), take_text(&mut answer), answer.try_get_i32()) {
-        (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&answer).into_owned()),
+    let mut response =
+        round_trip(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed")
+            .await?;
+    match (response.try_get_i16(), take_text(&mut response), response.try_get_i32()) {
+        (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&response).into_owned()),
         (Ok(_), Some(why), _) => Err(format!("the login failed: {why}")),
         _ => Err(NOT_KAFKA.to_owned()),
     }
@@ -159,7 +169,7 @@ async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, S
 
 /// Sends a request and returns the response's body. `closed` explains the error if the broker closes the
 /// connection.
-async fn ask(
+async fn round_trip(
     stream: &mut Box<dyn Stream>,
     (key, version): (i16, i16),
     body: &[u8],
@@ -174,24 +184,24 @@ async fn ask(
     let length = Some(stream.read_u32().await.map_err(closed)?)
         .filter(|length| *length as usize <= limits::RPC_BYTES_MAX)
         .ok_or(NOT_KAFKA)?;
-    let mut answer = Vec::new();
-    stream.take(length.into()).read_to_end(&mut answer).await.map_err(closed)?;
-    Ok(Bytes::copy_from_slice(answer.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
+    let mut response = Vec::new();
+    stream.take(length.into()).read_to_end(&mut response).await.map_err(closed)?;
+    Ok(Bytes::copy_from_slice(response.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
 }
 
 /// Parses a Metadata response of version 2. Each broker reports itself as the controller, unless it is
 /// isolated.
-fn view(mut answer: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
+fn view(mut response: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     let mut brokers = Vec::new();
-    for _ in 0..answer.try_get_i32().ok()? {
+    for _ in 0..response.try_get_i32().ok()? {
         let (id, host, port) =
-            (answer.try_get_i32().ok()?, take_text(&mut answer)?, answer.try_get_i32().ok()?);
-        let _rack = take_text(&mut answer)?;
+            (response.try_get_i32().ok()?, take_text(&mut response)?, response.try_get_i32().ok()?);
+        let _rack = take_text(&mut response)?;
         brokers.push((id, HostPort { host, port: port.try_into().ok()? }));
     }
     Some(KafkaView {
-        cluster: take_text(&mut answer)?,
-        broker: answer.try_get_i32().ok()?,
+        cluster: take_text(&mut response)?,
+        broker: response.try_get_i32().ok()?,
         brokers,
         missing_root,
     })

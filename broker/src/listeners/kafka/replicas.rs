@@ -22,7 +22,7 @@ use crate::handlers::{describe, status};
 use crate::threads::blocking;
 
 /// Describes the broker's single log directory.
-pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(super) async fn log_dirs(client: &Client, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller).ok());
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
     let space =
@@ -30,8 +30,9 @@ pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> 
     let [total, usable] = space
         .unwrap_or_default()
         .map(|bytes| bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1));
-    let named =
-        asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
+    let named = request
+        .topics
+        .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
     let topics = described(client, named, |id, _| {
         let size = describe::replica_size(&client.caller.context, id)?;
         Some(
@@ -53,9 +54,9 @@ pub(super) async fn log_dirs(client: &Client, asked: DescribeLogDirsRequest) -> 
 
 pub(super) fn reassignments(
     client: &Client,
-    asked: ListPartitionReassignmentsRequest,
+    request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let named = asked
+    let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
     let topics = described(client, named, |id, partition| {

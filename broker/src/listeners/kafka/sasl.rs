@@ -14,11 +14,11 @@ use quire_engine::controller::logins::{Password, ScramKeys};
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use super::api::{self, Answer, Head};
+use super::api::{self, EncodedResponse, RequestHeader};
 use super::client::Listener;
 use super::connection::write;
 use super::frames::{self, Close, Request};
-use super::scram::{self, Challenge, First};
+use super::scram::{self, Challenge, ClientFirst};
 use super::{errors, versions};
 use crate::handlers::context::Context;
 use crate::handlers::login::Login;
@@ -37,13 +37,13 @@ const NO_LOGIN: &str = "this listener needs a login: set security.protocol to SA
 /// Why a login failed.
 enum Failed {
     /// The client gets this message.
-    Answered(&'static str),
+    Reported(&'static str),
     Closed(Close),
 }
 
 impl From<&'static str> for Failed {
     fn from(why: &'static str) -> Failed {
-        Failed::Answered(why)
+        Failed::Reported(why)
     }
 }
 
@@ -54,7 +54,7 @@ impl From<Close> for Failed {
 }
 
 /// One SASL login in progress.
-struct Dialogue<'a, S> {
+struct SaslExchange<'a, S> {
     stream: &'a mut S,
     peer: IpAddr,
     listener: &'a Listener,
@@ -62,7 +62,7 @@ struct Dialogue<'a, S> {
     /// After SaslHandshake version 0, tokens have only a length prefix, and no Kafka header.
     is_bare: bool,
     /// The request that carried the last token.
-    head: Option<Head>,
+    head: Option<RequestHeader>,
     /// The name for the log, only if such a user exists: an unknown name may be a misplaced password.
     user: Option<Arc<str>>,
 }
@@ -73,57 +73,58 @@ pub(super) async fn log_in(
     listener: &Listener,
     context: &Context,
 ) -> Result<Login, Close> {
-    let mut dialogue = Dialogue { stream, peer, listener, context, is_bare: false, head: None, user: None };
-    let outcome = match dialogue.handshake().await? {
-        Some(hash) => dialogue.scram(hash).await,
-        None => dialogue.plain().await,
+    let mut exchange =
+        SaslExchange { stream, peer, listener, context, is_bare: false, head: None, user: None };
+    let outcome = match exchange.handshake().await? {
+        Some(hash) => exchange.scram(hash).await,
+        None => exchange.plain().await,
     };
     let why = match outcome {
         Ok(login) => return Ok(login),
         Err(Failed::Closed(close)) => return Err(close),
-        Err(Failed::Answered(why)) => why,
+        Err(Failed::Reported(why)) => why,
     };
     tokio::time::sleep(FAILURE_DELAY).await;
-    if let Some(head) = dialogue.head {
-        let answer = SaslAuthenticateResponse::default()
+    if let Some(head) = exchange.head {
+        let response = SaslAuthenticateResponse::default()
             .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
             .with_error_message(Some(why.into()));
         // The failure is logged even if the client has disconnected.
-        let _ = dialogue.answer(head.api.name, head.encode(&answer)?).await;
+        let _ = exchange.respond(head.api.name, head.encode(&response)?).await;
     }
-    Err(Close::refused(format!(
+    Err(Close::rejected(format!(
         "the login of {} failed: {why}",
-        dialogue.user.as_deref().unwrap_or("an unknown user")
+        exchange.user.as_deref().unwrap_or("an unknown user")
     )))
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
     async fn handshake(&mut self) -> Result<Option<Hash>, Close> {
         let mut request = self.request().await?;
         while request.api.key == api::API_VERSIONS {
-            self.answer(request.api.name, versions::answer(&mut request)?).await?;
+            self.respond(request.api.name, versions::respond(&mut request)?).await?;
             request = self.request().await?;
         }
         let head = expect(&request, api::SASL_HANDSHAKE)?;
-        let asked: SaslHandshakeRequest = api::decode(&mut request)?;
+        let message: SaslHandshakeRequest = api::decode(&mut request)?;
         let offered: Vec<_> = MECHANISMS
             .into_iter()
             .filter(|(_, hash)| hash.is_some() || self.listener.tls.is_some())
             .collect();
         let chosen =
-            offered.iter().find(|(name, _)| *name == asked.mechanism.as_str()).map(|(_, hash)| *hash);
-        let answer = SaslHandshakeResponse::default()
+            offered.iter().find(|(name, _)| *name == message.mechanism.as_str()).map(|(_, hash)| *hash);
+        let response = SaslHandshakeResponse::default()
             .with_error_code(if chosen.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM })
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
-        self.answer(head.api.name, head.encode(&answer)?).await?;
+        self.respond(head.api.name, head.encode(&response)?).await?;
         self.is_bare = head.version == 0;
-        chosen.ok_or_else(|| Close::refused("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
+        chosen.ok_or_else(|| Close::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
     }
 
     async fn scram(&mut self, hash: Hash) -> Result<Login, Failed> {
         let token = self.token().await?;
-        let first = First::parse(&token)?;
+        let first = ClientFirst::parse(&token)?;
         let password = self.password_of(&first.user);
         let challenge = Challenge::new(&first, &password, &scram::nonce());
         self.send(challenge.message.clone()).await?;
@@ -140,11 +141,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
             return Err(scram::OTHER_USER.into());
         }
         let password = self.password_of(user);
-        let turn = self.listener.plain_checks.account(&self.peer.to_string()).take(1).await;
+        let permit = self.listener.plain_checks.account(&self.peer.to_string()).take(1).await;
         let (given, known) = (given.to_owned(), Arc::clone(&password));
         let keys = blocking(move || {
             // The check holds the permit, because it continues if the client disconnects.
-            let _turn = turn;
+            let _permit = permit;
             Hash::Sha256.keys(given.as_bytes(), &known.salt, known.iterations)
         });
         verify_slices_are_equal(&keys.await.stored, &password.sha256.stored).map_err(|_| scram::WRONG)?;
@@ -186,24 +187,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
     }
 
     async fn send(&mut self, token: String) -> Result<(), Close> {
-        let answer = match self.head {
+        let response = match self.head {
             Some(head) => head.encode(
                 &SaslAuthenticateResponse::default().with_error_message(None).with_auth_bytes(token.into()),
             )?,
-            None => Answer::of([&[0; 4], token.as_bytes()].concat()[..].into()),
+            None => EncodedResponse::of([&[0; 4], token.as_bytes()].concat()[..].into()),
         };
-        self.answer("SaslAuthenticate", answer).await
+        self.respond("SaslAuthenticate", response).await
     }
 
-    async fn answer(&mut self, api: &'static str, answer: Answer<'_>) -> Result<(), Close> {
-        self.context.metrics.kafka_answered(api, Some(&answer.errors.0));
-        write(self.stream, answer, &[]).await
+    async fn respond(&mut self, api: &'static str, response: EncodedResponse<'_>) -> Result<(), Close> {
+        self.context.metrics.kafka_answered(api, Some(&response.errors.0));
+        write(self.stream, response, &[]).await
     }
 
     async fn request(&mut self) -> Result<Request, Close> {
         let mut frame = self.frame().await?;
         let (Ok(Some(api)), Ok(version)) = (frame.try_get_i16().map(api::find), frame.try_get_i16()) else {
-            return Err(Close::refused(NO_LOGIN));
+            return Err(Close::rejected(NO_LOGIN));
         };
         frames::parse(api, version, frame.into(), None)
     }
@@ -212,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
         let length = self.stream.read_u32().await?;
         frames::check_protocol(&length.to_be_bytes())?;
         if length as usize > limits::HELLO_BYTES_MAX {
-            return Err(Close::refused(NO_LOGIN));
+            return Err(Close::rejected(NO_LOGIN));
         }
         let mut frame = vec![0; length as usize];
         self.stream.read_exact(&mut frame).await?;
@@ -220,17 +221,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<'_, S> {
     }
 }
 
-fn expect(request: &Request, key: i16) -> Result<Head, Close> {
+fn expect(request: &Request, key: i16) -> Result<RequestHeader, Close> {
     if request.api.key == key && request.api.is_served(request.version) {
-        return Ok(Head::of(request));
+        return Ok(RequestHeader::of(request));
     }
-    Err(Close::refused(format!("client {:?} sent {}, but {NO_LOGIN}", request.client_id, request.api.name)))
+    Err(Close::rejected(format!("client {:?} sent {}, but {NO_LOGIN}", request.client_id, request.api.name)))
 }
 
 /// Responds to a SASL request on a listener without SASL, or after the login.
-pub(super) fn out_of_place(request: &mut Request) -> Result<Answer<'static>, Close> {
+pub(super) fn illegal_state(request: &mut Request) -> Result<EncodedResponse<'static>, Close> {
     api::checked(request)?;
-    let (head, error) = (Head::of(request), errors::ILLEGAL_SASL_STATE);
+    let (head, error) = (RequestHeader::of(request), errors::ILLEGAL_SASL_STATE);
     match head.api.key {
         api::SASL_HANDSHAKE => head.encode(&SaslHandshakeResponse::default().with_error_code(error)),
         _ => head.encode(

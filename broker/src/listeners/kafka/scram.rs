@@ -26,7 +26,7 @@ const ITERATIONS_MAX: u32 = 16_384;
 
 /// The client's first message.
 #[derive(Debug)]
-pub(super) struct First<'a> {
+pub(super) struct ClientFirst<'a> {
     pub(super) user: String,
     /// The GS2 header, and the rest of the message.
     header: &'a str,
@@ -37,14 +37,14 @@ pub(super) struct First<'a> {
 /// The broker's first message.
 pub(super) struct Challenge<'a> {
     pub(super) message: String,
-    first: &'a First<'a>,
+    first: &'a ClientFirst<'a>,
     password: &'a Password,
     nonce: String,
 }
 
-impl<'a> First<'a> {
+impl<'a> ClientFirst<'a> {
     /// Extensions after the nonce are ignored.
-    pub(super) fn parse(message: &'a str) -> Result<First<'a>, &'static str> {
+    pub(super) fn parse(message: &'a str) -> Result<ClientFirst<'a>, &'static str> {
         let ["n" | "y", acts_as, bare] = message.splitn(3, ',').collect::<Vec<_>>()[..] else {
             return Err(MALFORMED);
         };
@@ -53,12 +53,12 @@ impl<'a> First<'a> {
             return Err(OTHER_USER);
         }
         let user = user.replace("=2C", ",").replace("=3D", "=");
-        Ok(First { user, header: &message[..message.len() - bare.len()], bare, nonce })
+        Ok(ClientFirst { user, header: &message[..message.len() - bare.len()], bare, nonce })
     }
 }
 
 impl<'a> Challenge<'a> {
-    pub(super) fn new(first: &'a First<'a>, password: &'a Password, own_nonce: &str) -> Challenge<'a> {
+    pub(super) fn new(first: &'a ClientFirst<'a>, password: &'a Password, own_nonce: &str) -> Challenge<'a> {
         let nonce = format!("{}{own_nonce}", first.nonce);
         let message = format!("r={nonce},s={},i={}", STANDARD.encode(&password.salt), password.iterations);
         Challenge { message, first, password, nonce }
@@ -78,30 +78,38 @@ impl<'a> Challenge<'a> {
         if !is_ours || binding != STANDARD.encode(self.first.header) || proof.len() != keys.stored.len() {
             return Err(MALFORMED);
         }
-        let said = [self.first.bare, &self.message, proven].join(",");
-        let client_key = xor(&proof, sign(hash, &keys.stored, &said).as_ref());
+        let auth_message = [self.first.bare, &self.message, proven].join(",");
+        let client_key = xor(&proof, sign(hash, &keys.stored, &auth_message).as_ref());
         let stored = digest::digest(hash.hmac().digest_algorithm(), &client_key);
         verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG)?;
-        Ok(format!("v={}", STANDARD.encode(sign(hash, &keys.server, &said))))
+        Ok(format!("v={}", STANDARD.encode(sign(hash, &keys.server, &auth_message))))
     }
 }
 
 /// Returns a client's first message.
-pub(super) fn greet(user: &str) -> String {
+pub(super) fn client_first(user: &str) -> String {
     format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), nonce())
 }
 
 /// Returns a client's last message and the reply that it expects, or `None` if the challenge is malformed.
-pub(super) fn prove(hash: Hash, password: &str, first: &str, challenge: &str) -> Option<(String, String)> {
-    let first = First::parse(first).ok()?;
+pub(super) fn client_final(
+    hash: Hash,
+    password: &str,
+    first: &str,
+    challenge: &str,
+) -> Option<(String, String)> {
+    let first = ClientFirst::parse(first).ok()?;
     let [nonce, salt, iterations] =
         attributes(challenge, ["r=", "s=", "i="]).filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
     let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)?;
     let (client_key, keys) = hash.client_keys(password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
     let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
-    let said = [first.bare, challenge, &proven].join(",");
-    let proof = STANDARD.encode(xor(client_key.as_ref(), sign(hash, &keys.stored, &said).as_ref()));
-    Some((format!("{proven},p={proof}"), format!("v={}", STANDARD.encode(sign(hash, &keys.server, &said)))))
+    let auth_message = [first.bare, challenge, &proven].join(",");
+    let proof = STANDARD.encode(xor(client_key.as_ref(), sign(hash, &keys.stored, &auth_message).as_ref()));
+    Some((
+        format!("{proven},p={proof}"),
+        format!("v={}", STANDARD.encode(sign(hash, &keys.server, &auth_message))),
+    ))
 }
 
 pub(super) fn nonce() -> String {
@@ -117,8 +125,8 @@ fn attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<
     values.collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
-fn sign(hash: Hash, key: &[u8], said: &str) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(hash.hmac(), key), said.as_bytes())
+fn sign(hash: Hash, key: &[u8], auth_message: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hash.hmac(), key), auth_message.as_bytes())
 }
 
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {

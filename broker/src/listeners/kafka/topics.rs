@@ -24,7 +24,7 @@ use uuid::Uuid;
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::configs;
-use super::errors::{self, Failure, once_each};
+use super::errors::{self, Failure, reject_duplicates};
 use super::metadata::{text, topic_id, uuid};
 use crate::error::RequestError;
 use crate::handlers::{describe, topics};
@@ -36,12 +36,12 @@ const DELETES_BY_ID: i16 = 6;
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// The replicas of each new partition, if the client chose them.
-type Chosen = Option<Vec<Vec<BrokerId>>>;
+type Assignment = Option<Vec<Vec<BrokerId>>>;
 
 /// Returns one result for each topic, once all its partitions can be used.
-pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> CreateTopicsResponse {
-    let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
-    let topics = once_each(asked.topics, |topic| topic.name.clone());
+pub(super) async fn create(client: &Client, request: CreateTopicsRequest) -> CreateTopicsResponse {
+    let (timeout_ms, validate_only) = (request.timeout_ms, request.validate_only);
+    let topics = reject_duplicates(request.topics, |topic| topic.name.clone());
     let results = concurrently(topics, |(name, topic)| async move {
         let written = topic.as_ref().map(|topic| topic.configs.clone()).unwrap_or_default();
         let creating = async { create_one(client, topic?, validate_only).await };
@@ -49,7 +49,7 @@ pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> Creat
         match within(timeout_ms, creating).await {
             Ok(topic) => describe(result, &topic, &written),
             Err(failure) => {
-                result.with_error_code(failure.number).with_error_message(Some(text(&failure.message)))
+                result.with_error_code(failure.error_code).with_error_message(Some(text(&failure.message)))
             }
         }
     });
@@ -58,22 +58,22 @@ pub(super) async fn create(client: &Client, asked: CreateTopicsRequest) -> Creat
 
 async fn create_one(
     client: &Client,
-    mut asked: CreatableTopic,
+    mut request: CreatableTopic,
     validate_only: bool,
 ) -> Result<Arc<Topic>, Failure> {
-    let chosen = chosen(&mut asked)?;
-    let partitions = match (&chosen, asked.num_partitions) {
+    let chosen = chosen(&mut request)?;
+    let partitions = match (&chosen, request.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
         (None, -1) => default_partitions(client),
         // The controller rejects 0, but only after checking whether the topic exists.
         (None, count) => count.max(0) as u32,
     };
-    let replicas = match asked.replication_factor {
+    let replicas = match request.replication_factor {
         -1 => chosen.iter().flatten().next().map(|first| first.len() as u32),
         count => Some(count.max(0) as u32),
     };
     let mut config = BTreeMap::new();
-    for setting in asked.configs {
+    for setting in request.configs {
         let value =
             setting.value.ok_or_else(|| Failure::new(errors::INVALID_CONFIG, "a setting has no value"))?;
         config.insert(setting.name.to_string(), value.to_string());
@@ -81,26 +81,26 @@ async fn create_one(
     let image = client.caller.image();
     let count = replicas.unwrap_or_else(|| image.topic_defaults().replicas(image.brokers().len()));
     let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
-    let create = CreateTopic { name: asked.name.to_string(), partitions, replicas, config, validate_only };
+    let create = CreateTopic { name: request.name.to_string(), partitions, replicas, config, validate_only };
     let is_chosen = chosen.is_some();
     create_usable(client, create, chosen).await.map_err(|error| failure(error, is_chosen))
 }
 
-fn chosen(asked: &mut CreatableTopic) -> Result<Chosen, Failure> {
-    if asked.assignments.is_empty() {
+fn chosen(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
+    if request.assignments.is_empty() {
         return Ok(None);
     }
-    if (asked.num_partitions, asked.replication_factor) != (-1, -1) {
+    if (request.num_partitions, request.replication_factor) != (-1, -1) {
         return Err(Failure::new(errors::INVALID_REQUEST, "give either counts or an assignment, not both"));
     }
-    asked.assignments.sort_by_key(|assignment| assignment.partition_index);
-    if !asked.assignments.iter().zip(0..).all(|(assignment, index)| assignment.partition_index == index) {
+    request.assignments.sort_by_key(|assignment| assignment.partition_index);
+    if !request.assignments.iter().zip(0..).all(|(assignment, index)| assignment.partition_index == index) {
         return Err(Failure::new(
             errors::INVALID_REPLICA_ASSIGNMENT,
             "partitions are numbered from 0, without a gap",
         ));
     }
-    Ok(Some(asked.assignments.iter().map(|assignment| brokers(&assignment.broker_ids)).collect()))
+    Ok(Some(request.assignments.iter().map(|assignment| brokers(&assignment.broker_ids)).collect()))
 }
 
 fn brokers(nodes: &[NodeId]) -> Vec<BrokerId> {
@@ -130,7 +130,7 @@ pub(super) fn default_partitions(client: &Client) -> u32 {
 pub(super) async fn create_usable(
     client: &Client,
     create: CreateTopic,
-    chosen: Chosen,
+    chosen: Assignment,
 ) -> Result<Arc<Topic>, RequestError> {
     let topic = topics::create_on(&client.caller, create, chosen).await?;
     topics::opened_everywhere(&client.caller.context, topic.id).await;
@@ -161,33 +161,37 @@ fn describe(
 }
 
 /// Handles CreatePartitions. Returns one result for each topic, once the new partitions can be used.
-pub(super) async fn grow(client: &Client, asked: CreatePartitionsRequest) -> CreatePartitionsResponse {
-    let (timeout_ms, validate_only) = (asked.timeout_ms, asked.validate_only);
-    let topics = once_each(asked.topics, |topic| topic.name.clone());
+pub(super) async fn grow(client: &Client, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    let (timeout_ms, validate_only) = (request.timeout_ms, request.validate_only);
+    let topics = reject_duplicates(request.topics, |topic| topic.name.clone());
     let results = concurrently(topics, |(name, topic)| async move {
         let growing = async { grow_one(client, topic?, validate_only).await };
-        let (number, message) = Failure::fields(within(timeout_ms, growing).await.err());
+        let (error_code, message) = Failure::fields(within(timeout_ms, growing).await.err());
         CreatePartitionsTopicResult::default()
             .with_name(name)
-            .with_error_code(number)
+            .with_error_code(error_code)
             .with_error_message(message)
     });
     CreatePartitionsResponse::default().with_results(results.await)
 }
 
-async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: bool) -> Result<(), Failure> {
-    let known = topics::find_managed(&client.caller, &asked.name)?;
-    let count = asked.count.max(0) as u32;
+async fn grow_one(
+    client: &Client,
+    request: CreatePartitionsTopic,
+    validate_only: bool,
+) -> Result<(), Failure> {
+    let known = topics::find_managed(&client.caller, &request.name)?;
+    let count = request.count.max(0) as u32;
     if known.is_some_and(|topic| topic.partitions.len() == count as usize) {
         return Err(Failure::new(
             errors::INVALID_PARTITIONS,
             format!("the topic has {count} partitions already"),
         ));
     }
-    let assignments = asked.assignments.filter(|assignments| !assignments.is_empty());
-    let chosen: Chosen = assignments.map(|all| all.iter().map(|one| brokers(&one.broker_ids)).collect());
+    let assignments = request.assignments.filter(|assignments| !assignments.is_empty());
+    let chosen: Assignment = assignments.map(|all| all.iter().map(|one| brokers(&one.broker_ids)).collect());
     let is_chosen = chosen.is_some();
-    let topic = topics::grow(&client.caller, &asked.name, count, chosen, validate_only)
+    let topic = topics::grow(&client.caller, &request.name, count, chosen, validate_only)
         .await
         .map_err(|error| failure(error, is_chosen))?;
     if !validate_only {
@@ -198,16 +202,16 @@ async fn grow_one(client: &Client, asked: CreatePartitionsTopic, validate_only: 
 
 pub(super) async fn delete(
     client: &Client,
-    asked: DeleteTopicsRequest,
+    request: DeleteTopicsRequest,
     version: i16,
 ) -> DeleteTopicsResponse {
     let named = |name: TopicName| DeleteTopicState::default().with_name(Some(name));
     let topics = match version >= DELETES_BY_ID {
-        true => asked.topics,
-        false => asked.topic_names.into_iter().map(named).collect(),
+        true => request.topics,
+        false => request.topic_names.into_iter().map(named).collect(),
     };
-    let timeout_ms = asked.timeout_ms;
-    let topics = once_each(topics, |topic| (topic.name.clone(), topic.topic_id));
+    let timeout_ms = request.timeout_ms;
+    let topics = reject_duplicates(topics, |topic| (topic.name.clone(), topic.topic_id));
     let results = concurrently(topics, |((name, id), topic)| async move {
         let deleting = async { delete_one(client, topic?).await };
         let result = DeletableTopicResult::default();
@@ -216,7 +220,7 @@ pub(super) async fn delete(
             Err(failure) => result
                 .with_name(name)
                 .with_topic_id(id)
-                .with_error_code(failure.number)
+                .with_error_code(failure.error_code)
                 .with_error_message((version >= 5).then(|| text(&failure.message))),
         }
     });
@@ -224,21 +228,21 @@ pub(super) async fn delete(
 }
 
 /// Returns the name and id of the deleted topic.
-async fn delete_one(client: &Client, asked: DeleteTopicState) -> Result<(String, Uuid), Failure> {
+async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(String, Uuid), Failure> {
     let image = client.caller.image();
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
-    let name = match (&asked.name, asked.topic_id.is_nil()) {
+    let name = match (&request.name, request.topic_id.is_nil()) {
         (Some(name), true) => name.to_string(),
-        (None, false) => describe::by_id(&client.caller, &image, topic_id(asked.topic_id))
+        (None, false) => describe::by_id(&client.caller, &image, topic_id(request.topic_id))
             .ok_or_else(unknown_id)?
             .name
             .to_string(),
         _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
-    let id = image.topic_named(&name).map_or(asked.topic_id, |topic| uuid(topic.id));
+    let id = image.topic_named(&name).map_or(request.topic_id, |topic| uuid(topic.id));
     match topics::delete(&client.caller, &name).await {
         Ok(()) => Ok((name, id)),
-        Err(error) if asked.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
+        Err(error) if request.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
         Err(error) => Err(error.into()),
     }
 }

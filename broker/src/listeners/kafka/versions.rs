@@ -3,17 +3,17 @@
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
-use super::api::{self, API_VERSIONS, APIS, Answer, Api, Head};
+use super::api::{self, API_VERSIONS, APIS, Api, EncodedResponse, RequestHeader};
 use super::errors;
 use super::frames::{Close, Request};
 
-pub(super) fn answer(request: &mut Request) -> Result<Answer<'static>, Close> {
-    let head = Head::of(request);
+pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>, Close> {
+    let head = RequestHeader::of(request);
     if !head.api.is_served(head.version) {
         return head.encode_as(0, &unsupported());
     }
-    let asked: ApiVersionsRequest = api::decode(request)?;
-    let (name, version) = (&*asked.client_software_name, &*asked.client_software_version);
+    let message: ApiVersionsRequest = api::decode(request)?;
+    let (name, version) = (&*message.client_software_name, &*message.client_software_version);
     tracing::debug!(client = request.client_id, name, version, "a Kafka client asked for the API versions");
     head.encode(&ApiVersionsResponse::default().with_api_keys(APIS.iter().map(versions).collect()))
 }
@@ -26,5 +26,8 @@ fn unsupported() -> ApiVersionsResponse {
 }
 
 fn versions(api: &Api) -> ApiVersion {
-    ApiVersion::default().with_api_key(api.key).with_min_version(api.offered_from).with_max_version(api.until)
+    ApiVersion::default()
+        .with_api_key(api.key)
+        .with_min_version(api.advertised_from)
+        .with_max_version(api.until)
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! endpoint ─► admit ─► handshake ─► hello ─► streams ─► rpc, produce, consume
 //! ```
-//! Everything a client can hold without doing anything has a deadline or a limit: handshakes, connections, the time to
+//! Every resource that an idle client can hold has a deadline or a limit: handshakes, connections, the time to
 //! the hello exchange, the time from a stream's first byte to the end of its header. An error ends its stream with a
 //! code, never the connection.
 
@@ -33,7 +33,7 @@ use crate::tls::clients;
 
 /// A revoked client can start nothing new, but has this long to receive responses, because it may have
 /// revoked itself.
-const LAST_ANSWERS_TIME: Duration = Duration::from_millis(500);
+const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A client that has unacknowledged responses and sends nothing for this long is considered gone.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,7 @@ async fn serve(
     let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
     drop(handshake);
     let Some(slot) = slots.admit(connection.remote_address().ip(), Instant::now()) else {
-        return refuse_as_full(&connection, &context);
+        return reject_as_full(&connection, &context);
     };
     tokio::select! {
         () = serve_connection(connection.clone(), context, &slot) => {}
@@ -85,7 +85,7 @@ async fn serve(
     }
 }
 
-fn refuse_as_full(connection: &Connection, context: &Context) {
+fn reject_as_full(connection: &Connection, context: &Context) {
     context.metrics.connections_refused.increment(1);
     connection
         .close(close_code(ErrorCode::Unavailable), b"the broker is full: raise network.connections_max");
@@ -94,7 +94,7 @@ fn refuse_as_full(connection: &Connection, context: &Context) {
 async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &Slot) {
     let address = connection.remote_address();
     if context.cluster.is_removed() {
-        return send_away(&connection, &context);
+        return close_as_removed(&connection, &context);
     }
     if clients::is_joining(&connection) {
         return context.gate.serve(connection).await;
@@ -102,7 +102,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     let login = match admit(&connection, &context).await {
         Ok(login) => login,
         // The user may be newer than the metadata of an isolated broker.
-        Err(REVOKED) if !*context.is_heard.borrow() => {
+        Err(REVOKED) if !*context.is_alive.borrow() => {
             return connection.close(
                 close_code(ErrorCode::Unavailable),
                 b"the broker cannot check the certificate: it has no controller",
@@ -115,7 +115,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
         }
     };
     if !slot.log_in(&login.principal, Instant::now()) {
-        return refuse_as_full(&connection, &context);
+        return reject_as_full(&connection, &context);
     }
     tracing::debug!(%address, login.principal, "client connected");
     let _alive = context.connections.enter();
@@ -123,9 +123,9 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {
         () = serve_streams(&session, &connection, slot) => {}
-        () = context.cluster.removed() => send_away(&connection, &context),
+        () = context.cluster.removed() => close_as_removed(&connection, &context),
         why = login.ended(&context) => {
-            tokio::time::sleep(LAST_ANSWERS_TIME).await;
+            tokio::time::sleep(REVOCATION_GRACE).await;
             connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
         }
     }
@@ -133,7 +133,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
 }
 
 /// Closes a connection of a removed broker. The code is retriable, so that clients try their other addresses.
-fn send_away(connection: &Connection, context: &Context) {
+fn close_as_removed(connection: &Connection, context: &Context) {
     let why = format!(
         "broker {} was removed from the cluster: use another broker's address",
         context.identity.broker
@@ -146,7 +146,7 @@ async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'st
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::chain(connection);
     match chain.is_empty() && context.config.tls.anonymous {
-        true => Ok(Login::unproven(clients::ANONYMOUS)),
+        true => Ok(Login::without_credentials(clients::ANONYMOUS)),
         false => Login::by_certificate(context, &chain).await,
     }
 }
@@ -183,8 +183,8 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &S
                 Ok((send, recv)) => spawn_stream(session, slot, send, recv),
                 Err(_) => return,
             },
-            () = &mut hello_deadline, if !session.is_greeted() => {
-                if session.is_greeted() { continue }
+            () = &mut hello_deadline, if !session.has_hello() => {
+                if session.has_hello() { continue }
                 connection.close(close_code(ErrorCode::TimedOut), b"hello timed out");
                 return;
             }
@@ -198,7 +198,7 @@ fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: Rec
         session.connection.set_max_concurrent_bi_streams(VarInt::from_u32(more));
     }
     let alive = session.caller.context.streams.enter();
-    let work = session.is_greeted().then(|| slot.work());
+    let work = session.has_hello().then(|| slot.work());
     tokio::spawn(async move {
         serve_stream(&session, send, recv).await;
         session.permits.ended();
@@ -218,13 +218,13 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
         // the wait.
         tokio::select! {
             _ = send.stopped() => {}
-            () = silent(&session.connection) => {}
+            () = wait_for_silence(&session.connection) => {}
         }
     }
 }
 
 /// Returns once the client has sent no datagram for a whole interval, although it has data to acknowledge.
-async fn silent(connection: &Connection) {
+async fn wait_for_silence(connection: &Connection) {
     let mut received = connection.stats().udp_rx.datagrams;
     loop {
         tokio::time::sleep(SILENT_TIME_MAX).await;
@@ -255,7 +255,7 @@ async fn dispatch(
         Box::pin(super::rpc::serve(session, send, recv)).await;
         return Ok(());
     }
-    if !session.is_greeted() {
+    if !session.has_hello() {
         let message = "the first request of a connection must be hello";
         return Err(RequestError::new(ErrorCode::InvalidRequest, message));
     }

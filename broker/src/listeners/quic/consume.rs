@@ -9,7 +9,7 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::time::timeout;
 
-use super::message::{End, write_paced};
+use super::message::{StreamEnd, write_paced};
 use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
@@ -30,13 +30,13 @@ pub(super) async fn serve(
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
-            Consumption { sent_range: reader.range(), reader, credit, send, caller }.run(recv).await
+            ConsumeStream { sent_range: reader.range(), reader, credit, send, caller }.run(recv).await
         }
         Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new(), None).await,
     };
     match served {
-        Ok(()) | Err(End::Gone) => Ok(()),
-        Err(End::Refused(error)) => Err(error),
+        Ok(()) | Err(StreamEnd::Gone) => Ok(()),
+        Err(StreamEnd::Rejected(error)) => Err(error),
     }
 }
 
@@ -71,11 +71,11 @@ impl Credit {
     }
 
     /// Receives bytes of a grant, and applies it once it is complete. Cancel-safe.
-    async fn receive(&mut self, recv: &mut RecvStream) -> Result<(), End> {
+    async fn receive(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
         match recv.read(&mut self.partial[self.filled..]).await {
             Ok(Some(count)) => self.filled += count,
             // A client that closes its side is gone, or about to be.
-            Ok(None) | Err(_) => return Err(End::Gone),
+            Ok(None) | Err(_) => return Err(StreamEnd::Gone),
         }
         if self.filled == CREDIT_LEN {
             self.filled = 0;
@@ -86,7 +86,7 @@ impl Credit {
 }
 
 /// A consumer being served.
-struct Consumption<'a> {
+struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,
     /// Log start and high watermark, as last sent.
@@ -95,8 +95,8 @@ struct Consumption<'a> {
     caller: &'a Caller,
 }
 
-impl Consumption<'_> {
-    async fn run(&mut self, recv: &mut RecvStream) -> Result<(), End> {
+impl ConsumeStream<'_> {
+    async fn run(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
         self.open().await?;
         loop {
             if let Some(Read { slice, memory }) = self.reader.next(self.credit.available()).await? {
@@ -113,12 +113,12 @@ impl Consumption<'_> {
             tokio::select! {
                 changed = self.reader.changed() => changed?,
                 received = self.credit.receive(recv) => received?,
-                _ = self.send.stopped() => return Err(End::Gone),
+                _ = self.send.stopped() => return Err(StreamEnd::Gone),
             }
         }
     }
 
-    async fn open(&mut self) -> Result<(), End> {
+    async fn open(&mut self) -> Result<(), StreamEnd> {
         let (log_start, high_watermark) = self.sent_range;
         let opened = Opened {
             leader_epoch: self.reader.leader_epoch(),
@@ -132,7 +132,12 @@ impl Consumption<'_> {
     }
 
     /// Sends frames totalling `length` bytes, possibly none, with the current readable range.
-    async fn send_frames(&mut self, frames: Vec<Bytes>, length: usize, is_cold: bool) -> Result<(), End> {
+    async fn send_frames(
+        &mut self,
+        frames: Vec<Bytes>,
+        length: usize,
+        is_cold: bool,
+    ) -> Result<(), StreamEnd> {
         self.sent_range = self.reader.range();
         let (log_start, high_watermark) = self.sent_range;
         let answer = Answer::Frames(Frames { length: length as u32, high_watermark, log_start });
@@ -147,18 +152,18 @@ async fn write(
     answer: Answer,
     frames: Vec<Bytes>,
     memory: Option<&Account>,
-) -> Result<(), End> {
+) -> Result<(), StreamEnd> {
     let mut head = Vec::with_capacity(64);
     answer.encode(&mut head);
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
     match timeout(limits::CONSUME_STALL_MAX, write_paced(send, &mut chunks, memory.as_slice())).await {
-        Ok(Ok(written)) => written.map_err(|_| End::Gone),
+        Ok(Ok(written)) => written.map_err(|_| StreamEnd::Gone),
         Ok(Err(_)) | Err(_) => {
             // Part of the response may have been written. Only a reset keeps the client from treating it as
             // complete.
             let _ = send.reset(close_code(ErrorCode::TimedOut));
-            Err(End::Gone)
+            Err(StreamEnd::Gone)
         }
     }
 }
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn credit_beyond_the_limit_is_refused() {
+    fn credit_beyond_the_limit_is_rejected() {
         let mut credit = Credit::default();
         credit.grant(limits::CONSUME_CREDIT_BYTES_MAX).expect("at the limit");
         assert_eq!(credit.grant(1).map_err(|error| error.code), Err(ErrorCode::InvalidRequest));

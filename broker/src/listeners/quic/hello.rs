@@ -22,13 +22,13 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
         true => login.renew(&session.caller.context).await,
         false => Ok(None),
     };
-    if login.has_expired() && !session.is_greeted() {
+    if login.has_expired() && !session.has_hello() {
         let why = renewed.err().map_or("this client does not renew it".to_owned(), |error| error.message);
         let message =
             format!("the certificate has expired, and {why}; 'quire ping' with the same profile renews it");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
-    session.greet();
+    session.finish_hello();
     let identity = &session.caller.context.identity;
     tracing::debug!(
         client = request.client_name,

@@ -12,23 +12,23 @@ use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
 /// Why a stream ends early.
-pub(super) enum End {
+pub(super) enum StreamEnd {
     /// The client disconnected or closed the stream.
     Gone,
     /// The client receives this error.
-    Refused(RequestError),
+    Rejected(RequestError),
 }
 
-impl From<RequestError> for End {
-    fn from(error: RequestError) -> End {
-        End::Refused(error)
+impl From<RequestError> for StreamEnd {
+    fn from(error: RequestError) -> StreamEnd {
+        StreamEnd::Rejected(error)
     }
 }
 
-impl From<UploadError> for End {
-    fn from(error: UploadError) -> End {
-        End::Refused(match error {
-            UploadError::Gone => return End::Gone,
+impl From<UploadError> for StreamEnd {
+    fn from(error: UploadError) -> StreamEnd {
+        StreamEnd::Rejected(match error {
+            UploadError::Gone => return StreamEnd::Gone,
             UploadError::NoMemory => {
                 RequestError::new(ErrorCode::MemoryFull, "no room for a batch in the broker's produce memory")
             }

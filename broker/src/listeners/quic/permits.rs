@@ -20,7 +20,7 @@ impl StreamPermits {
     }
 
     /// Raises the limit after the first hello. Returns the new limit, or `None` for a repeated hello.
-    pub(crate) fn greeted(&self) -> Option<u32> {
+    pub(crate) fn hello_done(&self) -> Option<u32> {
         let (before, first) = (limits::STREAMS_BEFORE_HELLO, limits::STREAMS_AT_FIRST);
         self.permitted
             .compare_exchange(before, first, Ordering::AcqRel, Ordering::Acquire)
@@ -52,20 +52,20 @@ mod tests {
     #[test]
     fn permits_double_as_they_are_used_and_end_at_the_limit() {
         let permits = StreamPermits::new();
-        assert_eq!(permits.opened(), None, "before hello they stay as few as they are");
-        assert_eq!(permits.greeted(), Some(limits::STREAMS_AT_FIRST));
+        assert_eq!(permits.opened(), None, "the limit does not grow before the hello");
+        assert_eq!(permits.hello_done(), Some(limits::STREAMS_AT_FIRST));
         let raised: Vec<u32> = (0..2 * limits::STREAMS_MAX).filter_map(|_| permits.opened()).collect();
         let doubled = std::iter::successors(Some(2 * limits::STREAMS_AT_FIRST), |permits| Some(permits * 2));
         let expected: Vec<u32> = doubled.take_while(|permits| *permits <= limits::STREAMS_MAX).collect();
         assert_eq!(raised, expected);
         assert_eq!(raised.last(), Some(&limits::STREAMS_MAX));
-        assert_eq!(permits.greeted(), None, "another hello takes none away");
+        assert_eq!(permits.hello_done(), None, "a second hello does not lower the limit");
     }
 
     #[test]
-    fn streams_one_after_another_need_no_more() {
+    fn sequential_streams_do_not_raise_the_limit() {
         let permits = StreamPermits::new();
-        permits.greeted();
+        permits.hello_done();
         for _ in 0..2 * limits::STREAMS_MAX {
             assert_eq!(permits.opened(), None);
             permits.ended();

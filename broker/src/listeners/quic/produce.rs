@@ -20,7 +20,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::message::{self, End};
+use super::message::{self, StreamEnd};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -51,18 +51,18 @@ pub(super) async fn serve(
         Err(end) => Err(end),
     };
     match served {
-        Ok(()) | Err(End::Gone) => Ok(()),
-        Err(End::Refused(error)) => {
+        Ok(()) | Err(StreamEnd::Gone) => Ok(()),
+        Err(StreamEnd::Rejected(error)) => {
             count(&error);
             Err(error)
         }
     }
 }
 
-async fn open(opened: Opened, send: &mut SendStream) -> Result<(), End> {
+async fn open(opened: Opened, send: &mut SendStream) -> Result<(), StreamEnd> {
     let mut bytes = Vec::with_capacity(64);
     Answer::Opened(opened).encode(&mut bytes);
-    send.write_all(&bytes).await.map_err(|_| End::Gone)
+    send.write_all(&bytes).await.map_err(|_| StreamEnd::Gone)
 }
 
 async fn exchange(
@@ -72,21 +72,21 @@ async fn exchange(
     header: &ProduceHeader,
     send: &mut SendStream,
     recv: &mut RecvStream,
-) -> Result<(), End> {
+) -> Result<(), StreamEnd> {
     // One more than the window, because a failure can arrive even with `acks=none`.
     let (reply, replies) = mpsc::channel(WINDOW + 1);
-    let unanswered = Unanswered::default();
+    let in_flight = InFlight::default();
     let context = &*caller.context;
     let batches =
-        Batches { context, validator: &caller.validator, appender, header, unanswered: &unanswered };
+        BatchReceiver { context, validator: &caller.validator, appender, header, in_flight: &in_flight };
     let received = async {
         tokio::select! {
             biased;
-            error = permission.withdrawn() => Err(error.into()),
+            error = permission.revoked() => Err(error.into()),
             received = batches.receive_all(recv, reply) => received,
         }
     };
-    let answered = answer_all(context, &unanswered, replies, send);
+    let answered = write_replies(context, &in_flight, replies, send);
     tokio::pin!(received, answered);
     tokio::select! {
         // The shard rejected a batch, or the client is gone: stop receiving.
@@ -99,18 +99,18 @@ async fn exchange(
 }
 
 /// The batches of a stream that await the shard's reply, oldest first: when each was received, and its trace.
-struct Unanswered {
+struct InFlight {
     window: Semaphore,
     since: Mutex<VecDeque<(Instant, Option<Box<AppendTrace>>)>>,
 }
 
-impl Default for Unanswered {
-    fn default() -> Unanswered {
-        Unanswered { window: Semaphore::new(WINDOW), since: Mutex::default() }
+impl Default for InFlight {
+    fn default() -> InFlight {
+        InFlight { window: Semaphore::new(WINDOW), since: Mutex::default() }
     }
 }
 
-impl Unanswered {
+impl InFlight {
     /// Waits for room in the window.
     async fn admit(&self) {
         if let Ok(slot) = self.window.acquire().await {
@@ -134,23 +134,27 @@ impl Unanswered {
 }
 
 /// The receiving half.
-struct Batches<'a> {
+struct BatchReceiver<'a> {
     context: &'a Context,
     validator: &'a Validator,
     appender: &'a Appender<'a>,
     header: &'a ProduceHeader,
-    unanswered: &'a Unanswered,
+    in_flight: &'a InFlight,
 }
 
-impl Batches<'_> {
+impl BatchReceiver<'_> {
     /// Queues every batch at the shard, until the client closes its side. Clones of `reply` live as long as
     /// replies may arrive.
-    async fn receive_all(&self, recv: &mut RecvStream, reply: mpsc::Sender<ProduceReply>) -> Result<(), End> {
+    async fn receive_all(
+        &self,
+        recv: &mut RecvStream,
+        reply: mpsc::Sender<ProduceReply>,
+    ) -> Result<(), StreamEnd> {
         let mut stopping = self.context.stopping.clone();
         let mut stop = pin!(stopping.requested());
         loop {
             if self.header.acks != Acks::None {
-                self.unanswered.admit().await;
+                self.in_flight.admit().await;
             }
             let first = tokio::select! {
                 biased;
@@ -165,7 +169,7 @@ impl Batches<'_> {
                 let batch = batch.map_err(RequestError::from)?;
                 let trace = self.appender.trace(&batch);
                 if self.header.acks != Acks::None {
-                    self.unanswered.received(trace);
+                    self.in_flight.received(trace);
                 }
                 self.appender.append(batch, reply.clone().into()).await?;
             }
@@ -173,11 +177,11 @@ impl Batches<'_> {
     }
 
     /// Receives the rest of a batch and checks its header. Its memory is accounted for before it is allocated.
-    async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, End> {
-        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| End::Gone)?;
+    async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, StreamEnd> {
+        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| StreamEnd::Gone)?;
         let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
         let (batch, permit) = self.appender.receive(len, &mut (&prefix.bytes[..]).chain(recv)).await?;
-        let header = check_of_stream(&batch, self.header.producer)?;
+        let header = check_stream_batch(&batch, self.header.producer)?;
         Ok(Batch { header, bytes: batch, permit })
     }
 }
@@ -189,9 +193,9 @@ struct Prefix {
 }
 
 /// Waits for the first bytes of a batch, without a timeout; `None` at the stream's regular end.
-async fn next_batch(recv: &mut RecvStream) -> Result<Option<Prefix>, End> {
+async fn next_batch(recv: &mut RecvStream) -> Result<Option<Prefix>, StreamEnd> {
     let mut bytes = [0; PREFIX_LEN];
-    let filled = recv.read(&mut bytes).await.map_err(|_| End::Gone)?;
+    let filled = recv.read(&mut bytes).await.map_err(|_| StreamEnd::Gone)?;
     Ok(filled.map(|filled| Prefix { bytes, filled }))
 }
 
@@ -205,7 +209,7 @@ fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usiz
 }
 
 /// As [`check`], and verifies that the batch has the stream's producer id and epoch.
-fn check_of_stream(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
+fn check_stream_batch(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
     let (header, numbering) = check(batch)?;
     if numbering.map(|numbering| numbering.producer) != producer {
         let message = "the batch names another producer than its stream";
@@ -215,18 +219,18 @@ fn check_of_stream(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<B
 }
 
 /// The sending half: writes replies in order, all ready ones at once, until the channel closes.
-async fn answer_all(
+async fn write_replies(
     context: &Context,
-    unanswered: &Unanswered,
+    in_flight: &InFlight,
     mut replies: mpsc::Receiver<ProduceReply>,
     send: &mut SendStream,
-) -> Result<(), End> {
+) -> Result<(), StreamEnd> {
     let mut ready = Vec::with_capacity(WINDOW);
     let mut bytes = Vec::new();
     while replies.recv_many(&mut ready, WINDOW).await > 0 {
-        let mut refused = None;
+        let mut rejected = None;
         for reply in ready.drain(..) {
-            let since = unanswered.answered(&reply);
+            let since = in_flight.answered(&reply);
             match reply {
                 Ok(ack) => {
                     Answer::Ack(ack).encode(&mut bytes);
@@ -235,12 +239,12 @@ async fn answer_all(
                         context.metrics.produce_seconds.record(since.elapsed());
                     }
                 }
-                Err(error) => refused = refused.or(Some(error)),
+                Err(error) => rejected = rejected.or(Some(error)),
             }
         }
-        send.write_all(&bytes).await.map_err(|_| End::Gone)?;
+        send.write_all(&bytes).await.map_err(|_| StreamEnd::Gone)?;
         bytes.clear();
-        if let Some(error) = refused {
+        if let Some(error) = rejected {
             return Err(error.into());
         }
     }
@@ -268,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_judged_before_anything_is_received_for_it() {
+    fn batch_length_is_checked_before_the_batch_is_received() {
         let code = |field, max| batch_len(&prefix(field), max).map_err(|error| error.code);
         assert_eq!(code(100, 1024), Ok(112));
         assert_eq!(code(1013, 1024), Err(ErrorCode::RecordTooLarge));
@@ -278,33 +282,37 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_batch_may_be_sent_again_and_a_wrong_one_may_not() {
+    fn bad_crc_is_corrupt_and_bad_magic_is_invalid() {
         let intact = batch();
-        assert!(check_of_stream(&intact, None).is_ok());
+        assert!(check_stream_batch(&intact, None).is_ok());
         let mut damaged = intact.clone();
         *damaged.last_mut().expect("not empty") ^= 1;
-        assert_eq!(check_of_stream(&damaged, None).map_err(|error| error.code), Err(ErrorCode::CorruptBatch));
+        assert_eq!(
+            check_stream_batch(&damaged, None).map_err(|error| error.code),
+            Err(ErrorCode::CorruptBatch)
+        );
         let mut other_format = intact;
         other_format[16] = 1;
         assert_eq!(
-            check_of_stream(&other_format, None).map_err(|error| error.code),
+            check_stream_batch(&other_format, None).map_err(|error| error.code),
             Err(ErrorCode::InvalidBatch)
         );
     }
 
     #[test]
-    fn a_batch_is_its_streams_producers_or_nobodys() {
+    fn batch_producer_must_match_the_stream() {
         let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(1) };
         let mut numbered = batch();
         quire_protocol::batch::number(&mut numbered, producer, Sequence(5));
-        let code =
-            |batch: &[u8], producer| check_of_stream(batch, producer).map(|_| ()).map_err(|error| error.code);
+        let code = |batch: &[u8], producer| {
+            check_stream_batch(batch, producer).map(|_| ()).map_err(|error| error.code)
+        };
         assert_eq!(code(&numbered, Some(producer)), Ok(()));
         assert_eq!(code(&batch(), None), Ok(()));
-        let refused = Err(ErrorCode::InvalidBatch);
-        assert_eq!(code(&numbered, None), refused, "nobody said who numbers it");
-        assert_eq!(code(&batch(), Some(producer)), refused);
+        let rejected = Err(ErrorCode::InvalidBatch);
+        assert_eq!(code(&numbered, None), rejected, "the stream has no producer id");
+        assert_eq!(code(&batch(), Some(producer)), rejected);
         let later = ProducerIdentity { epoch: ProducerEpoch(2), ..producer };
-        assert_eq!(code(&numbered, Some(later)), refused);
+        assert_eq!(code(&numbered, Some(later)), rejected);
     }
 }

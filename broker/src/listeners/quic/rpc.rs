@@ -14,7 +14,7 @@ use quire_protocol::{ErrorCode, limits};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-use super::message::{self, End};
+use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::{control, hello};
 use crate::budget::{Held, Upload};
@@ -23,12 +23,12 @@ use crate::net::endpoint::close_code;
 
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
-    let _turn = session.requests.acquire().await;
+    let _permit = session.requests.acquire().await;
     let received = timeout(limits::MESSAGE_TIME_MAX, receive(session, recv)).await;
     let (kind, outcome) = match received.unwrap_or_else(|_| Err(message::too_slow("the request").into())) {
-        Err(End::Gone) => return,
-        Ok((request, _memory)) => (control::kind(request.body.as_ref()), answer(session, request).await),
-        Err(End::Refused(error)) => (control::kind(None), Err(error)),
+        Err(StreamEnd::Gone) => return,
+        Ok((request, _memory)) => (control::kind(request.body.as_ref()), respond(session, request).await),
+        Err(StreamEnd::Rejected(error)) => (control::kind(None), Err(error)),
     };
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
@@ -40,7 +40,7 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     let body = outcome.unwrap_or_else(|error| response::Body::Error(error.into()));
     let written = timeout(limits::MESSAGE_TIME_MAX, async {
         let response = bounded(body);
-        let memory = Memory::of_answer(session, response.encoded_len()).await;
+        let memory = Memory::of_response(session, response.encoded_len()).await;
         let account = memory.as_ref().map(|_| &session.rpc_memory);
         message::write_paced(send, &mut [encode(&response).into()], account.as_slice()).await
     });
@@ -53,21 +53,22 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
 async fn receive<'a>(
     session: &'a Session,
     recv: &mut RecvStream,
-) -> Result<(Request, Option<Memory<'a>>), End> {
+) -> Result<(Request, Option<Memory<'a>>), StreamEnd> {
     let mut length = [0; 4];
-    recv.read_exact(&mut length).await.map_err(|_| End::Gone)?;
+    recv.read_exact(&mut length).await.map_err(|_| StreamEnd::Gone)?;
     let length = u32::from_le_bytes(length) as usize;
-    let limit = if session.is_greeted() { limits::RPC_BYTES_MAX } else { limits::HELLO_BYTES_MAX };
+    let limit = if session.has_hello() { limits::RPC_BYTES_MAX } else { limits::HELLO_BYTES_MAX };
     if length > limit {
         let message = format!("a request of {length} bytes exceeds the limit of {limit}");
         return Err(RequestError::new(ErrorCode::InvalidRequest, message).into());
     }
     let (bytes, memory) = if length <= limits::HELLO_BYTES_MAX {
         let mut bytes = BytesMut::zeroed(length);
-        recv.read_exact(&mut bytes).await.map_err(|_| End::Gone)?;
+        recv.read_exact(&mut bytes).await.map_err(|_| StreamEnd::Gone)?;
         (bytes, None)
     } else {
-        let of_connection = session.rpc_bytes.acquire_many(length as u32).await.map_err(|_| End::Gone)?;
+        let of_connection =
+            session.rpc_bytes.acquire_many(length as u32).await.map_err(|_| StreamEnd::Gone)?;
         let mut upload = Upload::new(&session.rpc_memory, length, None);
         upload.receive(recv).await?;
         let (bytes, of_broker) = upload.finish();
@@ -79,23 +80,23 @@ async fn receive<'a>(
     }
 }
 
-async fn answer(session: &Session, request: Request) -> Result<response::Body, RequestError> {
+async fn respond(session: &Session, request: Request) -> Result<response::Body, RequestError> {
     match request.body {
         None => Err(RequestError::invalid("the request asks for nothing this broker knows")),
         Some(request::Body::Hello(hello)) => hello::hello(session, &hello).await.map(response::Body::Hello),
-        _ if !session.is_greeted() => {
+        _ if !session.has_hello() => {
             Err(RequestError::invalid("the first request of a connection must be hello"))
         }
         _ if session.caller.context.stopping.is_requested() => Err(RequestError::shutting_down()),
-        Some(asked) => {
+        Some(message) => {
             // The stream may have been opened before a revocation.
             session.check_login().await?;
-            let answer = control::answer(&session.caller, asked).await?;
-            if matches!(answer, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
+            let response = control::respond(&session.caller, message).await?;
+            if matches!(response, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
                 // Credentials created during a revocation would outlive it.
                 session.check_login().await?;
             }
-            Ok(answer)
+            Ok(response)
         }
     }
 }
@@ -110,7 +111,7 @@ struct Memory<'a> {
 impl<'a> Memory<'a> {
     /// Acquires the connection's share first, so that a response waiting for it holds nothing that others
     /// need.
-    async fn of_answer(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
+    async fn of_response(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
         if bytes <= limits::HELLO_BYTES_MAX {
             return None;
         }

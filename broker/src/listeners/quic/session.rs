@@ -24,7 +24,7 @@ pub(super) struct Session {
     pub(super) rpc_memory: Account,
     /// Holds the client's newest certificate.
     pub(super) login: Mutex<Login>,
-    greeted: AtomicBool,
+    hello_done: AtomicBool,
 }
 
 impl Session {
@@ -37,7 +37,7 @@ impl Session {
             login: Mutex::new(login),
             connection,
             permits: StreamPermits::new(),
-            greeted: AtomicBool::new(false),
+            hello_done: AtomicBool::new(false),
         }
     }
 
@@ -50,14 +50,14 @@ impl Session {
     }
 
     /// Marks the hello exchange as done, which enables all other requests.
-    pub(super) fn greet(&self) {
-        if let Some(first) = self.permits.greeted() {
+    pub(super) fn finish_hello(&self) {
+        if let Some(first) = self.permits.hello_done() {
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
         }
-        self.greeted.store(true, Ordering::Release);
+        self.hello_done.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_greeted(&self) -> bool {
-        self.greeted.load(Ordering::Acquire)
+    pub(super) fn has_hello(&self) -> bool {
+        self.hello_done.load(Ordering::Acquire)
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn keyed() -> Result<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn each_batch_of_a_request_is_judged_by_itself() -> Result<()> {
+async fn each_batch_of_a_request_is_validated_separately() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
@@ -43,10 +43,10 @@ async fn each_batch_of_a_request_is_judged_by_itself() -> Result<()> {
     let mut request = produce(9, Uuid::nil(), -1, Vec::new());
     let data = |batch: &Vec<u8>| PartitionProduceData::default().with_records(Some(batch.clone().into()));
     request.topic_data[0].partition_data = cases.iter().map(|(batch, _)| data(batch)).collect();
-    let answer = client.ask(9, &request).await?;
-    let answered =
-        answer.responses[0].partition_responses.iter().map(|one| (one.error_code, one.base_offset));
-    assert_eq!(answered.collect::<Vec<_>>(), cases.map(|(_, expected)| expected));
+    let response = client.call(9, &request).await?;
+    let result =
+        response.responses[0].partition_responses.iter().map(|one| (one.error_code, one.base_offset));
+    assert_eq!(result.collect::<Vec<_>>(), cases.map(|(_, expected)| expected));
     assert_eq!(values(&client.fetch(0).await?)?, ["a", "b"]);
     Ok(())
 }
@@ -65,24 +65,24 @@ async fn the_max_timestamp_is_computed_from_the_records() -> Result<()> {
         assert_eq!((error, (offset, timestamp)), (0, expected), "at {time}");
     }
     for _ in 0..2 {
-        let answer = client.produce(changed(numbered(7, 0, 0), 35, &[0xff; 8])).await?;
-        assert_eq!((answer.error_code, answer.base_offset), (0, 6), "a repeated batch is recognized");
+        let response = client.produce(changed(numbered(7, 0, 0), 35, &[0xff; 8])).await?;
+        assert_eq!((response.error_code, response.base_offset), (0, 6), "a repeated batch is recognized");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_compacted_topic_refuses_records_without_a_key_and_names_them() -> Result<()> {
+async fn compacted_topic_rejects_and_lists_keyless_records() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[("cleanup.policy", "compact,delete")]).await?;
     let records = [Record::new("", "a"), Record::default()];
     for compression in [Compression::None, Compression::Lz4] {
-        let answer = client.produce(of_records(compression, &records)?).await?;
-        let named: Vec<_> = answer.record_errors.iter().map(|error| error.batch_index).collect();
-        assert_eq!((answer.error_code, named), (87, vec![1]));
+        let response = client.produce(of_records(compression, &records)?).await?;
+        let named: Vec<_> = response.record_errors.iter().map(|error| error.batch_index).collect();
+        assert_eq!((response.error_code, named), (87, vec![1]));
     }
-    let answer = client.produce(of_records(Compression::None, &records[..1])?).await?;
-    assert_eq!((answer.error_code, answer.base_offset), (0, 0));
+    let response = client.produce(of_records(Compression::None, &records[..1])?).await?;
+    assert_eq!((response.error_code, response.base_offset), (0, 0));
     Ok(())
 }

@@ -23,9 +23,9 @@ use crate::support::{RawClient, TestBroker};
 /// A standalone broker that two others joined, in racks `a`, `b` and `c`, and a client of each. The first leads the topic.
 async fn three() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
     let free = "127.0.0.1:0".parse()?;
-    let Embedded { brokers, dirs } = Embedded::start(3, |place, builder| {
-        let builder = builder.rack(["a", "b", "c"][place]).kafka(Some(free));
-        if place == 0 { builder.first_start(FirstStart::Alone) } else { builder }
+    let Embedded { brokers, dirs } = Embedded::start(3, |index, builder| {
+        let builder = builder.rack(["a", "b", "c"][index]).kafka(Some(free));
+        if index == 0 { builder.first_start(FirstStart::Alone) } else { builder }
     })
     .await?;
     let brokers: Vec<_> =
@@ -34,13 +34,16 @@ async fn three() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
     for broker in &brokers {
         clients.push(Client::connect(broker).await?);
     }
-    until("all serve", async || Ok(clients[0].ask(12, &metadata_of(TOPIC, false)).await?.brokers.len() == 3))
-        .await?;
+    until(
+        "all serve",
+        async || Ok(clients[0].call(12, &metadata_of(TOPIC, false)).await?.brokers.len() == 3),
+    )
+    .await?;
     let replicas = CreatableReplicaAssignment::default().with_broker_ids([1, 2, 3].map(BrokerId).into());
     let topic =
         CreatableTopic::default().with_name(name(TOPIC)).with_num_partitions(-1).with_replication_factor(-1);
     let created = clients[1]
-        .ask(7, &CreateTopicsRequest::default().with_topics(vec![topic.with_assignments(vec![replicas])]))
+        .call(7, &CreateTopicsRequest::default().with_topics(vec![topic.with_assignments(vec![replicas])]))
         .await?
         .topics
         .remove(0);
@@ -57,31 +60,34 @@ impl Client {
     pub(super) async fn end_of(&mut self, epoch: i32) -> Result<(i16, i32, i64)> {
         let partition = OffsetForLeaderPartition::default().with_leader_epoch(epoch);
         let topic = OffsetForLeaderTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
-        let answer = self.ask(2, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).await?;
-        let end = &answer.topics[0].partitions[0];
+        let response = self.call(2, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).await?;
+        let end = &response.topics[0].partitions[0];
         Ok((end.error_code, end.leader_epoch, end.end_offset))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_broker_leads_clients_to_the_others() -> Result<()> {
+async fn every_broker_directs_clients_to_leaders_and_coordinators() -> Result<()> {
     let (brokers, mut clients, id) = three().await?;
     for (client, own) in clients.iter_mut().zip(1..) {
-        let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
-        assert!(answer.brokers.iter().map(|told| told.port).eq(brokers.iter().map(port)), "{answer:?}");
-        assert_eq!((answer.controller_id.0, answer.brokers[2].rack.as_deref()), (own, Some("c")));
+        let response = client.call(12, &metadata_of(TOPIC, false)).await?;
+        assert!(
+            response.brokers.iter().map(|reported| reported.port).eq(brokers.iter().map(port)),
+            "{response:?}"
+        );
+        assert_eq!((response.controller_id.0, response.brokers[2].rack.as_deref()), (own, Some("c")));
         assert_eq!(
-            answer.topics[0].partitions[0].replica_nodes,
+            response.topics[0].partitions[0].replica_nodes,
             [1, 2, 3].map(BrokerId),
             "in the next answer of each"
         );
     }
     for (chosen, error) in [(&[3, 1][..], 39), (&[3, 1, 9], 39), (&[3, 1, 2], 0)] {
-        let mut asked = grow(2);
+        let mut request = grow(2);
         let replicas = CreatePartitionsAssignment::default()
             .with_broker_ids(chosen.iter().copied().map(BrokerId).collect());
-        asked.topics[0].assignments = Some(vec![replicas]);
-        assert_eq!(clients[2].ask(3, &asked).await?.results[0].error_code, error);
+        request.topics[0].assignments = Some(vec![replicas]);
+        assert_eq!(clients[2].call(3, &request).await?.results[0].error_code, error);
     }
     assert_eq!(clients[2].topic(TOPIC).await?.partitions[1].leader_id.0, 3);
     clients[0].replace(&[]).await?;
@@ -98,7 +104,7 @@ async fn every_broker_leads_clients_to_the_others() -> Result<()> {
         "a reset does not weaken acks=all"
     );
 
-    let found = clients[0].ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
+    let found = clients[0].call(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
     let at = found.node_id.0 as usize - 1;
     assert_eq!(found.port, port(&brokers[at]));
     assert_eq!(
@@ -112,24 +118,23 @@ async fn every_broker_leads_clients_to_the_others() -> Result<()> {
     for (at, rack, preferred, records) in
         [(0, "c", 3, 0), (0, "a", -1, 1), (0, "far", -1, 1), (2, "c", -1, 1)]
     {
-        let data = one(clients[at].ask(13, &from(rack, 0)).await?)?;
+        let data = one(clients[at].call(13, &from(rack, 0)).await?)?;
         assert_eq!(
             (data.error_code, data.preferred_read_replica.0, values(&data)?.len()),
             (0, preferred, records),
             "{rack}"
         );
     }
-    assert_eq!(one(clients[2].ask(13, &from("c", 5)).await?)?.error_code, 78);
+    assert_eq!(one(clients[2].call(13, &from("c", 5)).await?)?.error_code, 78);
     assert_eq!(clients[2].offset_of(7, -1).await?.0, 6);
 
     // Only the leader accepts DeleteRecords, and followers then delete the same records.
     assert_eq!(clients[2].delete_records(TOPIC, &[(0, -1)]).await?, [(6, -1)]);
     assert_eq!(clients[0].delete_records(TOPIC, &[(0, -1)]).await?, [(0, 1)]);
     let at_end = from("c", 1).with_max_wait_ms(0);
-    until(
-        "the follower deletes",
-        async || Ok(one(clients[2].ask(13, &at_end).await?)?.log_start_offset == 1),
-    )
+    until("the follower deletes", async || {
+        Ok(one(clients[2].call(13, &at_end).await?)?.log_start_offset == 1)
+    })
     .await?;
     Ok(())
 }
@@ -148,10 +153,10 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
         (data.error_code, data.current_leader.leader_id.0, data.current_leader.leader_epoch),
         (6, 2, 2)
     );
-    let answer = clients[0].ask(10, &produce(10, id, -1, batch(1, &["a"]))).await?;
-    let refused = &answer.responses[0].partition_responses[0];
+    let response = clients[0].call(10, &produce(10, id, -1, batch(1, &["a"]))).await?;
+    let rejected = &response.responses[0].partition_responses[0];
     assert_eq!(
-        (refused.error_code, refused.current_leader.leader_id.0, answer.node_endpoints[0].port),
+        (rejected.error_code, rejected.current_leader.leader_id.0, response.node_endpoints[0].port),
         (6, 2, port(&brokers[1]))
     );
 
@@ -165,9 +170,9 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
         assert_eq!(client.end_of(epoch).await?, end);
     }
     for (known, error) in [(1, 74), (2, 0), (3, 75)] {
-        let mut asked = fetch(13, id, 1);
-        asked.topics[0].partitions[0].current_leader_epoch = known;
-        let data = one(client.ask(13, &asked).await?)?;
+        let mut request = fetch(13, id, 1);
+        request.topics[0].partitions[0].current_leader_epoch = known;
+        let data = one(client.call(13, &request).await?)?;
         assert_eq!((data.error_code, data.high_watermark), (error, 2));
     }
     assert_eq!(
@@ -180,14 +185,14 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     // With too few replicas nothing is committed, and uncommitted records are not visible.
     client.replace(&["min.insync.replicas=3".to_owned()]).await?;
     brokers.remove(2).broker.shutdown().await;
-    until("it is missed", async || Ok(client.produce(numbered(7, 0, 1)).await?.error_code == 19)).await?;
-    let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
+    until("the ISR shrinks", async || Ok(client.produce(numbered(7, 0, 1)).await?.error_code == 19)).await?;
+    let response = client.call(12, &metadata_of(TOPIC, false)).await?;
     assert_eq!(
-        (answer.brokers.len(), &answer.topics[0].partitions[0].offline_replicas[..]),
+        (response.brokers.len(), &response.topics[0].partitions[0].offline_replicas[..]),
         (2, &[BrokerId(3)][..])
     );
-    let answer = client.ask(9, &produce(9, id, 1, batch(9000, &["early"]))).await?;
-    assert_eq!(answer.responses[0].partition_responses[0].base_offset, 2);
+    let response = client.call(9, &produce(9, id, 1, batch(9000, &["early"]))).await?;
+    assert_eq!(response.responses[0].partition_responses[0].base_offset, 2);
     assert_eq!((client.offset_of(7, -1).await?.1, client.offset_of(7, -3).await?), (2, (0, 0, 1, 1)));
     assert_eq!((client.fetch(3).await?.error_code, client.fetch(4).await?.error_code), (0, 1));
     Ok(())

@@ -47,7 +47,7 @@ pub(super) fn grow(count: i32) -> CreatePartitionsRequest {
 impl Client {
     /// Returns `KEY=VALUE` for the settings from one source.
     pub(super) async fn settings(&mut self, of: (i8, &str), source: i8) -> Result<Vec<String>> {
-        let result = self.ask(4, &describe(of)).await?.results.remove(0);
+        let result = self.call(4, &describe(of)).await?.results.remove(0);
         ensure!(result.error_code == 0, "{:?}", result.error_message);
         let configs = result.configs.into_iter().filter(|config| config.config_source == source);
         Ok(configs.map(|config| format!("{}={}", config.name, config.value.expect("never null"))).collect())
@@ -60,21 +60,21 @@ impl Client {
         });
         let resource =
             whole::AlterConfigsResource::default().with_resource_type(2).with_resource_name(text(TOPIC));
-        let answer = self
-            .ask(
+        let response = self
+            .call(
                 2,
                 &AlterConfigsRequest::default()
                     .with_resources(vec![resource.with_configs(configs.collect())]),
             )
             .await?;
-        ensure!(answer.responses[0].error_code == 0, "{answer:?}");
+        ensure!(response.responses[0].error_code == 0, "{response:?}");
         Ok(())
     }
 }
 
 /// Terraform's provider creates, reads, replaces and reads again, and compares the topic's own settings with its plan.
 #[tokio::test]
-async fn a_topic_shows_as_its_own_exactly_what_was_set() -> Result<()> {
+async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
@@ -131,7 +131,7 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
 /// MirrorMaker 2 copies every setting that is not read-only, and Kafka rejects a topic with an unknown
 /// setting.
 #[tokio::test]
-async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()> {
+async fn settings_that_kafka_4_rejects_are_described_as_read_only() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     let settings = [
@@ -141,7 +141,7 @@ async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()
         ("message.format.version", "2.8"),
     ];
     client.create_topic(TOPIC, &settings).await?;
-    let configs = client.ask(4, &describe(OF_TOPIC)).await?.results.remove(0).configs;
+    let configs = client.call(4, &describe(OF_TOPIC)).await?.results.remove(0).configs;
     let read_only: Vec<_> = configs.iter().filter(|one| one.read_only).map(|one| one.name.as_str()).collect();
     assert_eq!(read_only, ["message.format.version", "segment.bytes", "sync"], "only those that are set");
     assert_eq!(client.settings(OF_TOPIC, 1).await?[0], format!("max.compaction.lag.ms={}", i64::MAX));
@@ -149,7 +149,7 @@ async fn settings_that_kafka_4_refuses_are_described_as_read_only() -> Result<()
 }
 
 #[tokio::test]
-async fn single_settings_are_changed_or_only_checked() -> Result<()> {
+async fn incremental_alter_configs_changes_or_only_validates() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
@@ -166,10 +166,10 @@ async fn single_settings_are_changed_or_only_checked() -> Result<()> {
         (9, "sync", "always", 42, ""),
     ] {
         for (validate_only, expected) in [(true, before.as_str()), (false, after)] {
-            let answer = client
-                .ask(1, &change(OF_TOPIC, operation, key, value).with_validate_only(validate_only))
+            let response = client
+                .call(1, &change(OF_TOPIC, operation, key, value).with_validate_only(validate_only))
                 .await?;
-            assert_eq!(answer.responses[0].error_code, error, "{key}");
+            assert_eq!(response.responses[0].error_code, error, "{key}");
             assert_eq!(client.settings(OF_TOPIC, 1).await?.join(" "), expected);
         }
         before = after.to_owned();
@@ -178,26 +178,26 @@ async fn single_settings_are_changed_or_only_checked() -> Result<()> {
 }
 
 #[tokio::test]
-async fn defaults_are_read_from_a_broker_and_changed_elsewhere() -> Result<()> {
+async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     let set = [("partitions", "3"), ("retention.ms", "1h")]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .into();
-    let asked = request::Body::TopicDefaults(TopicDefaultsRequest { set, unset: Vec::new() });
-    let answer = RawClient::connect(&broker.broker).await?.rpc(asked).await?;
-    ensure!(matches!(answer, response::Body::TopicDefaults(_)), "{answer:?}");
+    let request = request::Body::TopicDefaults(TopicDefaultsRequest { set, unset: Vec::new() });
+    let response = RawClient::connect(&broker.broker).await?.rpc(request).await?;
+    ensure!(matches!(response, response::Body::TopicDefaults(_)), "{response:?}");
     for of in [OF_BROKER, (4, "")] {
         assert_eq!(client.settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
     }
-    assert_eq!(client.ask(9, &metadata_of(TOPIC, true)).await?.topics[0].partitions.len(), 3);
+    assert_eq!(client.call(9, &metadata_of(TOPIC, true)).await?.topics[0].partitions.len(), 3);
     assert_eq!(client.settings(OF_TOPIC, 3).await?, ["retention.ms=3600000"], "MirrorMaker 2 copies it");
     for (key, hint) in [
         ("auto.create.topics.enable", "kafka.auto_create_topics in quire.toml"),
         ("log.retention.ms", "quire cluster defaults --set retention.ms="),
     ] {
-        let refused = client.ask(1, &change(OF_BROKER, 0, key, "1")).await?.responses.remove(0);
-        assert!(refused.error_code == 40 && refused.error_message.is_some_and(|why| why.contains(hint)));
+        let rejected = client.call(1, &change(OF_BROKER, 0, key, "1")).await?.responses.remove(0);
+        assert!(rejected.error_code == 40 && rejected.error_message.is_some_and(|why| why.contains(hint)));
     }
     Ok(())
 }
@@ -206,16 +206,17 @@ async fn defaults_are_read_from_a_broker_and_changed_elsewhere() -> Result<()> {
 async fn partitions_are_added_and_shown_with_their_sizes() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
-    assert_eq!(client.ask(3, &grow(2)).await?.results[0].error_code, 3);
+    assert_eq!(client.call(3, &grow(2)).await?.results[0].error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
-    for (asked, error) in [(grow(9).with_validate_only(true), 0), (grow(2), 0), (grow(2), 37), (grow(1), 37)]
+    for (request, error) in
+        [(grow(9).with_validate_only(true), 0), (grow(2), 0), (grow(2), 37), (grow(1), 37)]
     {
-        assert_eq!(client.ask(3, &asked).await?.results[0].error_code, error, "{asked:?}");
+        assert_eq!(client.call(3, &request).await?.results[0].error_code, error, "{request:?}");
     }
     client.produce(batch(1, &["a"])).await?;
     for version in 1..=4 {
         let dir = client
-            .ask(version, &DescribeLogDirsRequest::default().with_topics(None))
+            .call(version, &DescribeLogDirsRequest::default().with_topics(None))
             .await?
             .results
             .remove(0);

@@ -22,8 +22,8 @@ impl Client {
         });
         let topic =
             DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(partitions.collect());
-        let answer = self.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await?;
-        let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        let response = self.call(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await?;
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         Ok(partitions.map(|partition| (partition.error_code, partition.low_watermark)).collect())
     }
 }

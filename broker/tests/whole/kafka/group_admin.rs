@@ -25,12 +25,12 @@ fn describe() -> DescribeGroupsRequest {
 async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
     let partitions = [0, 9].map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index));
     let topic = OffsetDeleteRequestTopic::default().with_name(name(TOPIC)).with_partitions(partitions.into());
-    let answer = client
-        .ask(0, &OffsetDeleteRequest::default().with_group_id(group()).with_topics(vec![topic]))
+    let response = client
+        .call(0, &OffsetDeleteRequest::default().with_group_id(group()).with_topics(vec![topic]))
         .await?;
     Ok((
-        answer.error_code,
-        answer.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code).collect(),
+        response.error_code,
+        response.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code).collect(),
     ))
 }
 
@@ -39,16 +39,16 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
     let broker = start().await?;
     let mut client = coordinator(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
-    client.ask(5, &commit(3)).await?;
-    let joined = client.ask(0, &join("").with_protocol_type(text("connect"))).await?;
-    assert_eq!(&*client.ask(5, &describe()).await?.groups[0].group_state, "CompletingRebalance");
+    client.call(5, &commit(3)).await?;
+    let joined = client.call(0, &join("").with_protocol_type(text("connect"))).await?;
+    assert_eq!(&*client.call(5, &describe()).await?.groups[0].group_state, "CompletingRebalance");
     let tasks = SyncGroupRequestAssignment::default()
         .with_member_id(joined.member_id.clone())
         .with_assignment("tasks".into());
     let sync = SyncGroupRequest::default().with_group_id(group()).with_generation_id(joined.generation_id);
-    client.ask(3, &sync.with_member_id(joined.member_id.clone()).with_assignments(vec![tasks])).await?;
+    client.call(3, &sync.with_member_id(joined.member_id.clone()).with_assignments(vec![tasks])).await?;
     for version in 0..=6 {
-        let shown = client.ask(version, &describe()).await?.groups.remove(0);
+        let shown = client.call(version, &describe()).await?.groups.remove(0);
         assert_eq!(
             (&*shown.group_state, &*shown.protocol_type, &*shown.protocol_data),
             ("Stable", "connect", "range")
@@ -60,28 +60,28 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
         );
     }
     until("all coordinators answer", async || {
-        Ok(client.ask(0, &ListGroupsRequest::default()).await?.error_code == 0)
+        Ok(client.call(0, &ListGroupsRequest::default()).await?.error_code == 0)
     })
     .await?;
     for (state, kind, count) in [("STABLE", "Classic", 1), ("Empty", "classic", 0), ("Stable", "share", 0)] {
-        let asked = ListGroupsRequest::default()
+        let request = ListGroupsRequest::default()
             .with_states_filter(vec![text(state)])
             .with_types_filter(vec![text(kind)]);
-        assert_eq!(client.ask(5, &asked).await?.groups.len(), count);
+        assert_eq!(client.call(5, &request).await?.groups.len(), count);
     }
     let delete = DeleteGroupsRequest::default().with_groups_names(vec![group()]);
-    assert_eq!(client.ask(2, &delete).await?.results[0].error_code, 68);
+    assert_eq!(client.call(2, &delete).await?.results[0].error_code, 68);
     assert_eq!(delete_offsets(&mut client).await?, (68, vec![]));
     client
-        .ask(0, &LeaveGroupRequest::default().with_group_id(group()).with_member_id(joined.member_id))
+        .call(0, &LeaveGroupRequest::default().with_group_id(group()).with_member_id(joined.member_id))
         .await?;
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![0, 3]));
     assert_eq!(committed(&mut client, 5, TOPIC).await?.1, -1);
     for expected in [0, 69] {
-        assert_eq!(client.ask(2, &delete).await?.results[0].error_code, expected);
+        assert_eq!(client.call(2, &delete).await?.results[0].error_code, expected);
     }
     for (version, error) in [(5, 0), (6, 69)] {
-        let shown = client.ask(version, &describe()).await?.groups.remove(0);
+        let shown = client.call(version, &describe()).await?.groups.remove(0);
         assert_eq!((shown.error_code, &*shown.group_state), (error, "Dead"));
     }
     Ok(())
@@ -102,7 +102,7 @@ async fn a_native_group_looks_like_one_of_kafkas_consumers() -> Result<()> {
     };
     let joined = RawClient::connect(&broker.broker).await?.rpc(request::Body::GroupHeartbeat(beat)).await?;
     ensure!(matches!(joined, response::Body::GroupHeartbeat(_)), "{joined:?}");
-    let shown = client.ask(5, &describe()).await?.groups.remove(0);
+    let shown = client.call(5, &describe()).await?.groups.remove(0);
     assert_eq!((&*shown.group_state, &*shown.protocol_type), ("Stable", "consumer"));
     let subscription =
         ConsumerProtocolSubscription::decode(&mut shown.members[0].member_metadata.slice(2..), 0)?;
@@ -112,6 +112,6 @@ async fn a_native_group_looks_like_one_of_kafkas_consumers() -> Result<()> {
         .remove(0);
     assert_eq!((assigned.topic, assigned.partitions), (name(TOPIC), vec![0]));
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![86, 3]));
-    assert_eq!(client.ask(0, &join("")).await?.error_code, 23, "the kinds do not mix");
+    assert_eq!(client.call(0, &join("")).await?.error_code, 23, "the kinds do not mix");
     Ok(())
 }

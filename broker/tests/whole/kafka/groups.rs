@@ -31,9 +31,9 @@ pub(super) fn group() -> GroupId {
 pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
     let mut client = Client::connect(broker).await?;
     loop {
-        let found = client.ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
+        let found = client.call(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
         let fetch = OffsetFetchRequest::default().with_group_id(group()).with_topics(None);
-        if found.error_code == 0 && client.ask(5, &fetch).await?.error_code == 0 {
+        if found.error_code == 0 && client.call(5, &fetch).await?.error_code == 0 {
             return Ok(client);
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -55,13 +55,13 @@ pub(super) fn join(member: &str) -> JoinGroupRequest {
 impl Client {
     /// Joins as clients of this version do: with a second request after MEMBER_ID_REQUIRED.
     async fn join(&mut self, version: i16) -> Result<JoinGroupResponse> {
-        let timed = |asked: JoinGroupRequest| match version {
-            0 => asked,
-            _ => asked.with_rebalance_timeout_ms(10_000),
+        let timed = |request: JoinGroupRequest| match version {
+            0 => request,
+            _ => request.with_rebalance_timeout_ms(10_000),
         };
-        let first = self.ask(version, &timed(join(""))).await?;
+        let first = self.call(version, &timed(join(""))).await?;
         match first.error_code {
-            79 => self.ask(version, &timed(join(&first.member_id))).await,
+            79 => self.call(version, &timed(join(&first.member_id))).await,
             _ => Ok(first),
         }
     }
@@ -86,7 +86,7 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
             .with_generation_id(generation)
             .with_member_id(member.clone())
             .with_assignments(vec![assignment]);
-        let synced = client.ask(version.min(5), &sync).await?;
+        let synced = client.call(version.min(5), &sync).await?;
         assert_eq!(
             (synced.error_code, &synced.assignment[..]),
             (0, &b"partition 0"[..]),
@@ -94,8 +94,8 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
         );
         let beat = HeartbeatRequest::default().with_group_id(group()).with_generation_id(generation);
         let beat = beat.with_member_id(member.clone());
-        assert_eq!(client.ask(version.min(4), &beat).await?.error_code, 0);
-        assert_eq!(client.ask(version.min(4), &beat.with_generation_id(99)).await?.error_code, 22);
+        assert_eq!(client.call(version.min(4), &beat).await?.error_code, 0);
+        assert_eq!(client.call(version.min(4), &beat.with_generation_id(99)).await?.error_code, 22);
         let leave = LeaveGroupRequest::default().with_group_id(group());
         let leave = match version {
             0..=2 => leave.with_member_id(member),
@@ -104,7 +104,7 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
                     .with_member_id(member),
             ]),
         };
-        let left = client.ask(version.min(5), &leave).await?;
+        let left = client.call(version.min(5), &leave).await?;
         assert_eq!((left.error_code, left.members.iter().all(|member| member.error_code == 0)), (0, true));
     }
     Ok(())
@@ -125,22 +125,22 @@ pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
 
 /// Returns the error code, the committed offset and its metadata. `topic` need not exist.
 pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
-    let asked = OffsetFetchRequest::default();
+    let request = OffsetFetchRequest::default();
     if version < 8 {
         let topic = OffsetFetchRequestTopic::default()
             .with_name(TopicName(text(topic)))
             .with_partition_indexes(vec![0]);
-        let asked = asked.with_group_id(group()).with_topics(Some(vec![topic]));
-        let answer = client.ask(version, &asked).await?;
-        let found = &answer.topics[0].partitions[0];
+        let request = request.with_group_id(group()).with_topics(Some(vec![topic]));
+        let response = client.call(version, &request).await?;
+        let found = &response.topics[0].partitions[0];
         let metadata = found.metadata.as_ref().context("it is text, not null")?;
         return Ok((found.error_code, found.committed_offset, metadata.to_string()));
     }
     let wanted =
         OffsetFetchRequestTopics::default().with_name(TopicName(text(topic))).with_partition_indexes(vec![0]);
     let of_group = OffsetFetchRequestGroup::default().with_group_id(group()).with_topics(Some(vec![wanted]));
-    let answer = client.ask(version, &asked.with_groups(vec![of_group])).await?;
-    let found = &answer.groups[0].topics[0].partitions[0];
+    let response = client.call(version, &request.with_groups(vec![of_group])).await?;
+    let found = &response.groups[0].topics[0].partitions[0];
     let metadata = found.metadata.as_ref().context("it is text, not null")?;
     Ok((found.error_code, found.committed_offset, metadata.to_string()))
 }
@@ -160,8 +160,8 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     for version in 2..=9 {
         // Offsets may move back: a consumer that seeks wants to resume there.
         let offset = 20 - i64::from(version);
-        let answer = client.ask(version, &commit(offset)).await?;
-        assert_eq!(answer.topics[0].partitions[0].error_code, 0, "version {version}");
+        let response = client.call(version, &commit(offset)).await?;
+        assert_eq!(response.topics[0].partitions[0].error_code, 0, "version {version}");
         let found = committed(&mut client, version, TOPIC).await?;
         assert_eq!(found, (0, offset, "by a test".to_owned()), "version {version}");
     }
@@ -178,7 +178,7 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
 
 /// sarama sends this version unless it is configured for another.
 #[tokio::test]
-async fn the_first_version_of_commits_is_served() -> Result<()> {
+async fn offset_commit_v1_is_served() -> Result<()> {
     use bytes::BufMut;
     let broker = start().await?;
     let mut client = coordinator(&broker).await?;
@@ -199,8 +199,8 @@ async fn the_first_version_of_commits_is_served() -> Result<()> {
     body.put_i64(1_700_000_000_000);
     text(&mut body, "old");
     client.send_bytes(8, 1, false, &body).await?;
-    let answer = client.read_bytes().await?;
-    assert_eq!(answer[answer.len() - 2..], [0, 0], "no error");
+    let response = client.read_bytes().await?;
+    assert_eq!(response[response.len() - 2..], [0, 0], "no error");
     assert_eq!(committed(&mut client, 5, TOPIC).await?, (0, 7, "old".to_owned()));
     Ok(())
 }
@@ -211,33 +211,33 @@ async fn a_topic_that_is_created_again_has_another_id_and_no_offsets() -> Result
     let mut client = coordinator(&broker).await?;
     let id = client.create_topic(TOPIC, &[]).await?.topic_id;
     for (version, epoch) in [(6, 1), (5, -1)] {
-        let mut asked = commit(5);
-        asked.topics[0].partitions[0].committed_leader_epoch = epoch;
-        client.ask(version, &asked).await?;
+        let mut request = commit(5);
+        request.topics[0].partitions[0].committed_leader_epoch = epoch;
+        client.call(version, &request).await?;
         let all =
-            client.ask(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+            client.call(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
         assert_eq!(all.topics[0].partitions[0].committed_leader_epoch, epoch);
     }
-    client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name(TOPIC)])).await?;
+    client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![name(TOPIC)])).await?;
     client.create_topic(TOPIC, &[]).await?;
-    assert_eq!(one(client.ask(13, &fetch(13, id, 0)).await?)?.error_code, 100);
+    assert_eq!(one(client.call(13, &fetch(13, id, 0)).await?)?.error_code, 100);
     assert_eq!(committed(&mut client, 5, TOPIC).await?.1, -1);
     Ok(())
 }
 
 #[tokio::test]
-async fn commits_are_taken_while_members_rejoin_and_not_while_the_leader_assigns() -> Result<()> {
+async fn commits_are_accepted_while_members_rejoin_but_not_while_the_leader_assigns() -> Result<()> {
     let broker = start().await?;
     let (mut first, mut second) = (coordinator(&broker).await?, Client::connect(&broker).await?);
     first.create_topic(TOPIC, &[]).await?;
     let joined = first.join(3).await?;
-    let asked =
+    let request =
         commit(1).with_member_id(joined.member_id).with_generation_id_or_member_epoch(joined.generation_id);
     let mut outcome =
-        async || first.ask(7, &asked).await.map(|answer| answer.topics[0].partitions[0].error_code);
+        async || first.call(7, &request).await.map(|response| response.topics[0].partitions[0].error_code);
     assert_eq!(outcome().await?, 27);
     second.send(3, &join("").with_rebalance_timeout_ms(60_000)).await?;
-    until("the commit is taken", async || Ok(outcome().await? == 0)).await
+    until("the commit is accepted", async || Ok(outcome().await? == 0)).await
 }
 
 /// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start.
@@ -248,7 +248,7 @@ async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Res
     client.create_topic(TOPIC, &[]).await?;
     for negative in [-1, -2, -1001] {
         for offset in [negative, 2, negative] {
-            assert_eq!(client.ask(7, &commit(offset)).await?.topics[0].partitions[0].error_code, 0);
+            assert_eq!(client.call(7, &commit(offset)).await?.topics[0].partitions[0].error_code, 0);
             assert_eq!(committed(&mut client, 5, TOPIC).await?.1, offset.max(-1));
         }
     }
@@ -260,10 +260,10 @@ async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
     let broker = start().await?;
     let mut client = coordinator(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
-    let mut asked = commit(5);
-    asked.topics[0].partitions[0].committed_leader_epoch = 40;
-    client.ask(6, &asked).await?;
-    let all = client.ask(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+    let mut request = commit(5);
+    request.topics[0].partitions[0].committed_leader_epoch = 40;
+    client.call(6, &request).await?;
+    let all = client.call(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
     let found = &all.topics[0].partitions[0];
     assert_eq!((found.committed_offset, found.committed_leader_epoch), (5, -1));
     Ok(())

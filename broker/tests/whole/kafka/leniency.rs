@@ -24,8 +24,9 @@ impl Client {
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(5);
         let topic =
             OffsetCommitRequestTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
-        let asked = OffsetCommitRequest::default().with_group_id(group.clone()).with_member_id(text(member));
-        Ok(self.ask(7, &asked.with_topics(vec![topic])).await?.topics[0].partitions[0].error_code)
+        let request =
+            OffsetCommitRequest::default().with_group_id(group.clone()).with_member_id(text(member));
+        Ok(self.call(7, &request.with_topics(vec![topic])).await?.topics[0].partitions[0].error_code)
     }
 }
 
@@ -48,11 +49,11 @@ async fn a_replica_id_and_a_leader_epoch_may_be_left_at_zero() -> Result<()> {
     client.produce(batch(1, &["a"])).await?;
     let latest = ListOffsetsPartition::default().with_timestamp(-1).with_current_leader_epoch(0);
     let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![latest]);
-    let asked = ListOffsetsRequest::default().with_replica_id(0.into()).with_topics(vec![topic]);
-    assert_eq!(client.ask(5, &asked).await?.topics[0].partitions[0].offset, 1);
-    let mut asked = fetch(11, Uuid::nil(), 0);
-    asked.topics[0].partitions[0].current_leader_epoch = 0;
-    assert_eq!(values(&one(client.ask(11, &asked).await?)?)?, ["a"]);
+    let request = ListOffsetsRequest::default().with_replica_id(0.into()).with_topics(vec![topic]);
+    assert_eq!(client.call(5, &request).await?.topics[0].partitions[0].offset, 1);
+    let mut request = fetch(11, Uuid::nil(), 0);
+    request.topics[0].partitions[0].current_leader_epoch = 0;
+    assert_eq!(values(&one(client.call(11, &request).await?)?)?, ["a"]);
     Ok(())
 }
 
@@ -62,7 +63,7 @@ async fn a_name_that_no_topic_can_have_is_invalid_and_not_unknown() -> Result<()
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     for (topic, error) in [("no spaces", 17), ("unknown", 3)] {
-        assert_eq!(client.ask(12, &metadata_of(topic, false)).await?.topics[0].error_code, error);
+        assert_eq!(client.call(12, &metadata_of(topic, false)).await?.topics[0].error_code, error);
     }
     Ok(())
 }
@@ -75,16 +76,19 @@ async fn a_group_id_may_be_empty_or_have_control_characters() -> Result<()> {
     client.create_topic(TOPIC, &[]).await?;
     for (id, join_error) in [("", 24), ("billing\n", 79)] {
         let group = GroupId(text(id));
-        assert_eq!(client.ask(3, &FindCoordinatorRequest::default().with_key(text(id))).await?.error_code, 0);
+        assert_eq!(
+            client.call(3, &FindCoordinatorRequest::default().with_key(text(id))).await?.error_code,
+            0
+        );
         until("it is committed", async || Ok(client.commit_as(&group, "").await? == 0)).await?;
         let all = OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(None);
-        assert_eq!(client.ask(5, &all).await?.topics[0].partitions[0].committed_offset, 5);
+        assert_eq!(client.call(5, &all).await?.topics[0].partitions[0].committed_offset, 5);
         let delete = DeleteGroupsRequest::default().with_groups_names(vec![group.clone(); 2]);
-        assert!(client.ask(2, &delete).await?.results.iter().map(|it| it.error_code).eq([0]));
-        assert_eq!(client.ask(5, &join("").with_group_id(group)).await?.error_code, join_error);
+        assert!(client.call(2, &delete).await?.results.iter().map(|it| it.error_code).eq([0]));
+        assert_eq!(client.call(5, &join("").with_group_id(group)).await?.error_code, join_error);
     }
     let long = FindCoordinatorRequest::default().with_key(text(&"g".repeat(256)));
-    assert_eq!(client.ask(3, &long).await?.error_code, 24);
+    assert_eq!(client.call(3, &long).await?.error_code, 24);
     Ok(())
 }
 
@@ -96,7 +100,7 @@ async fn a_commit_without_a_generation_may_name_any_member_while_the_group_has_n
     for _ in ["unknown group", "empty group"] {
         assert_eq!(client.commit_as(&group(), "former").await?, 0);
     }
-    client.ask(0, &join("")).await?;
+    client.call(0, &join("")).await?;
     assert_eq!(client.commit_as(&group(), "former").await?, 25);
     Ok(())
 }
@@ -105,7 +109,7 @@ async fn a_commit_without_a_generation_may_name_any_member_while_the_group_has_n
 async fn long_client_ids_and_member_ids_do_not_stop_a_consumer() -> Result<()> {
     let broker = start().await?;
     let mut client = coordinator(&broker).await?;
-    assert_eq!(client.ask(0, &join(&"m".repeat(200))).await?.error_code, 25);
+    assert_eq!(client.call(0, &join(&"m".repeat(200))).await?.error_code, 25);
     // The limit of 255 bytes cuts a character in two.
     let (client_id, mut request) = ("é".repeat(200), BytesMut::new());
     client.correlation += 1;

@@ -43,9 +43,9 @@ async fn start(security: &str) -> Result<TestBroker> {
     Ok(broker)
 }
 
-async fn administer(broker: &TestBroker, asked: request::Body) -> Result<()> {
-    let answer = RawClient::connect(&broker.broker).await?.rpc(asked).await?;
-    ensure!(!matches!(answer, response::Body::Error(_)), "{answer:?}");
+async fn administer(broker: &TestBroker, request: request::Body) -> Result<()> {
+    let response = RawClient::connect(&broker.broker).await?.rpc(request).await?;
+    ensure!(!matches!(response, response::Body::Error(_)), "{response:?}");
     Ok(())
 }
 
@@ -81,9 +81,9 @@ async fn through_tls(broker: &TestBroker) -> Result<Client> {
 
 impl Client {
     async fn handshake(&mut self, version: i16, mechanism: &str) -> Result<i16> {
-        self.ask(0, &ApiVersionsRequest::default()).await?;
+        self.call(0, &ApiVersionsRequest::default()).await?;
         Ok(self
-            .ask(version, &SaslHandshakeRequest::default().with_mechanism(text(mechanism)))
+            .call(version, &SaslHandshakeRequest::default().with_mechanism(text(mechanism)))
             .await?
             .error_code)
     }
@@ -94,9 +94,10 @@ impl Client {
             self.stream.write_all(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat()).await?;
             return Ok((0, String::from_utf8(self.read_bytes().await?.into())?));
         }
-        let answer =
-            self.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(token.to_owned().into())).await?;
-        Ok((answer.error_code, String::from_utf8(answer.auth_bytes.into())?))
+        let response = self
+            .call(2, &SaslAuthenticateRequest::default().with_auth_bytes(token.to_owned().into()))
+            .await?;
+        Ok((response.error_code, String::from_utf8(response.auth_bytes.into())?))
     }
 
     /// Logs in, with `before` prepended to the last nonce. Returns the error code, and salt and iterations.
@@ -111,8 +112,9 @@ impl Client {
             256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
             _ => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
         };
-        let sign =
-            |key: &[u8], said: &str| hmac::sign(&hmac::Key::new(mac, key), said.as_bytes()).as_ref().to_vec();
+        let sign = |key: &[u8], auth_message: &str| {
+            hmac::sign(&hmac::Key::new(mac, key), auth_message.as_bytes()).as_ref().to_vec()
+        };
         assert_eq!(self.handshake(version, &format!("SCRAM-SHA-{bits}")).await?, 0);
         let first = format!("n={user},r=mine,tokenauth=false");
         let (_, challenge) = self.token(version, &format!("n,,{first}")).await?;
@@ -126,19 +128,21 @@ impl Client {
             &mut salted,
         );
         let (key, last) = (sign(&salted, "Client Key"), format!("c=biws,r={before}{}", fields[0]));
-        let said = format!("{first},{challenge},{last}");
-        let signature = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &said);
+        let auth_message = format!("{first},{challenge},{last}");
+        let signature = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &auth_message);
         let proof: Vec<_> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
-        let (error, answer) = self.token(version, &format!("{last},p={}", BASE64.encode(proof))).await?;
+        let (error, response) = self.token(version, &format!("{last},p={}", BASE64.encode(proof))).await?;
         assert!(
-            error != 0 || answer == format!("v={}", BASE64.encode(sign(&sign(&salted, "Server Key"), &said)))
+            error != 0
+                || response
+                    == format!("v={}", BASE64.encode(sign(&sign(&salted, "Server Key"), &auth_message)))
         );
         Ok((error, fields[1..].join(",")))
     }
 }
 
 #[tokio::test]
-async fn one_password_serves_both_kinds_of_scram_and_old_clients_until_it_changes() -> Result<()> {
+async fn password_works_with_every_scram_variant_until_it_changes() -> Result<()> {
     let broker = start("sasl_plaintext").await?;
     let mut clients = Vec::new();
     // Old librdkafka sends its nonce twice.
@@ -157,7 +161,7 @@ async fn one_password_serves_both_kinds_of_scram_and_old_clients_until_it_change
 }
 
 #[tokio::test]
-async fn a_failed_login_is_answered_and_closed() -> Result<()> {
+async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
     let broker = start("sasl_plaintext").await?;
     let mut salts = Vec::new();
     for (login, before) in [
@@ -211,7 +215,7 @@ async fn records_pass_through_tls_after_a_plain_login() -> Result<()> {
     let mut client = through_tls(&broker).await?;
     client.handshake(1, "PLAIN").await?;
     assert_eq!(client.token(1, "admin\0admin\0pencil").await?.0, 0);
-    assert_eq!(&*client.ask(9, &metadata_of(TOPIC, true)).await?.brokers[0].host, "localhost");
+    assert_eq!(&*client.call(9, &metadata_of(TOPIC, true)).await?.brokers[0].host, "localhost");
     let long = "long".repeat(200_000);
     client.produce(batch(1, &[&long])).await?;
     ensure!(values(&client.fetch(0).await?)? == [long]);
@@ -219,7 +223,7 @@ async fn records_pass_through_tls_after_a_plain_login() -> Result<()> {
 }
 
 #[tokio::test]
-async fn mutual_tls_takes_users_of_this_cluster_alone() -> Result<()> {
+async fn mutual_tls_accepts_only_users_of_this_cluster() -> Result<()> {
     let (broker, other) = (start("mtls").await?, super::start().await?);
     let at = broker.broker.kafka_address().context("it listens")?.to_string().parse()?;
     let (own, foreign) = (broker.broker.credentials(), other.broker.credentials());

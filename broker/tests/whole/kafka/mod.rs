@@ -3,16 +3,16 @@
 mod batches;
 mod cluster;
 mod configs;
-mod cut_off;
 mod delete_records;
 mod group_admin;
 mod groups;
+mod isolation;
 mod leniency;
 mod logins;
+mod malformed;
 mod permissions;
 mod records;
 mod sharing;
-mod strangers;
 mod topics;
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, TestBroker};
+use crate::support::{TIMEOUT, TestBroker};
 
 /// Starts a broker with a Kafka listener.
 async fn start() -> Result<TestBroker> {
@@ -51,15 +51,15 @@ impl Client {
     }
 
     /// Sends a request and reads its response.
-    async fn ask<Q: Request>(&mut self, version: i16, asked: &Q) -> Result<Q::Response> {
-        self.send(version, asked).await?;
-        let answered = self.read::<Q>(version);
-        timeout(PATIENCE, answered).await.with_context(|| format!("request {} is not answered", Q::KEY))?
+    async fn call<Q: Request>(&mut self, version: i16, request: &Q) -> Result<Q::Response> {
+        self.send(version, request).await?;
+        let response = self.read::<Q>(version);
+        timeout(TIMEOUT, response).await.with_context(|| format!("request {} is not answered", Q::KEY))?
     }
 
-    async fn send<Q: Request>(&mut self, version: i16, asked: &Q) -> Result<()> {
+    async fn send<Q: Request>(&mut self, version: i16, request: &Q) -> Result<()> {
         let mut body = BytesMut::new();
-        asked.encode(&mut body, version)?;
+        request.encode(&mut body, version)?;
         self.send_bytes(Q::KEY, version, Q::header_version(version) == 2, &body).await
     }
 
@@ -82,7 +82,7 @@ impl Client {
 
     async fn read<Q: Request>(&mut self, version: i16) -> Result<Q::Response> {
         let mut bytes = self.read_bytes().await?;
-        ensure!(bytes.get_i32() == self.correlation, "the answer is to another request");
+        ensure!(bytes.get_i32() == self.correlation, "the correlation id differs");
         if Q::Response::header_version(version) == 1 {
             ensure!(bytes.get_u8() == 0, "the header has tagged fields");
         }
@@ -100,7 +100,7 @@ impl Client {
 
     /// Whether the broker closes the connection without sending more.
     async fn is_closed(&mut self) -> bool {
-        matches!(timeout(PATIENCE, self.stream.read_u8()).await, Ok(Err(_)))
+        matches!(timeout(TIMEOUT, self.stream.read_u8()).await, Ok(Err(_)))
     }
 
     /// Creates a topic with one partition, and settings.
@@ -115,15 +115,15 @@ impl Client {
             .with_num_partitions(1)
             .with_replication_factor(-1)
             .with_configs(configs.collect());
-        let asked = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
-        let created = self.ask(7, &asked).await?;
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+        let created = self.call(7, &request).await?;
         let created = &created.topics[0];
         ensure!(created.error_code == 0, "{:?}", created.error_message);
         self.topic(name).await
     }
 
     async fn topic(&mut self, name: &str) -> Result<MetadataResponseTopic> {
-        let metadata = self.ask(12, &metadata_of(name, false)).await?;
+        let metadata = self.call(12, &metadata_of(name, false)).await?;
         metadata.topics.into_iter().next().context("it is answered")
     }
 }
@@ -137,14 +137,14 @@ fn name(name: &str) -> TopicName {
 }
 
 /// Polls until the condition holds.
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let asking = async {
-        while !is_so().await? {
+        while !condition().await? {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     };
-    timeout(3 * PATIENCE, asking).await.with_context(|| format!("not in time: {what}"))?
+    timeout(3 * TIMEOUT, asking).await.with_context(|| format!("not in time: {what}"))?
 }
 
 fn metadata_of(name: &str, may_create: bool) -> MetadataRequest {
@@ -154,4 +154,4 @@ fn metadata_of(name: &str, may_create: bool) -> MetadataRequest {
 }
 
 /// The time limit for a response that waits for nothing.
-const AT_ONCE: Duration = Duration::from_secs(2);
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(2);

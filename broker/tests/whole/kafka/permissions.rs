@@ -14,7 +14,7 @@ use super::Client;
 use super::configs::{OF_TOPIC, change, describe, grow};
 use super::groups::group;
 use super::records::{TOPIC, batch, fetch};
-use crate::support::{PATIENCE, RawClient, TestBroker};
+use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 #[tokio::test]
 async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<()> {
@@ -37,22 +37,22 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
         client.fetch(0).await?.error_code,
         client.offset_of(7, -1).await?.0,
         client.end_of(1).await?.0,
-        client.ask(4, &describe(OF_TOPIC)).await?.results[0].error_code,
-        client.ask(1, &change(OF_TOPIC, 0, "retention.ms", "1")).await?.responses[0].error_code,
-        client.ask(3, &grow(1)).await?.results[0].error_code,
+        client.call(4, &describe(OF_TOPIC)).await?.results[0].error_code,
+        client.call(1, &change(OF_TOPIC, 0, "retention.ms", "1")).await?.responses[0].error_code,
+        client.call(3, &grow(1)).await?.results[0].error_code,
         client.delete_records(TOPIC, &[(0, -1)]).await?[0].0,
     ];
     assert_eq!(of_topic, [29; 9]);
     let of_group = [
-        client.ask(5, &DescribeGroupsRequest::default().with_groups(vec![group()])).await?.groups[0]
+        client.call(5, &DescribeGroupsRequest::default().with_groups(vec![group()])).await?.groups[0]
             .error_code,
-        client.ask(2, &DeleteGroupsRequest::default().with_groups_names(vec![group()])).await?.results[0]
+        client.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group()])).await?.results[0]
             .error_code,
-        client.ask(0, &OffsetDeleteRequest::default().with_group_id(group())).await?.error_code,
+        client.call(0, &OffsetDeleteRequest::default().with_group_id(group())).await?.error_code,
     ];
     assert_eq!(of_group, [30; 3]);
-    assert_eq!(client.ask(4, &InitProducerIdRequest::default()).await?.error_code, 31);
-    let dir = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results.remove(0);
+    assert_eq!(client.call(4, &InitProducerIdRequest::default()).await?.error_code, 31);
+    let dir = client.call(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results.remove(0);
     assert_eq!((dir.topics.len(), &*dir.log_dir, dir.total_bytes), (0, "data", -1));
 
     // A long poll ends when its permission is revoked.
@@ -64,7 +64,7 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     assert_eq!(client.fetch(0).await?.error_code, 0);
     client.send(11, &fetch(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
     change(true).await?;
-    tokio::time::timeout(PATIENCE, client.read::<FetchRequest>(11)).await??;
+    tokio::time::timeout(TIMEOUT, client.read::<FetchRequest>(11)).await??;
     assert_eq!(client.fetch(0).await?.error_code, 29);
 
     // Kafka Streams purges the topics that it may create.

@@ -19,7 +19,7 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{AT_ONCE, Client, name, start, text, until};
+use super::{Client, PROMPT_TIMEOUT, name, start, text, until};
 
 pub(super) const TOPIC: &str = "flights";
 
@@ -66,28 +66,28 @@ pub(super) fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
 
 impl Client {
     pub(super) async fn produce(&mut self, batch: Vec<u8>) -> Result<PartitionProduceResponse> {
-        let answer = self.ask(9, &produce(9, Uuid::nil(), -1, batch)).await?;
-        let mut topic = answer.responses.into_iter().next().context("the topic is answered")?;
+        let response = self.call(9, &produce(9, Uuid::nil(), -1, batch)).await?;
+        let mut topic = response.responses.into_iter().next().context("the topic is answered")?;
         topic.partition_responses.pop().context("the partition is answered")
     }
 
     pub(super) async fn fetch(&mut self, offset: i64) -> Result<PartitionData> {
-        one(self.ask(11, &fetch(11, Uuid::nil(), offset)).await?)
+        one(self.call(11, &fetch(11, Uuid::nil(), offset)).await?)
     }
 
     pub(super) async fn offset_of(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
         let partition = ListOffsetsPartition::default().with_timestamp(time);
         let topic =
             ListOffsetsTopic::default().with_name(TopicName(text(TOPIC))).with_partitions(vec![partition]);
-        let asked = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
-        let answer = self.ask(version, &asked).await?;
-        let found = &answer.topics[0].partitions[0];
+        let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
+        let response = self.call(version, &request).await?;
+        let found = &response.topics[0].partitions[0];
         Ok((found.error_code, found.offset, found.timestamp, found.leader_epoch))
     }
 }
 
-pub(super) fn one(answer: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
-    let mut topic = answer.responses.into_iter().next().context("the topic is answered")?;
+pub(super) fn one(response: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
+    let mut topic = response.responses.into_iter().next().context("the topic is answered")?;
     topic.partitions.pop().context("the partition is answered")
 }
 
@@ -107,21 +107,21 @@ pub(super) fn values(data: &PartitionData) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn records_go_in_and_out_in_every_version() -> Result<()> {
+async fn produce_and_fetch_work_in_every_version() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     let id = client.create_topic(TOPIC, &[]).await?.topic_id;
     let mut sent = Vec::new();
     for version in 3..=13 {
         let value = format!("by version {version}");
-        let answer = client.ask(version, &produce(version, id, -1, batch(1, &[&value]))).await?;
-        let answered = &answer.responses[0].partition_responses[0];
-        assert_eq!((answered.error_code, answered.base_offset), (0, sent.len() as i64), "version {version}");
-        assert_eq!(answered.log_append_time_ms, -1, "the producer's times stay");
+        let response = client.call(version, &produce(version, id, -1, batch(1, &[&value]))).await?;
+        let result = &response.responses[0].partition_responses[0];
+        assert_eq!((result.error_code, result.base_offset), (0, sent.len() as i64), "version {version}");
+        assert_eq!(result.log_append_time_ms, -1, "the producer's times stay");
         sent.push(value);
     }
     for version in 4..=17 {
-        let data = one(client.ask(version, &fetch(version, id, 0)).await?)?;
+        let data = one(client.call(version, &fetch(version, id, 0)).await?)?;
         assert_eq!((data.error_code, data.high_watermark), (0, sent.len() as i64), "version {version}");
         assert_eq!(values(&data)?, sent, "version {version}");
     }
@@ -131,19 +131,19 @@ async fn records_go_in_and_out_in_every_version() -> Result<()> {
     assert_eq!(
         (beyond.error_code, beyond.high_watermark),
         (1, sent.len() as i64),
-        "errors tell the range too"
+        "errors include the range"
     );
     Ok(())
 }
 
 /// A client would mistake a response to `acks=0` for the response to its next request.
 #[tokio::test]
-async fn nothing_answers_a_producer_that_wants_no_answer() -> Result<()> {
+async fn produce_with_acks_0_gets_no_response() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
     client.send(9, &produce(9, Uuid::nil(), 0, batch(1, &["a"]))).await?;
-    client.ask(0, &ApiVersionsRequest::default()).await?;
+    client.call(0, &ApiVersionsRequest::default()).await?;
     assert_eq!(client.produce(batch(1, &["b"])).await?.base_offset, 1);
     let mut damaged = batch(1, &["c"]);
     *damaged.last_mut().context("it has bytes")? ^= 1;
@@ -153,7 +153,7 @@ async fn nothing_answers_a_producer_that_wants_no_answer() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_no_good_batch_is_refused_with_its_reason() -> Result<()> {
+async fn invalid_batches_are_rejected_with_their_error_codes() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[("max.message.bytes", "2000")]).await?;
@@ -166,7 +166,7 @@ async fn what_is_no_good_batch_is_refused_with_its_reason() -> Result<()> {
     assert_eq!(client.produce(batch(1, &[&"long".repeat(1000)])).await?.error_code, 10);
     assert_eq!(client.produce(Vec::new()).await?.error_code, 87);
     let zstd = produce(6, Uuid::nil(), -1, batch_with(Compression::Zstd, 1, &["a"]));
-    assert_eq!(client.ask(6, &zstd).await?.responses[0].partition_responses[0].error_code, 76);
+    assert_eq!(client.call(6, &zstd).await?.responses[0].partition_responses[0].error_code, 76);
     // Some producers put arbitrary values in the base offset.
     let mut odd = batch(1, &["a"]);
     odd[..8].fill(0xff);
@@ -176,11 +176,11 @@ async fn what_is_no_good_batch_is_refused_with_its_reason() -> Result<()> {
 
 /// If a resent batch were rejected, its producer would write it twice.
 #[tokio::test]
-async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
+async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
-    let id = client.ask(4, &InitProducerIdRequest::default()).await?;
+    let id = client.call(4, &InitProducerIdRequest::default()).await?;
     assert_eq!((id.error_code, id.producer_epoch), (0, 0));
 
     let own = id.producer_id.0;
@@ -194,22 +194,22 @@ async fn a_batch_sent_twice_is_written_once_and_answered_alike() -> Result<()> {
         (1, 0, 2, 0),
         (0, 2, -1, 47),
     ] {
-        let answered = client.produce(numbered(own, epoch, sequence)).await?;
-        assert_eq!((answered.error_code, answered.base_offset), (error, offset), "epoch {epoch}, {sequence}");
+        let response = client.produce(numbered(own, epoch, sequence)).await?;
+        assert_eq!((response.error_code, response.base_offset), (error, offset), "epoch {epoch}, {sequence}");
     }
     // A producer whose state has expired continues with its next sequence number.
-    let answered = client.produce(numbered(own + 1000, 3, 700)).await?;
-    assert_eq!((answered.error_code, answered.base_offset), (0, 3));
+    let response = client.produce(numbered(own + 1000, 3, 700)).await?;
+    assert_eq!((response.error_code, response.base_offset), (0, 3));
     // Sequence numbers wrap to 0 after the largest.
     for (sequence, offset) in [(i32::MAX as u32, 4), (0, 5), (i32::MAX as u32, 4), (1, 6)] {
-        let answered = client.produce(numbered(own + 2000, 0, sequence)).await?;
-        assert_eq!((answered.error_code, answered.base_offset), (0, offset), "sequence {sequence}");
+        let response = client.produce(numbered(own + 2000, 0, sequence)).await?;
+        assert_eq!((response.error_code, response.base_offset), (0, offset), "sequence {sequence}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn times_are_found_as_clients_expect() -> Result<()> {
+async fn list_offsets_finds_timestamps() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
@@ -250,22 +250,25 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
         "there is nothing"
     );
     producer.produce(batch(1, &["a"])).await?;
-    let data = timeout(AT_ONCE, consumer.read::<FetchRequest>(11)).await.context("it slept through it")??;
+    let data = timeout(PROMPT_TIMEOUT, consumer.read::<FetchRequest>(11))
+        .await
+        .context("the fetch missed the record")??;
     assert_eq!(values(&one(data)?)?, ["a"]);
     // Clients that send heartbeats over the same connection would otherwise drop out of their group.
-    let began = Instant::now();
+    let started_at = Instant::now();
     consumer.send(11, &fetch(11, Uuid::nil(), 1).with_max_wait_ms(20_000)).await?;
     let waited_for = consumer.correlation;
     consumer.send(0, &ApiVersionsRequest::default()).await?;
-    let answer = timeout(AT_ONCE, consumer.read_bytes()).await.context("the other request waits")??;
-    assert_eq!(i32::from_be_bytes(answer[..4].try_into()?), waited_for, "answers keep their order");
-    timeout(AT_ONCE, consumer.read::<ApiVersionsRequest>(0)).await??;
-    ensure!(began.elapsed() < AT_ONCE * 2, "it took {:?}", began.elapsed());
+    let response =
+        timeout(PROMPT_TIMEOUT, consumer.read_bytes()).await.context("the other request waits")??;
+    assert_eq!(i32::from_be_bytes(response[..4].try_into()?), waited_for, "answers keep their order");
+    timeout(PROMPT_TIMEOUT, consumer.read::<ApiVersionsRequest>(0)).await??;
+    ensure!(started_at.elapsed() < PROMPT_TIMEOUT * 2, "it took {:?}", started_at.elapsed());
     Ok(())
 }
 
 #[tokio::test]
-async fn limits_of_a_fetch_hold_but_for_its_first_batch() -> Result<()> {
+async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
@@ -273,16 +276,16 @@ async fn limits_of_a_fetch_hold_but_for_its_first_batch() -> Result<()> {
     for _ in 0..3 {
         client.produce(batch(1, &[&long])).await?;
     }
-    let mut asked = fetch(11, Uuid::nil(), 0).with_max_bytes(10);
-    asked.topics[0].partitions[0].partition_max_bytes = 10;
-    let data = one(client.ask(11, &asked).await?)?;
+    let mut request = fetch(11, Uuid::nil(), 0).with_max_bytes(10);
+    request.topics[0].partitions[0].partition_max_bytes = 10;
+    let data = one(client.call(11, &request).await?)?;
     assert_eq!(values(&data)?.len(), 1, "or the consumer would never get past it");
-    asked.max_bytes = 9000;
-    asked.topics[0].partitions[0].partition_max_bytes = i32::MAX;
-    let twice = asked.topics[0].partitions[0].clone();
-    asked.topics[0].partitions.push(twice);
-    let answer = client.ask(11, &asked).await?;
-    let partitions = &answer.responses[0].partitions;
+    request.max_bytes = 9000;
+    request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
+    let twice = request.topics[0].partitions[0].clone();
+    request.topics[0].partitions.push(twice);
+    let response = client.call(11, &request).await?;
+    let partitions = &response.responses[0].partitions;
     assert_eq!(partitions.len(), 2, "each that was asked for is answered");
     assert_eq!((values(&partitions[0])?.len(), values(&partitions[1])?.len()), (2, 0));
     Ok(())
@@ -291,20 +294,20 @@ async fn limits_of_a_fetch_hold_but_for_its_first_batch() -> Result<()> {
 /// Regression: the second batch was appended to a topic that had just been created, and the first was then
 /// rejected permanently.
 #[tokio::test]
-async fn no_batch_overtakes_a_first_one_that_came_too_early() -> Result<()> {
+async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     assert_eq!(client.produce(numbered(7, 0, 0)).await?.error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
     for (producer, sequence, expected) in [(7, 1, (6, -1)), (8, 1, (0, 0)), (7, 0, (0, 1)), (7, 1, (0, 2))] {
-        let answered = client.produce(numbered(producer, 0, sequence)).await?;
-        assert_eq!((answered.error_code, answered.base_offset), expected);
+        let response = client.produce(numbered(producer, 0, sequence)).await?;
+        assert_eq!((response.error_code, response.base_offset), expected);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn overlapping_requests_are_answered_in_order_and_each_batch_by_itself() -> Result<()> {
+async fn pipelined_produce_responses_keep_order_and_per_partition_results() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[("max.message.bytes", "4000000")]).await?;
@@ -312,15 +315,15 @@ async fn overlapping_requests_are_answered_in_order_and_each_batch_by_itself() -
     for round in 0..100 {
         // One request is longer than the buffer that is allocated before its bytes arrive.
         let value = "v".repeat(if round == 50 { 1 << 20 } else { 1 });
-        let mut asked = produce(9, Uuid::nil(), -1, batch(1, &[&value]));
-        let batches = &mut asked.topic_data[0].partition_data;
+        let mut request = produce(9, Uuid::nil(), -1, batch(1, &[&value]));
+        let batches = &mut request.topic_data[0].partition_data;
         batches.insert(0, batches[0].clone().with_index(9));
-        client.send(9, &asked).await?;
+        client.send(9, &request).await?;
     }
     for round in 0..100 {
         client.correlation = first + round;
-        let answer = client.read::<ProduceRequest>(9).await?;
-        let outcomes: Vec<_> = answer.responses[0]
+        let response = client.read::<ProduceRequest>(9).await?;
+        let outcomes: Vec<_> = response.responses[0]
             .partition_responses
             .iter()
             .map(|one| (one.error_code, one.base_offset))
@@ -343,10 +346,10 @@ async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records(
             .await?;
         producer.produce(batch(1, &["a"])).await?;
         producer.produce(batch(1, &["b"])).await?;
-        let began = Instant::now();
-        let answer = timeout(5 * AT_ONCE, consumer.read::<FetchRequest>(11)).await??;
-        fastest = fastest.min(began.elapsed());
-        assert_eq!(values(&one(answer)?)?, ["a", "b"]);
+        let started_at = Instant::now();
+        let response = timeout(5 * PROMPT_TIMEOUT, consumer.read::<FetchRequest>(11)).await??;
+        fastest = fastest.min(started_at.elapsed());
+        assert_eq!(values(&one(response)?)?, ["a", "b"]);
     }
     ensure!(fastest < Duration::from_millis(5), "{fastest:?}");
     Ok(())
@@ -375,7 +378,7 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
         client.produce(batch).await?;
     }
     until("it is compacted", async || Ok(values(&client.fetch(0).await?)?.len() < 4)).await?;
-    let data = one(client.ask(11, &fetch(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
+    let data = one(client.call(11, &fetch(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
     let first = BatchHeader::parse(&data.records.unwrap_or_default())?;
     assert!(first.record_count == 1 && first.base_offset.0 > 0, "{first:?}");
     Ok(())
@@ -390,11 +393,15 @@ async fn only_the_offsets_topic_is_closed_to_clients() -> Result<()> {
         ("__strimzi_canary", (0, 0)),
         ("__consumer_offsets", (17, 29)),
     ] {
-        let id = client.ask(12, &super::metadata_of(topic, true)).await?.topics[0].topic_id;
-        let mut asked = produce(9, id, -1, batch(1, &["a"]));
-        asked.topic_data[0].name = name(topic);
-        let written = client.ask(9, &asked).await?.responses[0].partition_responses[0].error_code;
-        assert_eq!((written, one(client.ask(13, &fetch(13, id, 0)).await?)?.error_code), expected, "{topic}");
+        let id = client.call(12, &super::metadata_of(topic, true)).await?.topics[0].topic_id;
+        let mut request = produce(9, id, -1, batch(1, &["a"]));
+        request.topic_data[0].name = name(topic);
+        let written = client.call(9, &request).await?.responses[0].partition_responses[0].error_code;
+        assert_eq!(
+            (written, one(client.call(13, &fetch(13, id, 0)).await?)?.error_code),
+            expected,
+            "{topic}"
+        );
     }
     Ok(())
 }

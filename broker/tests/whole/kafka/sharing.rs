@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::groups::{coordinator, join};
 use super::records::{TOPIC, batch, fetch, produce};
 use super::{Client, name, until};
-use crate::support::{PATIENCE, RawClient, TestBroker};
+use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 const MIB: usize = 1024 * 1024;
 const PRODUCE: i16 = 0;
@@ -95,7 +95,7 @@ fn long_metadata(len: usize) -> MetadataRequest {
 
 /// Regression: four clients that announced 64 MiB each stopped all producers for 30 s.
 #[tokio::test]
-async fn announced_requests_take_next_to_no_memory() -> Result<()> {
+async fn announced_request_length_reserves_almost_no_memory() -> Result<()> {
     let (broker, mut tasks) = (start("").await?, JoinSet::new());
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
@@ -106,7 +106,7 @@ async fn announced_requests_take_next_to_no_memory() -> Result<()> {
     until("they are read", async || Ok(used(&broker, "produce").await? >= 20 * 4096)).await?;
     assert!(used(&broker, "produce").await? < MIB);
     assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0);
-    client.ask(7, &long_metadata(MIB)).await?;
+    client.call(7, &long_metadata(MIB)).await?;
     Ok(())
 }
 
@@ -123,7 +123,7 @@ async fn uploads_that_stall_before_their_end_lose_their_memory_to_waiting_client
     }
     until("they hold the user's share", async || Ok(used(&broker, "produce").await? >= 16 * MIB)).await?;
     assert_eq!(client.produce(batch(1, &[&"x".repeat(1_000_000)])).await?.error_code, 0);
-    client.ask(7, &long_metadata(MIB)).await?;
+    client.call(7, &long_metadata(MIB)).await?;
     Ok(())
 }
 
@@ -161,13 +161,13 @@ async fn a_request_behind_a_parked_join_takes_no_memory() -> Result<()> {
     let (mut first, mut second) = (coordinator(&broker).await?, Client::connect(&broker).await?);
     first.create_topic(TOPIC, &[]).await?;
     let joining = join("").with_rebalance_timeout_ms(60_000);
-    let member = first.ask(3, &joining).await?.member_id;
+    let member = first.call(3, &joining).await?.member_id;
     second.send(3, &joining).await?;
     second.send(9, &produce(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
     assert_eq!(first.produce(batch(1, &["first"])).await?.base_offset, 0);
     // The short batch may still be counted: the shard replies before it releases the memory.
     assert!(used(&broker, "produce").await? < 1000);
-    first.ask(3, &joining.with_member_id(member)).await?;
+    first.call(3, &joining.with_member_id(member)).await?;
     until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
 }
 
@@ -184,22 +184,22 @@ async fn long_polls_end_when_other_requests_wait_for_their_memory() -> Result<()
         client.send(12, &poll).await?;
         polling.push(client);
     }
-    client.ask(7, &long_metadata(MIB)).await?;
+    client.call(7, &long_metadata(MIB)).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn clients_that_do_not_read_long_answers_lose_their_memory_to_waiting_clients() -> Result<()> {
+async fn clients_that_do_not_read_long_responses_lose_their_memory_to_waiting_clients() -> Result<()> {
     let broker = start("").await?;
-    let (asked, mut readers) = (long_metadata(4 * MIB - 200_000), Vec::new());
+    let (request, mut readers) = (long_metadata(4 * MIB - 200_000), Vec::new());
     for _ in 0..18 {
         let mut reader = slow_reader(&broker).await?;
-        let asked = asked.clone();
+        let request = request.clone();
         // The socket's buffer absorbs the first responses.
-        readers.push(tokio::spawn(async move { while reader.send(7, &asked).await.is_ok() {} }));
+        readers.push(tokio::spawn(async move { while reader.send(7, &request).await.is_ok() {} }));
     }
     until("a slow reader is closed", async || Ok(readers.iter().any(|reader| reader.is_finished()))).await?;
-    Client::connect(&broker).await?.ask(7, &asked).await?;
+    Client::connect(&broker).await?.call(7, &request).await?;
     readers.iter().for_each(|reader| reader.abort());
     Ok(())
 }
@@ -228,7 +228,7 @@ async fn consumers_that_do_not_read_old_records_lose_their_memory_to_waiting_cli
     let partition =
         TopicPartition { topic: TopicId(*topic.topic_id.as_bytes()), partition: PartitionIndex(0) };
     let _consumer = native.consume(partition, Start::Offset(Offset(1)), 1).await?;
-    timeout(PATIENCE, until("the native client has it", async || has_read(2).await)).await??;
+    timeout(TIMEOUT, until("the native client has it", async || has_read(2).await)).await??;
     let read = Client::connect(&broker).await?.fetch(2).await?;
     assert!(read.records.is_some_and(|records| records.len() > 8 * MIB) && has_read(3).await?);
     Ok(())
@@ -238,22 +238,22 @@ async fn consumers_that_do_not_read_old_records_lose_their_memory_to_waiting_cli
 async fn one_connection_has_a_limited_number_of_requests_served_at_once() -> Result<()> {
     let broker = start("").await?;
     let (client, mut stalled) = (RawClient::connect(&broker.broker).await?, Vec::new());
-    let asked = request::Body::ListTopics(Default::default());
+    let request = request::Body::ListTopics(Default::default());
     for _ in 0..limits::RPC_CONNECTION_REQUESTS {
-        client.rpc(asked.clone()).await?;
+        client.rpc(request.clone()).await?;
         let (mut send, recv) = client.connection.open_bi().await?;
         send.write_all(&StreamKind::Rpc.prefix()).await?;
         stalled.push((send, recv));
     }
-    RawClient::connect(&broker.broker).await?.rpc(asked.clone()).await?;
-    let mut next = Box::pin(client.rpc(asked));
+    RawClient::connect(&broker.broker).await?.rpc(request.clone()).await?;
+    let mut next = Box::pin(client.rpc(request));
     assert!(timeout(Duration::from_millis(200), &mut next).await.is_err());
     stalled.pop();
     next.await.map(drop)
 }
 
 #[tokio::test]
-async fn unused_connections_make_room_on_every_listener_and_working_ones_stay() -> Result<()> {
+async fn every_listener_evicts_unused_connections_and_keeps_active_ones() -> Result<()> {
     let broker = start("connections_max = 4\n[network]\nconnections_max = 4").await?;
     let (mut kafka, native) = (Client::connect(&broker).await?, RawClient::connect(&broker.broker).await?);
     native.create_topic("other", &[]).await?;
@@ -261,7 +261,7 @@ async fn unused_connections_make_room_on_every_listener_and_working_ones_stay() 
     let (mut unused, mut scrapers) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let mut client = Client::connect(&broker).await?;
-        client.ask(0, &ApiVersionsRequest::default()).await?;
+        client.call(0, &ApiVersionsRequest::default()).await?;
         unused.push((client, RawClient::connect(&broker.broker).await?));
     }
     for _ in 0..limits::ADMIN_CONNECTIONS_MAX {
@@ -272,8 +272,8 @@ async fn unused_connections_make_room_on_every_listener_and_working_ones_stay() 
     until("a native client gets in", async || Ok(RawClient::connect(&broker.broker).await.is_ok())).await?;
     until("a scraper gets in", async || Ok(used(&broker, "produce").await.is_ok())).await?;
     ensure!(unused[0].0.is_closed().await);
-    timeout(PATIENCE, unused[0].1.connection.closed()).await?;
-    ensure!(timeout(PATIENCE, scrapers[0].read_u8()).await?.is_err());
+    timeout(TIMEOUT, unused[0].1.connection.closed()).await?;
+    ensure!(timeout(TIMEOUT, scrapers[0].read_u8()).await?.is_err());
     assert_eq!(kafka.produce(batch(1, &["a"])).await?.error_code, 0);
     native.create_topic("third", &[]).await.map(drop)
 }
@@ -298,15 +298,15 @@ async fn pass_half(front: UdpSocket, broker: SocketAddr) -> Result<()> {
 
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 #[tokio::test]
-async fn unfinished_handshakes_of_one_address_keep_no_other_out() -> Result<()> {
+async fn unfinished_handshakes_of_one_address_block_no_other() -> Result<()> {
     let (broker, mut tasks) = (start("").await?, JoinSet::new());
     for _ in 0..limits::HANDSHAKES_MAX + 20 {
         let front = UdpSocket::bind("127.0.0.1:0").await?;
         let (address, credentials) = (front.local_addr()?, broker.broker.credentials());
         tasks.spawn(pass_half(front, broker.broker.address()));
-        tasks.spawn(async move { RawClient::connect_unannounced(address, &credentials).await.map(drop) });
+        tasks.spawn(async move { RawClient::connect_without_hello(address, &credentials).await.map(drop) });
     }
-    until("some are refused", async || Ok(metric(&broker, "quire_connections_refused_total").await? > 0))
+    until("some are rejected", async || Ok(metric(&broker, "quire_connections_refused_total").await? > 0))
         .await?;
     RawClient::connect(&broker.broker).await?;
     let failed = metric(&broker, "quire_handshakes_failed_total").await?;

@@ -13,17 +13,17 @@ use kafka_protocol::messages::{
 use super::{Client, metadata_of, start, text};
 
 #[tokio::test]
-async fn the_offer_is_what_clients_judge_brokers_by() -> Result<()> {
+async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     for version in 0..=4 {
-        let asked = match version {
+        let request = match version {
             3.. => ApiVersionsRequest::default()
                 .with_client_software_name(text("test"))
                 .with_client_software_version(text("1")),
             _ => ApiVersionsRequest::default(),
         };
-        let offered = client.ask(version, &asked).await?;
+        let offered = client.call(version, &request).await?;
         let versions = |key| {
             let api = offered.api_keys.iter().find(|api| api.api_key == key);
             api.map(|api| (api.min_version, api.max_version))
@@ -38,7 +38,7 @@ async fn the_offer_is_what_clients_judge_brokers_by() -> Result<()> {
 
 /// Clients that are newer than the broker try their own version first.
 #[tokio::test]
-async fn an_unknown_version_of_the_first_request_is_answered_in_version_0() -> Result<()> {
+async fn unknown_api_versions_version_gets_a_v0_response() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     client.send_bytes(18, 99, true, b"whatever it has by then").await?;
@@ -46,7 +46,7 @@ async fn an_unknown_version_of_the_first_request_is_answered_in_version_0() -> R
     assert_eq!((bytes.get_i32(), bytes.get_i16()), (1, 35));
     assert_eq!((bytes.get_i32(), bytes.get_i16()), (1, 18), "one API: its own");
     assert_eq!((bytes.get_i16(), bytes.get_i16(), bytes.len()), (0, 4, 0));
-    client.ask(0, &ApiVersionsRequest::default()).await?;
+    client.call(0, &ApiVersionsRequest::default()).await?;
     Ok(())
 }
 
@@ -59,51 +59,51 @@ async fn topics_are_described_in_every_version() -> Result<()> {
     for version in 0..=13 {
         let none = MetadataRequest::default().with_topics(Some(Vec::new()));
         let all = if version == 0 { none.clone() } else { none.clone().with_topics(None) };
-        let answer = client.ask(version, &all).await?;
+        let response = client.call(version, &all).await?;
         assert_eq!(
-            answer.topics.len(),
+            response.topics.len(),
             1,
             "version {version}: an empty list is all in version 0, null from 1 on"
         );
-        let (topic, told) = (&answer.topics[0], &answer.brokers[0]);
+        let (topic, reported) = (&response.topics[0], &response.brokers[0]);
         assert_eq!(topic.name.as_ref().map(|name| name.to_string()).as_deref(), Some("flights"));
-        assert_eq!((Some(told.port), &*told.host), (port, "127.0.0.1"), "where the client came in");
-        assert_eq!((topic.partitions[0].leader_id, topic.partitions[0].error_code), (told.node_id, 0));
+        assert_eq!((Some(reported.port), &*reported.host), (port, "127.0.0.1"), "where the client came in");
+        assert_eq!((topic.partitions[0].leader_id, topic.partitions[0].error_code), (reported.node_id, 0));
         if version > 0 {
-            assert_eq!(client.ask(version, &none).await?.topics.len(), 0, "version {version}: none is none");
+            assert_eq!(client.call(version, &none).await?.topics.len(), 0, "version {version}: none is none");
         }
         if version >= 10 {
             let by_id = MetadataRequestTopic::default().with_topic_id(created.topic_id).with_name(None);
-            let answer =
-                client.ask(version, &MetadataRequest::default().with_topics(Some(vec![by_id]))).await?;
-            assert_eq!(answer.topics[0].topic_id, created.topic_id);
+            let response =
+                client.call(version, &MetadataRequest::default().with_topics(Some(vec![by_id]))).await?;
+            assert_eq!(response.topics[0].topic_id, created.topic_id);
         }
     }
-    let cluster = client.ask(1, &DescribeClusterRequest::default()).await?;
+    let cluster = client.call(1, &DescribeClusterRequest::default()).await?;
     assert_eq!(cluster.brokers[0].broker_id, cluster.controller_id);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_topic_comes_to_be_where_a_client_may_have_it_created() -> Result<()> {
+async fn metadata_auto_creates_topics_when_the_client_allows_it() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
-    let asked = client.ask(9, &metadata_of("seen", false)).await?;
-    assert_eq!(asked.topics[0].error_code, 3, "describing a topic does not create it");
-    let asked = client.ask(9, &metadata_of("seen", true)).await?;
-    assert_eq!((asked.topics[0].error_code, asked.topics[0].partitions.len()), (0, 1));
+    let request = client.call(9, &metadata_of("seen", false)).await?;
+    assert_eq!(request.topics[0].error_code, 3, "describing a topic does not create it");
+    let request = client.call(9, &metadata_of("seen", true)).await?;
+    assert_eq!((request.topics[0].error_code, request.topics[0].partitions.len()), (0, 1));
     // Before version 4, clients cannot disable automatic creation.
-    let asked = client.ask(1, &metadata_of("old", true)).await?;
-    assert_eq!(asked.topics[0].error_code, 0);
-    let asked = client.ask(9, &metadata_of("not a name", true)).await?;
-    assert_eq!(asked.topics[0].error_code, 17);
+    let request = client.call(1, &metadata_of("old", true)).await?;
+    assert_eq!(request.topics[0].error_code, 0);
+    let request = client.call(9, &metadata_of("not a name", true)).await?;
+    assert_eq!(request.topics[0].error_code, 17);
     // Debezium and Strimzi use topic names with this prefix.
     for name in ["__debezium-heartbeat.orders", "__strimzi_canary"] {
-        let asked = client.ask(9, &metadata_of(name, true)).await?;
-        assert_eq!(asked.topics[0].error_code, 0, "{name}");
+        let request = client.call(9, &metadata_of(name, true)).await?;
+        assert_eq!(request.topics[0].error_code, 0, "{name}");
     }
-    let asked = client.ask(9, &metadata_of("__consumer_offsets", true)).await?;
-    ensure!(asked.topics[0].error_code != 0, "that one is the brokers' own");
+    let request = client.call(9, &metadata_of("__consumer_offsets", true)).await?;
+    ensure!(request.topics[0].error_code != 0, "the topic is internal");
     Ok(())
 }
 
@@ -113,28 +113,28 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
     let mut client = Client::connect(&broker).await?;
     let settings = [("min.insync.replicas", "1"), ("flush.ms", "1000"), ("retention.ms", "60000")];
     let first = client.create_topic("flights", &settings).await?;
-    let refused =
+    let rejected =
         client.create_topic("other", &[("retention.mss", "1")]).await.expect_err("there is no such setting");
-    ensure!(refused.to_string().contains("retention.ms"), "{refused}");
+    ensure!(rejected.to_string().contains("retention.ms"), "{rejected}");
     let by_name = DeleteTopicsRequest::default()
         .with_topic_names(vec![TopicName(text("flights"))])
         .with_timeout_ms(10_000);
-    assert_eq!(client.ask(5, &by_name).await?.responses[0].error_code, 0);
+    assert_eq!(client.call(5, &by_name).await?.responses[0].error_code, 0);
     let second = client.create_topic("flights", &[]).await?;
     assert_ne!(first.topic_id, second.topic_id);
     let delete = |id| {
         let topic = DeleteTopicState::default().with_name(None).with_topic_id(id);
         DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000)
     };
-    assert_eq!(client.ask(6, &delete(first.topic_id)).await?.responses[0].error_code, 100);
-    assert_eq!(client.ask(6, &delete(second.topic_id)).await?.responses[0].error_code, 0);
+    assert_eq!(client.call(6, &delete(first.topic_id)).await?.responses[0].error_code, 100);
+    assert_eq!(client.call(6, &delete(second.topic_id)).await?.responses[0].error_code, 0);
     assert_eq!(client.topic("flights").await?.error_code, 3);
     Ok(())
 }
 
 /// More topics than a broker processes at once, and than the controller's queue holds.
 #[tokio::test]
-async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -> Result<()> {
+async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     let name = |number: usize| if number == 7 { "no spaces".to_owned() } else { format!("t{number}") };
@@ -144,10 +144,10 @@ async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -
     let topics = names.iter().map(|name| {
         CreatableTopic::default().with_name(name.clone()).with_num_partitions(1).with_replication_factor(1)
     });
-    let created = client.ask(7, &CreateTopicsRequest::default().with_topics(topics.collect())).await?;
+    let created = client.call(7, &CreateTopicsRequest::default().with_topics(topics.collect())).await?;
     assert!(created.topics.iter().map(|one| (&one.name, one.error_code)).eq(expected(17)));
     assert_eq!(client.topic("t299").await?.partitions[0].error_code, 0);
-    let deleted = client.ask(5, &DeleteTopicsRequest::default().with_topic_names(names.clone())).await?;
+    let deleted = client.call(5, &DeleteTopicsRequest::default().with_topic_names(names.clone())).await?;
     let deleted = deleted.responses.iter().filter_map(|one| Some((one.name.as_ref()?, one.error_code)));
     assert!(deleted.eq(expected(3)));
     Ok(())
@@ -155,16 +155,16 @@ async fn many_topics_of_one_request_are_answered_each_by_itself_and_in_order() -
 
 /// A producer that gets a retriable error would retry forever.
 #[tokio::test]
-async fn transactions_are_refused_at_once_and_for_good() -> Result<()> {
+async fn transactions_are_rejected_with_a_fatal_error() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
-    let asked = FindCoordinatorRequest::default().with_key(text("billing")).with_key_type(1);
-    let answer = client.ask(3, &asked).await?;
-    assert_eq!(answer.error_code, 31, "librdkafka retries after 42");
-    assert_eq!(answer.error_message.as_deref(), Some("transactions are not supported"));
-    let asked =
+    let request = FindCoordinatorRequest::default().with_key(text("billing")).with_key_type(1);
+    let response = client.call(3, &request).await?;
+    assert_eq!(response.error_code, 31, "librdkafka retries after 42");
+    assert_eq!(response.error_message.as_deref(), Some("transactions are not supported"));
+    let request =
         InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text("billing"))));
-    assert_eq!(client.ask(4, &asked).await?.error_code, 42);
+    assert_eq!(client.call(4, &request).await?.error_code, 42);
     Ok(())
 }
 
@@ -175,22 +175,23 @@ async fn coordinators_are_found_in_every_version() -> Result<()> {
     let mut client = Client::connect(&broker).await?;
     let port = broker.broker.kafka_address().map(|address| i32::from(address.port()));
     for version in 0..=6 {
-        let told = match version {
+        let reported = match version {
             4.. => {
                 let keys = vec![text("billing"), text("audit")];
-                let answer = client
-                    .ask(version, &FindCoordinatorRequest::default().with_coordinator_keys(keys))
+                let response = client
+                    .call(version, &FindCoordinatorRequest::default().with_coordinator_keys(keys))
                     .await?;
-                assert_eq!(answer.coordinators.len(), 2);
-                (answer.coordinators[1].error_code, answer.coordinators[1].port)
+                assert_eq!(response.coordinators.len(), 2);
+                (response.coordinators[1].error_code, response.coordinators[1].port)
             }
             _ => {
-                let answer =
-                    client.ask(version, &FindCoordinatorRequest::default().with_key(text("billing"))).await?;
-                (answer.error_code, answer.port)
+                let response = client
+                    .call(version, &FindCoordinatorRequest::default().with_key(text("billing")))
+                    .await?;
+                (response.error_code, response.port)
             }
         };
-        assert_eq!((told.0, Some(told.1)), (0, port), "version {version}");
+        assert_eq!((reported.0, Some(reported.1)), (0, port), "version {version}");
     }
     Ok(())
 }

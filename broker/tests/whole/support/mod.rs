@@ -22,7 +22,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// A test that waits this long for anything has failed.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A broker on loopback, with its temporary data directory.
 pub struct TestBroker {
@@ -43,16 +43,16 @@ pub struct RawClient {
 
 impl RawClient {
     pub async fn connect(broker: &Broker) -> Result<RawClient> {
-        let client = RawClient::connect_unannounced(broker.address(), &broker.credentials()).await?;
+        let client = RawClient::connect_without_hello(broker.address(), &broker.credentials()).await?;
         let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
         match client.rpc(request::Body::Hello(hello)).await? {
             response::Body::Hello(_) => Ok(client),
-            other => bail!("answered {other:?}"),
+            other => bail!("unexpected response {other:?}"),
         }
     }
 
     /// Connects without the hello exchange.
-    pub async fn connect_unannounced(
+    pub async fn connect_without_hello(
         address: SocketAddr,
         credentials: &ClientCredentials,
     ) -> Result<RawClient> {
@@ -67,7 +67,7 @@ impl RawClient {
     ) -> Result<RawClient> {
         let mut endpoint = Endpoint::client("127.0.0.1:0".parse()?)?;
         endpoint.set_default_client_config(client_config(authority_pem, identity)?);
-        let connection = tokio::time::timeout(PATIENCE, endpoint.connect(address, "localhost")?).await??;
+        let connection = tokio::time::timeout(TIMEOUT, endpoint.connect(address, "localhost")?).await??;
         Ok(RawClient { connection })
     }
 
@@ -84,7 +84,7 @@ impl RawClient {
     pub async fn rpc_bytes(&self, bytes: &[u8]) -> Result<response::Body> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         send.write_all(bytes).await?;
-        let answered = tokio::time::timeout(PATIENCE, read_response(&mut recv)).await?;
+        let answered = tokio::time::timeout(TIMEOUT, read_response(&mut recv)).await?;
         answered?.body.context("a response has a body")
     }
 
@@ -93,7 +93,9 @@ impl RawClient {
         let create =
             CreateTopicRequest { name: name.to_owned(), partitions: 1, config, ..Default::default() };
         let response = self.rpc(request::Body::CreateTopic(create)).await?;
-        let response::Body::CreateTopic(created) = response else { bail!("answered {response:?}") };
+        let response::Body::CreateTopic(created) = response else {
+            bail!("unexpected response {response:?}")
+        };
         let topic = created.topic.context("a topic")?;
         let topic = TopicId::from_slice(&topic.id).context("an id")?;
         Ok(TopicPartition { topic, partition: PartitionIndex(0) })
@@ -151,7 +153,7 @@ pub struct Stream {
 
 impl Stream {
     pub async fn answer(&mut self) -> Result<Answer> {
-        tokio::time::timeout(PATIENCE, self.read_answer()).await.context("no answer came")?
+        tokio::time::timeout(TIMEOUT, self.read_answer()).await.context("no answer came")?
     }
 
     async fn read_answer(&mut self) -> Result<Answer> {
@@ -167,7 +169,7 @@ impl Stream {
     /// Reads and verifies the announced frames, and returns their headers.
     pub async fn frames(&mut self, partition: TopicPartition, announced: Frames) -> Result<Vec<FrameHeader>> {
         let mut bytes = vec![0; announced.length as usize];
-        tokio::time::timeout(PATIENCE, self.recv.read_exact(&mut bytes)).await??;
+        tokio::time::timeout(TIMEOUT, self.recv.read_exact(&mut bytes)).await??;
         let mut headers = Vec::new();
         let mut rest = bytes.as_slice();
         while !rest.is_empty() {
@@ -187,7 +189,7 @@ impl Stream {
     pub async fn ack(&mut self) -> Result<Offset> {
         match self.answer().await? {
             Answer::Ack(ack) => Ok(ack.base_offset),
-            other => bail!("answered {other:?}"),
+            other => bail!("unexpected response {other:?}"),
         }
     }
 }
@@ -195,14 +197,14 @@ impl Stream {
 pub fn failure(answer: Answer) -> Result<Failure> {
     match answer {
         Answer::Failure(failure) => Ok(failure),
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 
 pub fn code(response: response::Body) -> Result<ErrorCode> {
     match response {
         response::Body::Error(error) => Ok(error.error_code()),
-        other => bail!("answered {other:?}"),
+        other => bail!("unexpected response {other:?}"),
     }
 }
 

@@ -15,7 +15,7 @@ use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
 use crate::handlers::topics;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::errors::{self, Failure, once_each};
+use crate::listeners::kafka::errors::{self, Failure, reject_duplicates};
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -24,7 +24,7 @@ const SUBTRACT: i8 = 3;
 
 /// The options of one request.
 #[derive(Clone, Copy)]
-struct Manner {
+struct AlterMode {
     /// Whether settings that are not named return to their defaults.
     replaces: bool,
     validate_only: bool,
@@ -33,10 +33,11 @@ struct Manner {
 /// Handles AlterConfigs, with one result for each resource.
 pub(in crate::listeners::kafka) async fn replace(
     client: &Client,
-    asked: AlterConfigsRequest,
+    request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
-    let manner = Manner { replaces: true, validate_only: asked.validate_only };
-    let resources = once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()));
+    let mode = AlterMode { replaces: true, validate_only: request.validate_only };
+    let resources =
+        reject_duplicates(request.resources, |one| (one.resource_type, one.resource_name.clone()));
     let responses = concurrently(resources, |((kind, name), resource)| async move {
         let altering = async {
             let changes = resource?.configs.into_iter().map(|one| {
@@ -45,12 +46,12 @@ pub(in crate::listeners::kafka) async fn replace(
                     .with_name(one.name)
                     .with_value(one.value)
             });
-            alter(client, kind, &name, changes.collect(), manner).await
+            alter(client, kind, &name, changes.collect(), mode).await
         };
-        let (number, message) = Failure::fields(altering.await.err());
+        let (error_code, message) = Failure::fields(altering.await.err());
         let response =
             alter_configs_response::AlterConfigsResourceResponse::default().with_resource_type(kind);
-        response.with_resource_name(name).with_error_code(number).with_error_message(message)
+        response.with_resource_name(name).with_error_code(error_code).with_error_message(message)
     });
     AlterConfigsResponse::default().with_responses(responses.await)
 }
@@ -58,16 +59,17 @@ pub(in crate::listeners::kafka) async fn replace(
 /// Handles IncrementalAlterConfigs, with one result for each resource.
 pub(in crate::listeners::kafka) async fn change(
     client: &Client,
-    asked: IncrementalAlterConfigsRequest,
+    request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let manner = Manner { replaces: false, validate_only: asked.validate_only };
-    let resources = once_each(asked.resources, |one| (one.resource_type, one.resource_name.clone()));
+    let mode = AlterMode { replaces: false, validate_only: request.validate_only };
+    let resources =
+        reject_duplicates(request.resources, |one| (one.resource_type, one.resource_name.clone()));
     let responses = concurrently(resources, |((kind, name), resource)| async move {
-        let altering = async { alter(client, kind, &name, resource?.configs, manner).await };
-        let (number, message) = Failure::fields(altering.await.err());
+        let altering = async { alter(client, kind, &name, resource?.configs, mode).await };
+        let (error_code, message) = Failure::fields(altering.await.err());
         let response = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
             .with_resource_type(kind);
-        response.with_resource_name(name).with_error_code(number).with_error_message(message)
+        response.with_resource_name(name).with_error_code(error_code).with_error_message(message)
     });
     IncrementalAlterConfigsResponse::default().with_responses(responses.await)
 }
@@ -77,18 +79,18 @@ async fn alter(
     kind: i8,
     name: &str,
     changes: Vec<AlterableConfig>,
-    manner: Manner,
+    mode: AlterMode,
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => {}
-        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::refusal(&first.name))),
+        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::rejection(&first.name))),
         _ => return Err(entry::no_settings()),
     }
     let topic = topics::find_managed(&client.caller, name)?.ok_or_else(entry::no_topic)?;
     let (image, entries) = (client.caller.image(), entry::of_topic(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
-    for (key, change) in once_each(changes, |change| change.name.to_string()) {
+    for (key, change) in reject_duplicates(changes, |change| change.name.to_string()) {
         match new_value(&entries, &change?)? {
             Some(value) => _ = alter.set_config.insert(key, value),
             None => _ = deleted.insert(key),
@@ -100,7 +102,7 @@ async fn alter(
         .filter(|entry| entry.source == SOURCE_TOPIC && !alter.set_config.contains_key(entry.name));
     alter.unset_config = own
         .map(|entry| entry.name.to_owned())
-        .filter(|name| manner.replaces || deleted.contains(name))
+        .filter(|name| mode.replaces || deleted.contains(name))
         .collect();
     // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets the value of a new topic
     // instead.
@@ -113,7 +115,7 @@ async fn alter(
         .into_iter()
         .map(|(key, value)| kafka::to_request(key, value, topic.replicas))
         .collect();
-    match manner.validate_only {
+    match mode.validate_only {
         true => topics::preview(&client.caller, alter)?,
         false => topics::alter(&client.caller, alter).await?,
     };

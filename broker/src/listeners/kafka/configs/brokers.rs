@@ -72,7 +72,7 @@ pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<
 }
 
 /// Returns the error for an attempt to alter a broker setting. It says where the setting can be changed.
-pub(super) fn refusal(name: &str) -> Failure {
+pub(super) fn rejection(name: &str) -> Failure {
     let message = if let Some((_, ours)) = DEFAULTS.iter().find(|(theirs, _)| *theirs == name) {
         format!("{name} cannot be changed here; use: quire cluster defaults --set {ours}=VALUE")
     } else if let Some((_, ours, ..)) = OPTIONS.iter().find(|(theirs, ..)| *theirs == name) {

@@ -21,9 +21,10 @@ pub(super) use entry::of_topic;
 use entry::{BROKER, Entry, SOURCE_DEFAULT, TOPIC};
 
 /// Returns one result for each distinct resource.
-pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let mut seen = BTreeSet::new();
-    let resources = asked.resources.iter().filter(|one| seen.insert((one.resource_type, &one.resource_name)));
+    let resources =
+        request.resources.iter().filter(|one| seen.insert((one.resource_type, &one.resource_name)));
     let results = resources.map(|resource| {
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
@@ -34,12 +35,12 @@ pub(super) fn describe(client: &Client, asked: DescribeConfigsRequest) -> Descri
                 entries.retain(|entry| keys.is_empty() || keys.iter().any(|key| key.as_str() == entry.name));
                 let written = entries.into_iter().map(|entry| {
                     let is_read_only = resource.resource_type == BROKER || entry.is_read_only();
-                    write(entry, &asked).with_read_only(is_read_only)
+                    write(entry, &request).with_read_only(is_read_only)
                 });
                 result.with_error_message(None).with_configs(written.collect())
             }
             Err(failure) => {
-                result.with_error_code(failure.number).with_error_message(Some(failure.message.into()))
+                result.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
             }
         }
     });
@@ -62,7 +63,7 @@ fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<En
     }
 }
 
-fn write(entry: Entry, asked: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+fn write(entry: Entry, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
     let synonym = |value: String, source| {
         DescribeConfigsSynonym::default()
             .with_name(entry.name.into())
@@ -70,7 +71,7 @@ fn write(entry: Entry, asked: &DescribeConfigsRequest) -> DescribeConfigsResourc
             .with_source(source)
     };
     let mut synonyms = Vec::new();
-    if asked.include_synonyms {
+    if request.include_synonyms {
         synonyms.push(synonym(entry.value.clone(), entry.source));
         synonyms.extend(entry.overridden.map(|default| synonym(default, SOURCE_DEFAULT)));
     }
@@ -80,5 +81,5 @@ fn write(entry: Entry, asked: &DescribeConfigsRequest) -> DescribeConfigsResourc
         .with_config_source(entry.source)
         .with_config_type(entry.kind as i8)
         .with_synonyms(synonyms)
-        .with_documentation(asked.include_documentation.then(|| entry.doc.into()))
+        .with_documentation(request.include_documentation.then(|| entry.doc.into()))
 }

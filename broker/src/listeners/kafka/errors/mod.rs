@@ -56,7 +56,7 @@ pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
 
 /// The kind of request that failed. Kafka's error code can depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum About {
+pub(super) enum RequestKind {
     Produce,
     Fetch,
     /// ListOffsets.
@@ -77,40 +77,45 @@ pub(super) enum About {
 /// The error for one topic or resource of a request.
 #[derive(Debug)]
 pub(super) struct Failure {
-    pub(super) number: i16,
+    pub(super) error_code: i16,
     pub(super) message: String,
 }
 
 impl Failure {
-    pub(super) fn new(number: i16, message: impl Into<String>) -> Failure {
-        Failure { number, message: message.into() }
+    pub(super) fn new(error_code: i16, message: impl Into<String>) -> Failure {
+        Failure { error_code, message: message.into() }
     }
 
     /// Returns the error code and error message of a response.
     pub(super) fn fields(failure: Option<Failure>) -> (i16, Option<StrBytes>) {
-        failure.map_or((NONE, None), |failure| (failure.number, Some(StrBytes::from_string(failure.message))))
+        failure.map_or((NONE, None), |failure| {
+            (failure.error_code, Some(StrBytes::from_string(failure.message)))
+        })
     }
 }
 
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Failure {
-        Failure::new(number(error.code, About::Topic), error.message)
+        Failure::new(error_code(error.code, RequestKind::Topic), error.message)
     }
 }
 
 /// Pairs each change with its key, in request order. A key that occurs more than once yields one error.
-pub(super) fn once_each<T, K: Ord>(changes: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(K, Result<T, Failure>)> {
+pub(super) fn reject_duplicates<T, K: Ord>(
+    changes: Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> Vec<(K, Result<T, Failure>)> {
     let mut counts = BTreeMap::<K, usize>::new();
     changes.iter().for_each(|change| *counts.entry(key(change)).or_default() += 1);
-    let judged = changes.into_iter().filter_map(|change| match counts.remove_entry(&key(&change))? {
+    let checked = changes.into_iter().filter_map(|change| match counts.remove_entry(&key(&change))? {
         (key, 1) => Some((key, Ok(change))),
         (key, _) => Some((key, Err(Failure::new(INVALID_REQUEST, "the request has a name twice")))),
     });
-    judged.collect()
+    checked.collect()
 }
 
 /// Returns Kafka's error code for one of ours.
-pub(super) fn number(code: ErrorCode, about: About) -> i16 {
+pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
     match code {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::OffsetOutOfRange => OFFSET_OUT_OF_RANGE,
@@ -118,7 +123,7 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         ErrorCode::CorruptBatch => CORRUPT_MESSAGE,
         ErrorCode::InvalidBatch => 87,
         // Consumers report this code to the application. They would silently retry any other.
-        ErrorCode::CorruptLog if about == About::Fetch => CORRUPT_MESSAGE,
+        ErrorCode::CorruptLog if kind == RequestKind::Fetch => CORRUPT_MESSAGE,
         ErrorCode::CorruptLog
         | ErrorCode::MemoryFull
         | ErrorCode::DiskFull
@@ -134,28 +139,30 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
         | ErrorCode::PartitionChanged
         | ErrorCode::IneligibleReplica
         | ErrorCode::NotCoordinator
-        | ErrorCode::CoordinatorLoading => temporary(code, about),
+        | ErrorCode::CoordinatorLoading => temporary(code, kind),
         // The internal topic cannot be created until brokers are back or have capacity.
-        ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded if about == About::Coordinator => {
-            temporary(code, about)
+        ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded if kind == RequestKind::Coordinator => {
+            temporary(code, kind)
         }
         // This broker's registration has not reached the controller. Other brokers can assign ids too.
-        ErrorCode::UnknownBroker if about == About::ProducerId => temporary(code, about),
+        ErrorCode::UnknownBroker if kind == RequestKind::ProducerId => temporary(code, kind),
         // The topic is compacted.
-        ErrorCode::NotPossible if about == About::DeleteRecords => POLICY_VIOLATION,
+        ErrorCode::NotPossible if kind == RequestKind::DeleteRecords => POLICY_VIOLATION,
         // The handlers validate only the group id.
-        ErrorCode::InvalidRequest if matches!(about, About::Coordinator | About::Group) => INVALID_GROUP_ID,
+        ErrorCode::InvalidRequest if matches!(kind, RequestKind::Coordinator | RequestKind::Group) => {
+            INVALID_GROUP_ID
+        }
         ErrorCode::TopicAlreadyExists => 36,
         ErrorCode::InvalidTopicName => INVALID_TOPIC,
         ErrorCode::InvalidConfig => INVALID_CONFIG,
         ErrorCode::InvalidRequest | ErrorCode::NotPossible | ErrorCode::UnknownBroker => INVALID_REQUEST,
         ErrorCode::UnsupportedVersion => UNSUPPORTED_VERSION,
-        ErrorCode::NotAuthorized => match about {
-            About::Coordinator | About::Group => GROUP_AUTHORIZATION_FAILED,
-            About::ProducerId => CLUSTER_AUTHORIZATION_FAILED,
+        ErrorCode::NotAuthorized => match kind {
+            RequestKind::Coordinator | RequestKind::Group => GROUP_AUTHORIZATION_FAILED,
+            RequestKind::ProducerId => CLUSTER_AUTHORIZATION_FAILED,
             _ => TOPIC_AUTHORIZATION_FAILED,
         },
-        ErrorCode::LimitExceeded if about == About::Group => 81,
+        ErrorCode::LimitExceeded if kind == RequestKind::Group => 81,
         ErrorCode::LimitExceeded => POLICY_VIOLATION,
         ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
         ErrorCode::InvalidPartitionCount => INVALID_PARTITIONS,
@@ -175,45 +182,48 @@ pub(super) fn number(code: ErrorCode, about: About) -> i16 {
 }
 
 /// Returns a code that makes clients retry the request.
-fn temporary(code: ErrorCode, about: About) -> i16 {
+fn temporary(code: ErrorCode, kind: RequestKind) -> i16 {
     let is_storage = matches!(code, ErrorCode::DiskFull | ErrorCode::StorageFailed | ErrorCode::CorruptLog);
-    match (about, code) {
+    match (kind, code) {
         // The request may have taken effect. Clients treat every other code as "not done".
-        (About::Produce | About::Topic, _) if code.is_outcome_unknown() => REQUEST_TIMED_OUT,
-        (About::Produce, ErrorCode::MemoryFull) | (About::DeleteRecords, ErrorCode::TimedOut) => {
+        (RequestKind::Produce | RequestKind::Topic, _) if code.is_outcome_unknown() => REQUEST_TIMED_OUT,
+        (RequestKind::Produce, ErrorCode::MemoryFull) | (RequestKind::DeleteRecords, ErrorCode::TimedOut) => {
             REQUEST_TIMED_OUT
         }
-        (About::Produce, ErrorCode::NotEnoughReplicas) => NOT_ENOUGH_REPLICAS,
-        (About::Fetch | About::Offsets, ErrorCode::FencedLeaderEpoch) => FENCED_LEADER_EPOCH,
-        (About::Offsets, ErrorCode::Unavailable) => OFFSET_NOT_AVAILABLE,
-        (About::Produce | About::Fetch | About::Offsets | About::DeleteRecords, _) => match is_storage {
+        (RequestKind::Produce, ErrorCode::NotEnoughReplicas) => NOT_ENOUGH_REPLICAS,
+        (RequestKind::Fetch | RequestKind::Offsets, ErrorCode::FencedLeaderEpoch) => FENCED_LEADER_EPOCH,
+        (RequestKind::Offsets, ErrorCode::Unavailable) => OFFSET_NOT_AVAILABLE,
+        (
+            RequestKind::Produce | RequestKind::Fetch | RequestKind::Offsets | RequestKind::DeleteRecords,
+            _,
+        ) => match is_storage {
             true => KAFKA_STORAGE_ERROR,
             false => NOT_LEADER_OR_FOLLOWER,
         },
-        (About::Topic, _) => NOT_CONTROLLER,
-        (About::Metadata, _) => LEADER_NOT_AVAILABLE,
-        (About::Group, ErrorCode::CoordinatorLoading) | (About::ProducerId, _) => {
+        (RequestKind::Topic, _) => NOT_CONTROLLER,
+        (RequestKind::Metadata, _) => LEADER_NOT_AVAILABLE,
+        (RequestKind::Group, ErrorCode::CoordinatorLoading) | (RequestKind::ProducerId, _) => {
             COORDINATOR_LOAD_IN_PROGRESS
         }
-        (About::Group, ErrorCode::NotCoordinator | ErrorCode::NotLeader | ErrorCode::ShuttingDown) => {
+        (RequestKind::Group, ErrorCode::NotCoordinator | ErrorCode::NotLeader | ErrorCode::ShuttingDown) => {
             NOT_COORDINATOR
         }
         // Another replica of the offsets partition takes over.
-        (About::Group, _) if is_storage => NOT_COORDINATOR,
-        (About::Group | About::Coordinator, _) => COORDINATOR_NOT_AVAILABLE,
+        (RequestKind::Group, _) if is_storage => NOT_COORDINATOR,
+        (RequestKind::Group | RequestKind::Coordinator, _) => COORDINATOR_NOT_AVAILABLE,
     }
 }
 
 /// Returns Kafka's error code for a coordinator's rejection.
-pub(super) fn of_group(refusal: &GroupRefusal) -> i16 {
-    match refusal {
+pub(super) fn of_group(rejection: &GroupRefusal) -> i16 {
+    match rejection {
         GroupRefusal::NotCoordinator => NOT_COORDINATOR,
         GroupRefusal::Loading | GroupRefusal::Busy => COORDINATOR_LOAD_IN_PROGRESS,
         // The change does not fit into a batch, so a retry cannot succeed.
         GroupRefusal::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
             UNKNOWN_SERVER_ERROR
         }
-        GroupRefusal::NotAppended { code } => temporary(*code, About::Group),
+        GroupRefusal::NotAppended { code } => temporary(*code, RequestKind::Group),
         GroupRefusal::Unknown | GroupRefusal::Unreadable(_) | GroupRefusal::OlderBrokers => {
             COORDINATOR_NOT_AVAILABLE
         }

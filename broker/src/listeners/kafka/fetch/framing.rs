@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::fetch_request::FetchTopic;
 
-use super::part::Part;
+use super::part::FetchedPartition;
 use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
-use crate::listeners::kafka::api::{Answer, Head};
+use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
 use crate::listeners::kafka::errors;
 use crate::listeners::kafka::outcomes::Errors;
-use crate::listeners::kafka::shape::put_varint;
+use crate::listeners::kafka::schema::put_varint;
 
 /// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
 const SLICE_BYTES_MIN: usize = 2048;
@@ -28,7 +28,7 @@ const HAS_NEW_LEADER: i16 = 16;
 const TAG_CURRENT_LEADER: u8 = 1;
 const TAG_NODE_ENDPOINTS: u8 = 0;
 
-pub(super) struct Framing {
+pub(super) struct FetchEncoder {
     version: i16,
     is_flexible: bool,
     pieces: Vec<Bytes>,
@@ -42,9 +42,9 @@ pub(super) struct Framing {
     endpoints: BTreeMap<i32, Endpoint>,
 }
 
-impl Framing {
-    pub(super) fn new(head: Head, error: i16) -> Framing {
-        let mut bytes = head.begin(1024);
+impl FetchEncoder {
+    pub(super) fn new(head: RequestHeader, error: i16) -> FetchEncoder {
+        let mut bytes = head.start_response(1024);
         // Reserve the length field, which is filled in at the end.
         let length = bytes.split_to(4).freeze();
         // Throttle time.
@@ -57,7 +57,7 @@ impl Framing {
         let (version, is_flexible) = (head.version, head.is_flexible());
         let mut errors = Errors::default();
         errors.add(error);
-        Framing {
+        FetchEncoder {
             errors,
             version,
             is_flexible,
@@ -72,9 +72,9 @@ impl Framing {
     pub(super) fn frame<'a>(
         mut self,
         topics: &[FetchTopic],
-        parts: Vec<Vec<Part<'_>>>,
+        parts: Vec<Vec<FetchedPartition<'_>>>,
         memory: Option<ColdRead<'a>>,
-    ) -> Answer<'a> {
+    ) -> EncodedResponse<'a> {
         self.length(topics.len());
         for (topic, parts) in topics.iter().zip(parts) {
             if self.version >= NAMES_BY_ID {
@@ -96,7 +96,7 @@ impl Framing {
         self.finish(memory)
     }
 
-    fn part(&mut self, part: Part<'_>) {
+    fn part(&mut self, part: FetchedPartition<'_>) {
         self.bytes.put_i32(part.index);
         let error = match part.error {
             errors::KAFKA_STORAGE_ERROR if self.version < KNOWS_STORAGE_ERROR => {
@@ -168,11 +168,11 @@ impl Framing {
         self.pieces.push(batch);
     }
 
-    fn finish<'a>(mut self, memory: Option<ColdRead<'a>>) -> Answer<'a> {
+    fn finish<'a>(mut self, memory: Option<ColdRead<'a>>) -> EncodedResponse<'a> {
         let length = (self.len + self.bytes.len()) as i32;
         self.pieces[0] = Bytes::copy_from_slice(&length.to_be_bytes());
         self.pieces.push(self.bytes.freeze());
-        Answer { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
+        EncodedResponse { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
     }
 
     /// Writes the length of a byte string or an array.

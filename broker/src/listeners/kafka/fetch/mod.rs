@@ -4,8 +4,8 @@
 //! are not supported: every response lists every requested partition.
 
 mod framing;
-pub(super) mod interest;
 mod part;
+pub(super) mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,75 +17,79 @@ use quire_protocol::limits;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::api::{Answer, Head};
+use super::api::{EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::partitions;
 use crate::budget::Pace;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
-use framing::Framing;
-use part::{Fetch, Part};
+use framing::FetchEncoder;
+use part::{FetchContext, FetchedPartition};
 
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 
 /// Responds once there are `min_bytes`, `max_wait_ms` has passed, or an error or redirect must be reported.
-pub(super) async fn answer<'a>(client: &'a Client, head: Head, asked: FetchRequest) -> Answer<'a> {
+pub(super) async fn respond<'a>(
+    client: &'a Client,
+    head: RequestHeader,
+    request: FetchRequest,
+) -> EncodedResponse<'a> {
     // Session epochs 0 and -1 close the session and request a full fetch.
-    if asked.session_id != 0 && asked.session_epoch > 0 {
-        return Framing::new(head, FETCH_SESSION_ID_NOT_FOUND).frame(&[], Vec::new(), None);
+    if request.session_id != 0 && request.session_epoch > 0 {
+        return FetchEncoder::new(head, FETCH_SESSION_ID_NOT_FOUND).frame(&[], Vec::new(), None);
     }
-    if asked.replica_id.0 >= 0 || asked.replica_state.replica_id.0 >= 0 {
-        let parts = parts(&asked, |_| Err(errors::INVALID_REQUEST));
-        return Framing::new(head, errors::INVALID_REQUEST).frame(&asked.topics, parts, None);
+    if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
+        let parts = parts(&request, |_| Err(errors::INVALID_REQUEST));
+        return FetchEncoder::new(head, errors::INVALID_REQUEST).frame(&request.topics, parts, None);
     }
     // Subscribe before authorizing: a poll ends when permissions change, and the next one is authorized
     // again.
     let access = client.caller.permission_changes();
-    let mut parts = parts(&asked, |topic| {
+    let mut parts = parts(&request, |topic| {
         match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {
             // The records of internal topics are not in Kafka's format.
             topic if topic.is_internal => Err(errors::TOPIC_AUTHORIZATION_FAILED),
             topic => Ok(topic),
         }
     });
-    let mut interest = client.interest.lock().await;
-    interest.shrink_to(parts.iter().map(Vec::len).sum());
-    let mut fetch = Fetch {
+    let mut state = client.fetch_state.lock().await;
+    state.shrink_to(parts.iter().map(Vec::len).sum());
+    let mut fetch = FetchContext {
         client,
-        interest: &mut interest,
-        rack: &asked.rack_id,
+        state: &mut state,
+        rack: &request.rack_id,
         bytes: 0,
-        bytes_max: usize::try_from(asked.max_bytes).unwrap_or(0),
+        bytes_max: usize::try_from(request.max_bytes).unwrap_or(0),
         is_full: false,
         cold_read: None,
     };
-    poll(&mut fetch, &mut parts, &asked, access).await;
+    poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
-    Framing::new(head, errors::NONE).frame(&asked.topics, parts, fetch.cold_read)
+    FetchEncoder::new(head, errors::NONE).frame(&request.topics, parts, fetch.cold_read)
 }
 
 /// Returns the requested partitions, grouped by topic.
 fn parts<'a>(
-    asked: &FetchRequest,
+    request: &FetchRequest,
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
-) -> Vec<Vec<Part<'a>>> {
+) -> Vec<Vec<FetchedPartition<'a>>> {
     let of_topic = |topic: &FetchTopic| {
         let found = resolve(topic);
-        topic.partitions.iter().map(|asked| Part::new(found, asked)).collect()
+        topic.partitions.iter().map(|request| FetchedPartition::new(found, request)).collect()
     };
-    asked.topics.iter().map(of_topic).collect()
+    request.topics.iter().map(of_topic).collect()
 }
 
 async fn poll<'a>(
-    fetch: &mut Fetch<'a, '_>,
-    parts: &mut [Vec<Part<'a>>],
-    asked: &FetchRequest,
+    fetch: &mut FetchContext<'a, '_>,
+    parts: &mut [Vec<FetchedPartition<'a>>],
+    request: &FetchRequest,
     mut access: watch::Receiver<Arc<Image>>,
 ) {
     // The wait is capped, because the request holds memory meanwhile.
-    let due =
-        Instant::now() + Duration::from_millis(asked.max_wait_ms.max(0) as u64).min(limits::MESSAGE_TIME_MAX);
-    let bytes_min = usize::try_from(asked.min_bytes).unwrap_or(0);
+    let due = Instant::now()
+        + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(limits::MESSAGE_TIME_MAX);
+    let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
     let mut stopping = fetch.client.caller.context.stopping.clone();
     for part in parts.iter_mut().flatten() {
         part.update(fetch).await;
@@ -93,9 +97,9 @@ async fn poll<'a>(
     let (pace, memory) = (Pace::new(0), [&fetch.client.requests]);
     while !fetch.is_full && !is_enough(parts, bytes_min) && Instant::now() < due {
         let changed = tokio::select! {
-            changed = fetch.interest.changed() => changed,
+            changed = fetch.state.changed() => changed,
             () = sleep_until(due) => return,
-            () = fetch.client.hurry.wanted() => return,
+            () = fetch.client.fetch_interrupt.requested() => return,
             // Other requests are waiting for this one's memory.
             () = pace.stalled(&memory), if memory[0].held() > 0 => return,
             () = stopping.requested() => return,
@@ -109,7 +113,7 @@ async fn poll<'a>(
     }
 }
 
-fn is_enough(parts: &[Vec<Part<'_>>], bytes_min: usize) -> bool {
-    parts.iter().flatten().any(Part::is_urgent)
-        || parts.iter().flatten().map(Part::weight).sum::<usize>() >= bytes_min
+fn is_enough(parts: &[Vec<FetchedPartition<'_>>], bytes_min: usize) -> bool {
+    parts.iter().flatten().any(FetchedPartition::is_urgent)
+        || parts.iter().flatten().map(FetchedPartition::available_bytes).sum::<usize>() >= bytes_min
 }

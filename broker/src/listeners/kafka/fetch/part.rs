@@ -6,19 +6,19 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
 
-use super::interest::Interest;
+use super::state::FetchState;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
-use crate::handlers::reading::{Ahead, ColdRead, Reading};
+use crate::handlers::reading::{ColdRead, FrameReader, ReadAheadState};
 use crate::listeners::kafka::addresses::NewLeader;
 use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, About};
+use crate::listeners::kafka::errors::{self, RequestKind};
 use crate::listeners::kafka::partitions;
 
 /// State shared by the partitions of one fetch.
-pub(super) struct Fetch<'a, 'b> {
+pub(super) struct FetchContext<'a, 'b> {
     pub(super) client: &'a Client,
-    pub(super) interest: &'b mut Interest,
+    pub(super) state: &'b mut FetchState,
     /// The client's rack; empty if it names none.
     pub(super) rack: &'b str,
     /// The bytes of batches read so far, and the client's limit for them.
@@ -32,7 +32,7 @@ pub(super) struct Fetch<'a, 'b> {
 }
 
 /// One partition of a Fetch response.
-pub(super) struct Part<'a> {
+pub(super) struct FetchedPartition<'a> {
     pub(super) index: i32,
     /// `None` once the partition has an error.
     topic: Option<AuthorizedTopic<'a, ToConsume>>,
@@ -50,14 +50,14 @@ pub(super) struct Part<'a> {
     pub(super) len: usize,
 }
 
-impl<'a> Part<'a> {
-    pub(super) fn new(topic: Result<AuthorizedTopic<'a, ToConsume>, i16>, asked: &FetchPartition) -> Self {
-        Part {
-            index: asked.partition,
+impl<'a> FetchedPartition<'a> {
+    pub(super) fn new(topic: Result<AuthorizedTopic<'a, ToConsume>, i16>, request: &FetchPartition) -> Self {
+        FetchedPartition {
+            index: request.partition,
             topic: topic.ok(),
-            known_epoch: asked.current_leader_epoch,
-            next: asked.fetch_offset,
-            bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or(0),
+            known_epoch: request.current_leader_epoch,
+            next: request.fetch_offset,
+            bytes_max: usize::try_from(request.partition_max_bytes).unwrap_or(0),
             error: topic.err().unwrap_or(errors::NONE),
             new_leader: None,
             preferred: None,
@@ -79,20 +79,20 @@ impl<'a> Part<'a> {
 
     /// Returns the bytes that count towards `min_bytes`: the partition's whole limit if more records are
     /// available than fit.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn available_bytes(&self) -> usize {
         if self.next < self.readable_end { self.len.max(self.bytes_max) } else { self.len }
     }
 
     /// Refreshes the partition's offsets, and reads new batches as far as they fit.
-    pub(super) async fn update(&mut self, fetch: &mut Fetch<'a, '_>) {
+    pub(super) async fn update(&mut self, fetch: &mut FetchContext<'a, '_>) {
         let Some((topic, id)) = self.topic.zip(self.id()) else { return };
-        let outcome = match self.look(fetch, topic, id) {
+        let outcome = match self.check(fetch, topic, id) {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
-                let mut reading = Reading::new(partition);
-                reading.ahead = fetch.interest.ahead.remove(&id).unwrap_or_default();
-                let outcome = self.read(fetch, &mut reading).await.map_err(number);
-                if !matches!(reading.ahead, Ahead::Off) {
-                    fetch.interest.ahead.insert(id, reading.ahead);
+                let mut reading = FrameReader::new(partition);
+                reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
+                let outcome = self.read(fetch, &mut reading).await.map_err(error_code);
+                if !matches!(reading.ahead, ReadAheadState::Off) {
+                    fetch.state.ahead.insert(id, reading.ahead);
                 }
                 outcome
             }
@@ -107,22 +107,22 @@ impl<'a> Part<'a> {
         }
     }
 
-    fn look(
+    fn check(
         &mut self,
-        fetch: &mut Fetch<'_, '_>,
+        fetch: &mut FetchContext<'_, '_>,
         topic: AuthorizedTopic<'a, ToConsume>,
         id: TopicPartition,
     ) -> Result<ReadablePartition<'a>, i16> {
-        fetch.client.check_leader_known(id).map_err(number)?;
-        let partition = topic.replica(id.partition).map_err(number)?;
-        fetch.interest.watch(&partition);
+        fetch.client.check_leader_known(id).map_err(error_code)?;
+        let partition = topic.replica(id.partition).map_err(error_code)?;
+        fetch.state.watch(&partition);
         let (is_leading, (log_start, end)) = (partition.is_leader(), partition.range());
         (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
         // Only a client with a rack is ever directed to a follower. Any other has missed a leader change.
         if (!is_leading && fetch.rack.is_empty()) || partition.is_closed() {
             return Err(errors::NOT_LEADER_OR_FOLLOWER);
         }
-        partition.check_readable().map_err(number)?;
+        partition.check_readable().map_err(error_code)?;
         partitions::check_epoch(&partition, self.known_epoch)?;
         if self.next > self.readable_end && partition.check_end_known().is_err() {
             return Err(errors::OFFSET_NOT_AVAILABLE);
@@ -139,8 +139,8 @@ impl<'a> Part<'a> {
 
     async fn read(
         &mut self,
-        fetch: &mut Fetch<'a, '_>,
-        reading: &mut Reading<'a>,
+        fetch: &mut FetchContext<'a, '_>,
+        reading: &mut FrameReader<'a>,
     ) -> Result<(), RequestError> {
         while self.next < self.readable_end && !fetch.is_full {
             let (before, from) = (self.len, Offset(self.next as u64));
@@ -160,7 +160,7 @@ impl<'a> Part<'a> {
             }
             self.next = read.slice.next_offset.0 as i64;
             self.readable_end = self.readable_end.max(self.next);
-            read.slice.frames.into_iter().for_each(|frames| self.take(frames));
+            read.slice.frames.into_iter().for_each(|frames| self.push_batches(frames));
             if self.len > before {
                 fetch.bytes += self.len - before;
                 fetch.cold_read = read.memory;
@@ -175,7 +175,7 @@ impl<'a> Part<'a> {
     }
 
     /// Strips the frame headers and keeps the batches.
-    fn take(&mut self, frames: Bytes) {
+    fn push_batches(&mut self, frames: Bytes) {
         let mut at = 0;
         while at < frames.len() {
             let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
@@ -196,7 +196,7 @@ fn is_sent(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
 }
 
 /// Returns an in-sync replica in the client's rack, if this broker is in another rack.
-fn replica_in_rack(fetch: &Fetch<'_, '_>, id: TopicPartition) -> Option<BrokerId> {
+fn replica_in_rack(fetch: &FetchContext<'_, '_>, id: TopicPartition) -> Option<BrokerId> {
     let context = &fetch.client.caller.context;
     if fetch.rack.is_empty() || fetch.rack == context.config.rack {
         return None;
@@ -210,8 +210,8 @@ fn replica_in_rack(fetch: &Fetch<'_, '_>, id: TopicPartition) -> Option<BrokerId
     image.partition(id)?.in_sync.iter().copied().find(is_near)
 }
 
-fn number(error: RequestError) -> i16 {
-    errors::number(error.code, About::Fetch)
+fn error_code(error: RequestError) -> i16 {
+    errors::error_code(error.code, RequestKind::Fetch)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Keeps an idempotent producer's second batch from overtaking its first.
 //!
-//! A partition takes any sequence of a producer that it does not know. If the first batch is refused because this broker is not the leader
-//! yet, the partition never sees it, and would take the second. So the connection refuses later batches until the first comes again.
+//! A partition accepts any sequence number from an unknown producer. If the first batch is rejected because
+//! this broker is not the leader yet, the partition never sees it, and would accept the second. So the
+//! connection rejects later batches until the first is retried.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -27,7 +28,7 @@ impl FirstBatches {
     }
 
     /// Records a batch that was rejected because this broker does not lead the partition.
-    pub(super) fn refused(&mut self, now: Instant, to: (&Target, i32), batch: &Numbering) {
+    pub(super) fn rejected(&mut self, now: Instant, to: (&Target, i32), batch: &Numbering) {
         if batch.base_sequence == Sequence::ZERO && self.0.len() < limits::BROKER_PARTITIONS_MAX as usize {
             self.0.insert(self.key(to, batch), now);
         }

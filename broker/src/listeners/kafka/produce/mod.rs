@@ -1,7 +1,7 @@
 //! Produce: one batch for each partition. All are queued at their shards before the next request is read.
 
 pub(super) mod first_batches;
-mod refusal;
+mod rejection;
 pub(super) mod request;
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::time::{Instant, timeout_at};
 
 use super::addresses::{Endpoint, NewLeader};
-use super::api::{self, Answer, Head};
+use super::api::{self, EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::frames::{Close, Request};
@@ -33,7 +33,7 @@ use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::Unvalidated;
 use crate::shard::{Collected, OnceReply, Permit, ProduceReply, Reply};
 use first_batches::FirstBatches;
-use refusal::Refusal;
+use rejection::Rejection;
 use request::Target;
 
 /// From this version on errors name the new leader.
@@ -43,10 +43,10 @@ const ALLOWS_ZSTD: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
 
 /// One partition's batch: either rejected already, or queued at its shard.
-struct Sent {
+struct PartitionWrite {
     index: i32,
     id: Result<TopicPartition, i16>,
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
     /// Whether the topic uses `LogAppendTime`.
     has_append_time: bool,
 }
@@ -55,17 +55,17 @@ struct Sent {
 pub(super) async fn start<'a>(
     client: &'a Client,
     mut request: Request,
-) -> Result<impl Future<Output = Result<Option<Answer<'a>>, Close>> + Send + use<'a>, Close> {
-    let head = Head::of(&request);
+) -> Result<impl Future<Output = Result<Option<EncodedResponse<'a>>, Close>> + Send + use<'a>, Close> {
+    let head = RequestHeader::of(&request);
     if !head.api.is_served(head.version) {
-        return Err(Close::refused(format!(
+        return Err(Close::rejected(format!(
             "Produce version {} is not served: the client sends records in a format of before Kafka 0.11",
             head.version
         )));
     }
-    let asked = request::parse(api::checked(&mut request)?, head.version)
-        .ok_or_else(|| Close::refused("malformed Produce request"))?;
-    let acks = match asked.acks {
+    let message = request::parse(api::checked(&mut request)?, head.version)
+        .ok_or_else(|| Close::rejected("malformed Produce request"))?;
+    let acks = match message.acks {
         -1 => Some(Acks::All),
         0 => Some(Acks::None),
         1 => Some(Acks::Leader),
@@ -76,7 +76,7 @@ pub(super) async fn start<'a>(
         Permit::from(request.memory.expect("records are received into memory that was taken for them"));
     let mut first_batches = client.first_batches.lock().await;
     first_batches.expire(received);
-    let mut checker = Checker {
+    let mut checker = BatchChecker {
         client,
         version: head.version,
         acks,
@@ -85,7 +85,7 @@ pub(super) async fn start<'a>(
         passed: Vec::new(),
     };
     let mut topics: Vec<_> =
-        asked.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
+        message.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
     let passed = validate(client, checker.passed, &mut topics).await?;
     let (collected, slots) = Collected::new(passed.len());
@@ -94,7 +94,7 @@ pub(super) async fn start<'a>(
     let traces: Vec<_> = traces.collect();
     send(passed, slots).await;
     // The client's timeout limits only the wait for other replicas.
-    let wait = Duration::from_millis(asked.timeout_ms.max(0) as u64);
+    let wait = Duration::from_millis(message.timeout_ms.max(0) as u64);
     let wait =
         if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
     Ok(async move {
@@ -111,7 +111,7 @@ pub(super) async fn start<'a>(
             .increment(replies.iter().flatten().filter(|reply| reply.is_ok()).count() as u64);
         metrics.produce_seconds.record(received.elapsed());
         if acks == Some(Acks::None) {
-            return silent(&topics, &replies).map(|()| None);
+            return check_acks_none(&topics, &replies).map(|()| None);
         }
         head.encode(&respond(client, head.version, topics, replies)).map(Some)
     })
@@ -121,21 +121,21 @@ pub(super) async fn start<'a>(
 async fn validate<'a>(
     client: &Client,
     batches: Vec<(Appender<'a>, Unvalidated)>,
-    topics: &mut [(Target, Vec<Sent>)],
+    topics: &mut [(Target, Vec<PartitionWrite>)],
 ) -> Result<Vec<(Appender<'a>, Batch)>, Close> {
     let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
     let results =
-        client.caller.validator.validate(batches).await.map_err(|error| Close::refused(error.message))?;
-    let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.refusal.is_none());
+        client.caller.validator.validate(batches).await.map_err(|error| Close::rejected(error.message))?;
+    let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
     let (mut passed, mut record_errors_left) = (Vec::with_capacity(results.len()), limits::RECORD_ERRORS_MAX);
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {
         match result {
             Ok(batch) => passed.push((appender, batch)),
             Err(error) => {
-                let mut refusal = Refusal::of_records(error, appender.partition.log_start());
-                refusal.records.truncate(record_errors_left);
-                record_errors_left -= refusal.records.len();
-                sent.refusal = Some(refusal);
+                let mut rejection = Rejection::of_records(error, appender.partition.log_start());
+                rejection.records.truncate(record_errors_left);
+                record_errors_left -= rejection.records.len();
+                sent.rejection = Some(rejection);
                 client.caller.context.metrics.produce_refused.increment(1);
             }
         }
@@ -151,7 +151,7 @@ async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
 }
 
 /// Checks the batches of one request, without their records.
-struct Checker<'a, 'b> {
+struct BatchChecker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
@@ -161,8 +161,8 @@ struct Checker<'a, 'b> {
     passed: Vec<(Appender<'a>, Unvalidated)>,
 }
 
-impl<'a> Checker<'a, '_> {
-    fn topic(&mut self, target: Target, batches: Vec<(i32, BytesMut)>) -> (Target, Vec<Sent>) {
+impl<'a> BatchChecker<'a, '_> {
+    fn topic(&mut self, target: Target, batches: Vec<(i32, BytesMut)>) -> (Target, Vec<PartitionWrite>) {
         let found = partitions::authorize::<ToProduce>(self.client, &target.name, target.id);
         let sent = batches.into_iter().map(|(index, bytes)| {
             let id = found.map(|topic| partitions::partition(topic.id(), index));
@@ -170,11 +170,11 @@ impl<'a> Checker<'a, '_> {
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
-            Sent {
+            PartitionWrite {
                 index,
                 id,
                 has_append_time: matches!(checked, Ok(MessageTimestampType::LogAppendTime)),
-                refusal: checked.err(),
+                rejection: checked.err(),
             }
         });
         let sent = sent.collect();
@@ -186,14 +186,14 @@ impl<'a> Checker<'a, '_> {
         to: (&Target, i32),
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         mut bytes: BytesMut,
-    ) -> Result<MessageTimestampType, Refusal> {
+    ) -> Result<MessageTimestampType, Rejection> {
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
         drop_partial_batch(&mut bytes);
         produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send any values in these fields.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
         batch::clear_ignored_fields(&mut bytes);
-        let found = topic.map_err(Refusal::from).and_then(|topic| {
+        let found = topic.map_err(Rejection::from).and_then(|topic| {
             let id = partitions::partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
             Ok(topic.leader(id.partition)?)
@@ -201,13 +201,13 @@ impl<'a> Checker<'a, '_> {
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
         {
-            self.first_batches.refused(Instant::now(), to, &numbering);
+            self.first_batches.rejected(Instant::now(), to, &numbering);
         }
         let partition = found?;
         let config = partition.config();
         produce::check_len(bytes.len(), config.message_bytes_max)?;
         let (header, numbering) =
-            produce::check(&bytes).map_err(|error| Refusal::of_header(error, partition.log_start()))?;
+            produce::check(&bytes).map_err(|error| Rejection::of_header(error, partition.log_start()))?;
         if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
@@ -241,57 +241,60 @@ fn drop_partial_batch(bytes: &mut BytesMut) {
 }
 
 /// With `acks=0`, closing the connection is the only way to report a failure.
-fn silent(topics: &[(Target, Vec<Sent>)], replies: &[Option<ProduceReply>]) -> Result<(), Close> {
-    let refused = topics.iter().flat_map(|(_, sent)| sent).find_map(|sent| sent.refusal.as_ref());
+fn check_acks_none(
+    topics: &[(Target, Vec<PartitionWrite>)],
+    replies: &[Option<ProduceReply>],
+) -> Result<(), Close> {
+    let rejected = topics.iter().flat_map(|(_, sent)| sent).find_map(|sent| sent.rejection.as_ref());
     let failed = replies.iter().flatten().find_map(|reply| reply.as_ref().err());
-    let why = match (refused, failed) {
+    let why = match (rejected, failed) {
         (None, None) => return Ok(()),
-        (Some(Refusal { message: Some(message), .. }), _) => message.clone(),
-        (Some(refusal), _) => format!("error {}", refusal.number),
+        (Some(Rejection { message: Some(message), .. }), _) => message.clone(),
+        (Some(rejection), _) => format!("error {}", rejection.error_code),
         (None, Some(error)) => error.message.clone(),
     };
-    Err(Close::refused(format!("a batch sent with acks=0 was not appended: {why}")))
+    Err(Close::rejected(format!("a batch sent with acks=0 was not appended: {why}")))
 }
 
 /// `replies` has one entry for each batch that was sent to a shard.
 fn respond(
     client: &Client,
     version: i16,
-    topics: Vec<(Target, Vec<Sent>)>,
+    topics: Vec<(Target, Vec<PartitionWrite>)>,
     replies: Vec<Option<ProduceReply>>,
 ) -> ProduceResponse {
     let (mut replies, mut endpoints) = (replies.into_iter(), BTreeMap::new());
-    let mut of_partition = |sent: Sent| {
-        let reply = if sent.refusal.is_none() { replies.next().flatten() } else { None };
+    let mut of_partition = |sent: PartitionWrite| {
+        let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
         let id = sent.id.ok().filter(|_| version >= HAS_NEW_LEADER);
-        let mut answer = answer(sent, reply);
+        let mut response = partition_response(sent, reply);
         if let Some(NewLeader { endpoint, epoch }) =
-            id.and_then(|id| client.new_leader(id, answer.error_code))
+            id.and_then(|id| client.new_leader(id, response.error_code))
         {
             let Endpoint { id, host, port, rack } = endpoint;
-            answer.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
+            response.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
             endpoints.insert(
                 id,
                 NodeEndpoint::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack),
             );
         }
-        answer
+        response
     };
-    let answered = topics.into_iter().map(|(topic, sent)| {
+    let result = topics.into_iter().map(|(topic, sent)| {
         TopicProduceResponse::default()
             .with_name(topic.name)
             .with_topic_id(topic.id)
             .with_partition_responses(sent.into_iter().map(&mut of_partition).collect())
     });
     ProduceResponse::default()
-        .with_responses(answered.collect())
+        .with_responses(result.collect())
         .with_node_endpoints(endpoints.into_values().collect())
 }
 
-fn answer(sent: Sent, reply: Option<ProduceReply>) -> PartitionProduceResponse {
-    let refusal = match (sent.refusal, reply) {
+fn partition_response(sent: PartitionWrite, reply: Option<ProduceReply>) -> PartitionProduceResponse {
+    let rejection = match (sent.rejection, reply) {
         (None, Some(Ok(ack))) => return acknowledge(sent.index, sent.has_append_time, &ack),
-        (Some(refusal), _) => refusal,
+        (Some(rejection), _) => rejection,
         (None, Some(Err(error))) => error.into(),
         // The request timed out, or the shard is gone: the outcome is unknown.
         (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
@@ -299,11 +302,11 @@ fn answer(sent: Sent, reply: Option<ProduceReply>) -> PartitionProduceResponse {
     let record_error = |index: &u32| BatchIndexAndErrorMessage::default().with_batch_index(*index as i32);
     PartitionProduceResponse::default()
         .with_index(sent.index)
-        .with_error_code(refusal.number)
+        .with_error_code(rejection.error_code)
         .with_base_offset(-1)
-        .with_log_start_offset(refusal.log_start.map_or(-1, |offset| offset.0 as i64))
-        .with_record_errors(refusal.records.iter().map(record_error).collect())
-        .with_error_message(refusal.message.as_deref().map(text))
+        .with_log_start_offset(rejection.log_start.map_or(-1, |offset| offset.0 as i64))
+        .with_record_errors(rejection.records.iter().map(record_error).collect())
+        .with_error_message(rejection.message.as_deref().map(text))
 }
 
 fn acknowledge(index: i32, has_append_time: bool, ack: &Ack) -> PartitionProduceResponse {

@@ -5,7 +5,7 @@ use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
 use uuid::Uuid;
 
-use crate::listeners::kafka::{shape, shapes};
+use crate::listeners::kafka::{schema, schemas};
 
 /// From this version on topics are named by their id.
 const NAMES_BY_ID: i16 = 13;
@@ -27,7 +27,7 @@ pub(in crate::listeners::kafka) struct Target {
 
 /// Returns `None` if the request is malformed. The schema check has bounded its counts.
 pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<Produce> {
-    let mut fields = Fields { rest: body, is_flexible: version >= shapes::PRODUCE.flexible_from };
+    let mut fields = Fields { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
     let _transactional_id = fields.bytes(size_of::<i16>())?;
     let (acks, timeout_ms) = (fields.rest.try_get_i16().ok()?, fields.rest.try_get_i32().ok()?);
     let mut topics = Vec::new();
@@ -83,7 +83,7 @@ impl Fields {
     }
 
     fn skip_tags(&mut self) -> Option<()> {
-        let length = if self.is_flexible { shape::tags_len(&self.rest)? } else { 0 };
+        let length = if self.is_flexible { schema::tags_len(&self.rest)? } else { 0 };
         self.rest.advance(length);
         Some(())
     }

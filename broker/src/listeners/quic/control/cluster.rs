@@ -89,18 +89,18 @@ pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyn
 
 pub(super) async fn create_token(
     caller: &Caller,
-    asked: CreateJoinTokenRequest,
+    request: CreateJoinTokenRequest,
 ) -> Result<CreateJoinTokenResponse, RequestError> {
-    let token = join::create_token(caller, Duration::from_millis(asked.age_ms)).await?;
+    let token = join::create_token(caller, Duration::from_millis(request.age_ms)).await?;
     Ok(CreateJoinTokenResponse { token: token.to_string() })
 }
 
 pub(super) async fn drain(
     caller: &Caller,
-    asked: DrainBrokerRequest,
+    request: DrainBrokerRequest,
 ) -> Result<DrainBrokerResponse, RequestError> {
-    let broker = BrokerId(asked.broker_id);
-    let leaderships = match asked.undo {
+    let broker = BrokerId(request.broker_id);
+    let leaderships = match request.undo {
         true => cluster::undrain(caller, broker).await.map(|()| 0)?,
         false => cluster::drain(caller, broker).await?,
     };
@@ -109,16 +109,16 @@ pub(super) async fn drain(
 
 pub(super) async fn remove(
     caller: &Caller,
-    asked: RemoveBrokerRequest,
+    request: RemoveBrokerRequest,
 ) -> Result<RemoveBrokerResponse, RequestError> {
-    cluster::remove(caller, BrokerId(asked.broker_id)).await.map(|()| RemoveBrokerResponse {})
+    cluster::remove(caller, BrokerId(request.broker_id)).await.map(|()| RemoveBrokerResponse {})
 }
 
 pub(super) async fn plan(
     caller: &Caller,
-    asked: &PlanRebalanceRequest,
+    request: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse, RequestError> {
-    let planned = cluster::plan(caller, asked.without.iter().copied().map(BrokerId).collect()).await?;
+    let planned = cluster::plan(caller, request.without.iter().copied().map(BrokerId).collect()).await?;
     let image = caller.image();
     let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {
@@ -142,10 +142,11 @@ pub(super) async fn plan(
 
 pub(super) async fn reassign(
     caller: &Caller,
-    asked: ReassignRequest,
+    request: ReassignRequest,
 ) -> Result<ReassignResponse, RequestError> {
-    let replicas = (!asked.give_up).then(|| asked.replicas.into_iter().map(BrokerId).collect());
-    let state = cluster::reassign(caller, &asked.topic, PartitionIndex(asked.partition), replicas).await?;
+    let replicas = (!request.give_up).then(|| request.replicas.into_iter().map(BrokerId).collect());
+    let state =
+        cluster::reassign(caller, &request.topic, PartitionIndex(request.partition), replicas).await?;
     Ok(ReassignResponse { partition: Some(assignment(&state)) })
 }
 

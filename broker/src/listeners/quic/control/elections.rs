@@ -15,17 +15,17 @@ use crate::handlers::elections;
 
 pub(super) async fn elect(
     caller: &Caller,
-    asked: ElectLeadersRequest,
+    request: ElectLeadersRequest,
 ) -> Result<ElectLeadersResponse, RequestError> {
-    let topic = Some(asked.topic.as_str()).filter(|name| !name.is_empty());
-    let elected = match (topic, asked.unclean_partition) {
+    let topic = Some(request.topic.as_str()).filter(|name| !name.is_empty());
+    let elected = match (topic, request.unclean_partition) {
         (topic, None) => elections::elect_preferred(caller, topic).await?,
         (Some(topic), Some(partition)) => {
             elections::elect_unclean(
                 caller,
                 topic,
                 PartitionIndex(partition),
-                asked.expected_leader.map(BrokerId),
+                request.expected_leader.map(BrokerId),
             )
             .await?;
             1
@@ -39,9 +39,10 @@ pub(super) async fn elect(
 
 pub(super) async fn plan(
     caller: &Caller,
-    asked: PlanElectionRequest,
+    request: PlanElectionRequest,
 ) -> Result<PlanElectionResponse, RequestError> {
-    let Some(survey) = elections::plan_unclean(caller, &asked.topic, PartitionIndex(asked.partition)).await?
+    let Some(survey) =
+        elections::plan_unclean(caller, &request.topic, PartitionIndex(request.partition)).await?
     else {
         return Ok(PlanElectionResponse::default());
     };

@@ -26,9 +26,9 @@ use crate::handlers::groups;
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
-    asked: control::FindCoordinatorRequest,
+    request: control::FindCoordinatorRequest,
 ) -> Result<control::FindCoordinatorResponse, RequestError> {
-    let place = groups::coordinator_of(caller, &asked.group).await?;
+    let place = groups::coordinator_of(caller, &request.group).await?;
     Ok(control::FindCoordinatorResponse {
         broker_id: place.leader.0,
         partition: place.partition.partition.0,
@@ -38,11 +38,11 @@ pub(super) async fn find_coordinator(
 
 pub(super) async fn heartbeat(
     caller: &Caller,
-    asked: control::GroupHeartbeatRequest,
+    request: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse, RequestError> {
-    let member_epoch = asked.member_epoch;
+    let member_epoch = request.member_epoch;
     let image = caller.image();
-    let Some(answer) = groups::heartbeat(caller, read_heartbeat(caller, asked)?).await? else {
+    let Some(answer) = groups::heartbeat(caller, read_heartbeat(caller, request)?).await? else {
         return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
     };
     Ok(control::GroupHeartbeatResponse {
@@ -58,17 +58,18 @@ pub(super) async fn heartbeat(
 
 pub(super) async fn commit(
     caller: &Caller,
-    asked: control::CommitOffsetsRequest,
+    request: control::CommitOffsetsRequest,
 ) -> Result<control::CommitOffsetsResponse, RequestError> {
-    let offsets = read_offsets(&asked.offsets)?;
-    let asker = (!asked.member.is_empty()).then(|| Asker {
-        member: asked.member.as_str().into(),
-        epoch: Generation(asked.member_epoch),
+    let offsets = read_offsets(&request.offsets)?;
+    let asker = (!request.member.is_empty()).then(|| Asker {
+        member: request.member.as_str().into(),
+        epoch: Generation(request.member_epoch),
         principal: caller.principal.as_str().into(),
         instance: None,
     });
     let principal = caller.principal.as_str().into();
-    let commit = Commit { group: asked.group.as_str().into(), asker, offsets, may_go_back: false, principal };
+    let commit =
+        Commit { group: request.group.as_str().into(), asker, offsets, may_go_back: false, principal };
     let outcomes = groups::commit(caller, commit).await?;
     let image = caller.image();
     Ok(control::CommitOffsetsResponse {
@@ -86,11 +87,11 @@ pub(super) async fn commit(
 
 pub(super) async fn fetch(
     caller: &Caller,
-    asked: control::FetchOffsetsRequest,
+    request: control::FetchOffsetsRequest,
 ) -> Result<control::FetchOffsetsResponse, RequestError> {
-    let wanted = read_partitions(&asked.partitions)?;
+    let wanted = read_partitions(&request.partitions)?;
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
-    let offsets = groups::fetch(caller, FetchOffsets { group: asked.group.into(), partitions }).await?;
+    let offsets = groups::fetch(caller, FetchOffsets { group: request.group.into(), partitions }).await?;
     let image = caller.image();
     Ok(control::FetchOffsetsResponse {
         offsets: offsets.iter().map(|(id, committed)| write_offset(&image, *id, committed)).collect(),
@@ -107,34 +108,37 @@ pub(super) async fn list(caller: &Caller) -> control::ListGroupsResponse {
 
 pub(super) async fn describe(
     caller: &Caller,
-    asked: control::DescribeGroupRequest,
+    request: control::DescribeGroupRequest,
 ) -> Result<control::DescribeGroupResponse, RequestError> {
-    let (group, description) = groups::describe(caller, &asked.group).await?;
+    let (group, description) = groups::describe(caller, &request.group).await?;
     Ok(write_description(&caller.context, &caller.image(), &description, group.history()))
 }
 
 pub(super) async fn reset(
     caller: &Caller,
-    asked: control::ResetOffsetsRequest,
+    request: control::ResetOffsetsRequest,
 ) -> Result<control::ResetOffsetsResponse, RequestError> {
-    let offsets = read_offsets(&asked.offsets)?;
-    let forget = read_partitions(&asked.forget)?.into_iter().collect();
+    let offsets = read_offsets(&request.offsets)?;
+    let forget = read_partitions(&request.forget)?.into_iter().collect();
     let principal = caller.principal.as_str().into();
-    groups::reset(caller, ResetOffsets { group: asked.group.into(), offsets, forget, principal }).await?;
+    groups::reset(caller, ResetOffsets { group: request.group.into(), offsets, forget, principal }).await?;
     Ok(control::ResetOffsetsResponse {})
 }
 
 pub(super) async fn delete(
     caller: &Caller,
-    asked: control::DeleteGroupRequest,
+    request: control::DeleteGroupRequest,
 ) -> Result<control::DeleteGroupResponse, RequestError> {
-    groups::delete(caller, &asked.group).await.map(|()| control::DeleteGroupResponse {})
+    groups::delete(caller, &request.group).await.map(|()| control::DeleteGroupResponse {})
 }
 
-fn read_heartbeat(caller: &Caller, asked: control::GroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
+fn read_heartbeat(
+    caller: &Caller,
+    request: control::GroupHeartbeatRequest,
+) -> Result<Heartbeat, RequestError> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty()).map(Arc::from);
     let time = |ms: u32| (ms > 0).then(|| Duration::from_millis(ms.into()));
-    let assignor = match asked.assignor.as_str() {
+    let assignor = match request.assignor.as_str() {
         "" => None,
         name => Some(Assignor::named(name).ok_or_else(|| {
             let known = Assignor::ALL.map(Assignor::name).join(", ");
@@ -142,66 +146,66 @@ fn read_heartbeat(caller: &Caller, asked: control::GroupHeartbeatRequest) -> Res
         })?),
     };
     Ok(Heartbeat {
-        group: asked.group.as_str().into(),
-        member: asked.member.into(),
-        epoch: Generation(asked.member_epoch),
+        group: request.group.as_str().into(),
+        member: request.member.into(),
+        epoch: Generation(request.member_epoch),
         principal: caller.principal.as_str().into(),
-        instance: text(asked.instance_id),
-        rack: text(asked.rack),
-        client: asked.client_name.into(),
+        instance: text(request.instance_id),
+        rack: text(request.rack),
+        client: request.client_name.into(),
         host: caller.host.to_string().into(),
-        session: time(asked.session_timeout_ms),
-        rebalance: time(asked.rebalance_timeout_ms),
-        topics: asked
+        session: time(request.session_timeout_ms),
+        rebalance: time(request.rebalance_timeout_ms),
+        topics: request
             .has_subscription
-            .then(|| asked.topics.iter().map(|topic| topic.as_str().into()).collect()),
+            .then(|| request.topics.iter().map(|topic| topic.as_str().into()).collect()),
         assignor,
-        owned: asked.has_owned.then(|| read_partitions(&asked.owned)).transpose()?,
-        seen: asked.seen_revision,
-        reads_max: asked.reads_max,
+        owned: request.has_owned.then(|| read_partitions(&request.owned)).transpose()?,
+        seen: request.seen_revision,
+        reads_max: request.reads_max,
     })
 }
 
-fn read_partitions(told: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
-    let count = told.iter().map(|told| told.partitions.len()).sum::<usize>();
+fn read_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
+    let count = entry.iter().map(|entry| entry.partitions.len()).sum::<usize>();
     let max = limits::GROUP_PARTITIONS_MAX;
     if count > max {
         let message = format!("{count} partitions at once, at most {max} are allowed");
         return Err(RequestError::new(ErrorCode::LimitExceeded, message));
     }
     let mut partitions = Partitions::new();
-    for told in told {
-        let topic = read_topic(&told.topic_id)?;
+    for entry in entry {
+        let topic = read_topic(&entry.topic_id)?;
         let id = |index: &u32| TopicPartition { topic, partition: PartitionIndex(*index) };
-        partitions.extend(told.partitions.iter().map(id));
+        partitions.extend(entry.partitions.iter().map(id));
     }
     Ok(partitions)
 }
 
-fn read_offsets(told: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
-    let read = |told: &control::CommittedOffset| {
-        if Offset(told.offset) > Offset::MAX {
+fn read_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
+    let read = |entry: &control::CommittedOffset| {
+        if Offset(entry.offset) > Offset::MAX {
             return Err(RequestError::invalid(format!(
                 "offset {} is above {}, the largest there is",
-                told.offset,
+                entry.offset,
                 Offset::MAX
             )));
         }
         Ok(OffsetToCommit {
             partition: TopicPartition {
-                topic: read_topic(&told.topic_id)?,
-                partition: PartitionIndex(told.partition),
+                topic: read_topic(&entry.topic_id)?,
+                partition: PartitionIndex(entry.partition),
             },
-            offset: Offset(told.offset),
-            leader_epoch: told.leader_epoch.map(LeaderEpoch),
-            metadata: told.metadata.as_str().into(),
-            change: told.replaces.map_or(OffsetChange::Set, |offset| OffsetChange::Replace {
+            offset: Offset(entry.offset),
+            leader_epoch: entry.leader_epoch.map(LeaderEpoch),
+            metadata: entry.metadata.as_str().into(),
+            change: entry.replaces.map_or(OffsetChange::Set, |offset| OffsetChange::Replace {
                 offset: Offset(offset),
-                committed_at: Timestamp(told.committed_at),
+                committed_at: Timestamp(entry.committed_at),
             }),
         })
     };
-    told.iter().map(read).collect()
+    entry.iter().map(read).collect()
 }
 
 fn name_of(image: &Image, topic: TopicId) -> String {

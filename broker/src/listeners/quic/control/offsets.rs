@@ -10,26 +10,26 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use super::values::read_topic;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::offsets::{Finder, Listed, Position};
+use crate::handlers::offsets::{ListedOffset, OffsetFinder, Position};
 use crate::handlers::trim::{self, Trim};
 
 /// A partition that fails does not fail the others.
 pub(super) async fn list(
     caller: &Caller,
-    asked: ListOffsetsRequest,
+    request: ListOffsetsRequest,
 ) -> Result<ListOffsetsResponse, RequestError> {
-    let finder = Finder::open(caller, read_topic(&asked.topic_id)?)?;
-    let mut partitions = Vec::with_capacity(asked.partitions.len());
-    for wanted in asked.partitions {
+    let finder = OffsetFinder::open(caller, read_topic(&request.topic_id)?)?;
+    let mut partitions = Vec::with_capacity(request.partitions.len());
+    for wanted in request.partitions {
         let index = PartitionIndex(wanted.partition);
         let at = wanted.position.and_then(|position| position.at).map(read_position);
-        let Listed { found, log_start, high_watermark } = match at {
+        let ListedOffset { found, log_start, high_watermark } = match at {
             Some(at) => finder.find(index, at).await,
             None => RequestError::invalid("a position is missing").into(),
         };
         let age_ms = match at {
             // A deleted record gets the age of the oldest remaining one.
-            Some(Position::Offset(offset)) if asked.with_ages => {
+            Some(Position::Offset(offset)) if request.with_ages => {
                 finder.age_ms(index, offset.max(log_start)).await
             }
             _ => None,
@@ -49,20 +49,20 @@ pub(super) async fn list(
 
 pub(super) async fn trim(
     caller: &Caller,
-    asked: TrimTopicRequest,
+    request: TrimTopicRequest,
 ) -> Result<TrimTopicResponse, RequestError> {
-    let before = asked
+    let before = request
         .partitions
         .iter()
-        .map(|asked| (PartitionIndex(asked.partition), trim::Before::Offset(Offset(asked.before))));
+        .map(|request| (PartitionIndex(request.partition), trim::TrimPoint::Offset(Offset(request.before))));
     let wanted = Trim {
-        topic: read_topic(&asked.topic_id)?,
+        topic: read_topic(&request.topic_id)?,
         before: before.collect(),
-        validate_only: asked.validate_only,
+        validate_only: request.validate_only,
     };
     let starts = trim::trim(caller, wanted).await?;
     let partitions =
-        asked.partitions.iter().zip(starts).map(|(asked, start)| trimmed(asked.partition, start));
+        request.partitions.iter().zip(starts).map(|(request, start)| trimmed(request.partition, start));
     Ok(TrimTopicResponse { partitions: partitions.collect() })
 }
 

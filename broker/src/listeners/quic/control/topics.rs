@@ -12,7 +12,7 @@ use super::values::assignment;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::describe::{self, Missing};
+use crate::handlers::describe::{self, TopicLookupError};
 use crate::handlers::{defaults, topics};
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
@@ -21,13 +21,13 @@ pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
 
 pub(super) fn describe(
     caller: &Caller,
-    asked: DescribeTopicsRequest,
+    request: DescribeTopicsRequest,
 ) -> Result<DescribeTopicsResponse, RequestError> {
-    let logs = asked.with_log_state.then_some(&*caller.context);
-    let found = describe::find(caller, &asked.names)?;
-    let topics = found.into_iter().zip(asked.names).map(|(found, name)| match found {
+    let logs = request.with_log_state.then_some(&*caller.context);
+    let found = describe::find(caller, &request.names)?;
+    let topics = found.into_iter().zip(request.names).map(|(found, name)| match found {
         Ok(topic) => write(&topic, logs),
-        Err(Missing { error, suggestion }) => control::Topic {
+        Err(TopicLookupError { error, suggestion }) => control::Topic {
             name,
             error: Some(error.into()),
             suggestion: suggestion.as_deref().unwrap_or_default().to_owned(),
@@ -39,15 +39,15 @@ pub(super) fn describe(
 
 pub(super) async fn create(
     caller: &Caller,
-    asked: CreateTopicRequest,
+    request: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, RequestError> {
-    let logs = (!asked.validate_only).then_some(&*caller.context);
+    let logs = (!request.validate_only).then_some(&*caller.context);
     let wanted = CreateTopic {
-        name: asked.name,
-        partitions: asked.partitions,
-        replicas: Some(asked.replicas).filter(|replicas| *replicas != 0),
-        config: asked.config.into_iter().collect(),
-        validate_only: asked.validate_only,
+        name: request.name,
+        partitions: request.partitions,
+        replicas: Some(request.replicas).filter(|replicas| *replicas != 0),
+        config: request.config.into_iter().collect(),
+        validate_only: request.validate_only,
     };
     let topic = topics::create(caller, wanted).await?;
     Ok(CreateTopicResponse { topic: Some(write(&topic, logs)) })
@@ -55,13 +55,13 @@ pub(super) async fn create(
 
 pub(super) async fn alter(
     caller: &Caller,
-    asked: AlterTopicRequest,
+    request: AlterTopicRequest,
 ) -> Result<AlterTopicResponse, RequestError> {
     let wanted = AlterTopic {
-        name: asked.name,
-        partitions: Some(asked.partitions).filter(|partitions| *partitions != 0),
-        set_config: asked.set_config.into_iter().collect(),
-        unset_config: asked.unset_config,
+        name: request.name,
+        partitions: Some(request.partitions).filter(|partitions| *partitions != 0),
+        set_config: request.set_config.into_iter().collect(),
+        unset_config: request.unset_config,
     };
     let topic = topics::alter(caller, wanted).await?;
     Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&*caller.context))) })
@@ -69,10 +69,10 @@ pub(super) async fn alter(
 
 pub(super) async fn defaults(
     caller: &Caller,
-    asked: TopicDefaultsRequest,
+    request: TopicDefaultsRequest,
 ) -> Result<TopicDefaultsResponse, RequestError> {
-    if !asked.set.is_empty() || !asked.unset.is_empty() {
-        defaults::change(caller, asked.set, asked.unset).await?;
+    if !request.set.is_empty() || !request.unset.is_empty() {
+        defaults::change(caller, request.set, request.unset).await?;
     }
     let image = caller.image();
     Ok(TopicDefaultsResponse {
@@ -83,9 +83,9 @@ pub(super) async fn defaults(
 
 pub(super) async fn delete(
     caller: &Caller,
-    asked: DeleteTopicRequest,
+    request: DeleteTopicRequest,
 ) -> Result<DeleteTopicResponse, RequestError> {
-    topics::delete(caller, &asked.name).await.map(|()| DeleteTopicResponse {})
+    topics::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
 }
 
 fn summary(topic: &image::Topic) -> TopicSummary {

@@ -12,22 +12,25 @@ use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
 use crate::tls::renewal::Step;
 
-pub(super) async fn certify(caller: &Caller, asked: CertifyUserRequest) -> Result<Certificate, RequestError> {
-    let signed = match asked.is_new {
-        true => users::create(caller, &asked.name, &asked.public_key).await?,
-        false => users::certify(caller, &asked.name, &asked.public_key).await?,
+pub(super) async fn certify(
+    caller: &Caller,
+    request: CertifyUserRequest,
+) -> Result<Certificate, RequestError> {
+    let signed = match request.is_new {
+        true => users::create(caller, &request.name, &request.public_key).await?,
+        false => users::certify(caller, &request.name, &request.public_key).await?,
     };
     Ok(signed.into())
 }
 
 pub(super) async fn change(
     caller: &Caller,
-    asked: ChangeUserRequest,
+    request: ChangeUserRequest,
 ) -> Result<ChangeUserResponse, RequestError> {
-    match asked.change {
-        Some(Change::Password(password)) => users::set_password(caller, &asked.name, password).await?,
-        Some(Change::Revoke(true)) => users::revoke(caller, &asked.name).await?,
-        Some(Change::Delete(true)) => users::delete(caller, &asked.name).await?,
+    match request.change {
+        Some(Change::Password(password)) => users::set_password(caller, &request.name, password).await?,
+        Some(Change::Revoke(true)) => users::revoke(caller, &request.name).await?,
+        Some(Change::Delete(true)) => users::delete(caller, &request.name).await?,
         _ => return Err(RequestError::invalid("the request names no change of the user")),
     }
     Ok(ChangeUserResponse {})
@@ -45,9 +48,9 @@ pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse, RequestError> {
 
 pub(super) async fn authority(
     caller: &Caller,
-    asked: AuthorityRequest,
+    request: AuthorityRequest,
 ) -> Result<AuthorityResponse, RequestError> {
-    match asked.step() {
+    match request.step() {
         RotationStep::None => {}
         RotationStep::Begin => authority::rotate(caller, Step::Begin).await?,
         RotationStep::Finish => authority::rotate(caller, Step::Switch).await?,

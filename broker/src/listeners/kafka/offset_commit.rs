@@ -28,71 +28,73 @@ use quire_engine::group::request::{
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
+use super::classic_group::{GroupError, asker, send_to_coordinator};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors;
-use super::members::{Refused, ask_group, asker};
 use super::metadata::text;
 use super::partitions::{self, partition};
 
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
 const HAS_ERROR: i16 = 2;
-const FETCHES_OF_MANY: i16 = 8;
+const HAS_MANY_GROUPS: i16 = 8;
 
 /// Commits offsets, with one result for each. An offset may move back, because a consumer that seeks wants to
 /// resume there.
-pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> OffsetCommitResponse {
+pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let image = client.caller.image();
     let mut offsets = Vec::new();
-    let mut topics = Vec::with_capacity(asked.topics.len());
-    for topic in asked.topics {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
         let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
-        let mut answers = Vec::with_capacity(topic.partitions.len());
+        let mut results = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
-            let judged = found.map(|topic| to_commit(&image, topic, &partition));
-            answers.push((partition.partition_index, judged.as_ref().err().copied(), judged.is_ok()));
-            offsets.extend(judged);
+            let checked = found.map(|topic| to_commit(&image, topic, &partition));
+            results.push((partition.partition_index, checked.as_ref().err().copied(), checked.is_ok()));
+            offsets.extend(checked);
         }
-        topics.push((topic.name, answers));
+        topics.push((topic.name, results));
     }
-    let is_nobody = asked.generation_id_or_member_epoch < 0 && asked.member_id.is_empty();
-    let generation = asked.generation_id_or_member_epoch;
-    let member = || asker(client, &asked.member_id, generation, asked.group_instance_id.as_ref());
+    let is_memberless = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
+    let generation = request.generation_id_or_member_epoch;
+    let member = || asker(client, &request.member_id, generation, request.group_instance_id.as_ref());
     let commit = Commit {
-        group: asked.group_id.as_str().into(),
-        asker: (!is_nobody).then(member),
+        group: request.group_id.as_str().into(),
+        asker: (!is_memberless).then(member),
         offsets,
         may_go_back: true,
         principal: client.caller.principal.as_str().into(),
     };
     // Kafka ignores the member id of a commit without a generation while the group has no members.
-    let without_member = (generation < 0 && !is_nobody).then(|| Commit { asker: None, ..commit.clone() });
-    let mut answer = ask_group(client, &asked.group_id, Request::Commit(commit)).await;
+    let without_member = (generation < 0 && !is_memberless).then(|| Commit { asker: None, ..commit.clone() });
+    let mut response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
     if let Some(commit) = without_member
-        && let Err(Refused::Refusal(GroupRefusal::UnknownMember { .. } | GroupRefusal::UnknownGroup { .. })) =
-            answer
+        && let Err(GroupError::Rejected(
+            GroupRefusal::UnknownMember { .. } | GroupRefusal::UnknownGroup { .. },
+        )) = response
     {
-        answer = ask_group(client, &asked.group_id, Request::Commit(commit)).await;
+        response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
     }
-    let outcomes = match answer {
+    let outcomes = match response {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
         Ok(_) => Err(errors::UNKNOWN_SERVER_ERROR),
-        Err(Refused::Refusal(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
-        Err(refused) => Err(refused.number()),
+        Err(GroupError::Rejected(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
+        Err(rejected) => Err(rejected.error_code()),
     };
     // The outcomes are in request order.
-    let mut numbers = outcomes.as_ref().map(|outcomes| outcomes.iter().map(|(_, outcome)| number(*outcome)));
-    let topics = topics.into_iter().map(|(name, answers)| {
-        let answers = answers.into_iter().map(|(index, refusal, was_asked)| {
-            let number = match (&mut numbers, was_asked) {
-                (_, false) => refusal.unwrap_or(errors::UNKNOWN_SERVER_ERROR),
+    let mut numbers =
+        outcomes.as_ref().map(|outcomes| outcomes.iter().map(|(_, outcome)| error_code(*outcome)));
+    let topics = topics.into_iter().map(|(name, results)| {
+        let results = results.into_iter().map(|(index, rejection, was_sent)| {
+            let error_code = match (&mut numbers, was_sent) {
+                (_, false) => rejection.unwrap_or(errors::UNKNOWN_SERVER_ERROR),
                 (Ok(numbers), true) => numbers.next().unwrap_or(errors::UNKNOWN_SERVER_ERROR),
-                (Err(number), true) => **number,
+                (Err(error_code), true) => **error_code,
             };
-            OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(number)
+            OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(error_code)
         });
-        let answers = answers.collect();
-        OffsetCommitResponseTopic::default().with_name(name).with_partitions(answers)
+        let results = results.collect();
+        OffsetCommitResponseTopic::default().with_name(name).with_partitions(results)
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
@@ -102,21 +104,21 @@ pub(super) async fn commit(client: &Client, asked: OffsetCommitRequest) -> Offse
 ///
 /// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
 /// Consumers would wait for a leader of that epoch, or treat the log as truncated.
-fn to_commit(image: &Image, topic: TopicId, asked: &OffsetCommitRequestPartition) -> OffsetToCommit {
-    let partition = TopicPartition { topic, partition: PartitionIndex(asked.partition_index as u32) };
-    let offset = u64::try_from(asked.committed_offset).ok();
+fn to_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequestPartition) -> OffsetToCommit {
+    let partition = TopicPartition { topic, partition: PartitionIndex(request.partition_index as u32) };
+    let offset = u64::try_from(request.committed_offset).ok();
     let is_reached =
         |epoch: &LeaderEpoch| image.partition(partition).is_some_and(|it| *epoch <= it.leader_epoch);
     OffsetToCommit {
         partition,
         offset: offset.map_or(Offset::ZERO, Offset),
-        leader_epoch: u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch).filter(is_reached),
-        metadata: asked.committed_metadata.as_deref().unwrap_or_default().into(),
+        leader_epoch: u32::try_from(request.committed_leader_epoch).ok().map(LeaderEpoch).filter(is_reached),
+        metadata: request.committed_metadata.as_deref().unwrap_or_default().into(),
         change: if offset.is_some() { OffsetChange::Set } else { OffsetChange::Remove },
     }
 }
 
-fn number(outcome: CommitOutcome) -> i16 {
+fn error_code(outcome: CommitOutcome) -> i16 {
     match outcome {
         CommitOutcome::Taken | CommitOutcome::Rewound { .. } => errors::NONE,
         CommitOutcome::UnknownPartition => errors::UNKNOWN_TOPIC_OR_PARTITION,
@@ -129,7 +131,7 @@ fn number(outcome: CommitOutcome) -> i16 {
 
 /// Decodes OffsetCommit version 1, which old sarama sends and which has a timestamp for each offset. The
 /// schema check has passed.
-pub(super) fn decode_first(mut body: Bytes) -> Option<OffsetCommitRequest> {
+pub(super) fn decode_v1(mut body: Bytes) -> Option<OffsetCommitRequest> {
     let group = GroupId(take_text(&mut body)??);
     let generation = body.try_get_i32().ok()?;
     let member = take_text(&mut body)??;
@@ -165,11 +167,11 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 }
 
 /// Returns committed offsets. A partition without one gets −1, whether it exists or not.
-pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
-    if version >= FETCHES_OF_MANY {
+pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
+    if version >= HAS_MANY_GROUPS {
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
-        let groups = asked.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
+        let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
         let fetch = |group: OffsetFetchRequestGroup| fetch_of(client, group.group_id, group.topics);
         let groups = concurrently(groups, fetch).await;
         return OffsetFetchResponse::default().with_groups(groups);
@@ -179,19 +181,19 @@ pub(super) async fn fetch(client: &Client, asked: OffsetFetchRequest, version: i
             .with_name(topic.name)
             .with_partition_indexes(topic.partition_indexes)
     };
-    let topics = asked.topics.map(|topics| topics.into_iter().map(named).collect());
-    let group = fetch_of(client, asked.group_id, topics).await;
+    let topics = request.topics.map(|topics| topics.into_iter().map(named).collect());
+    let group = fetch_of(client, request.group_id, topics).await;
     // Versions without a top-level error code repeat it in each partition.
     let in_each = if version < HAS_ERROR { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
-            let number = if in_each == errors::NONE { partition.error_code } else { in_each };
+            let error_code = if in_each == errors::NONE { partition.error_code } else { in_each };
             OffsetFetchResponsePartition::default()
                 .with_partition_index(partition.partition_index)
                 .with_committed_offset(partition.committed_offset)
                 .with_committed_leader_epoch(partition.committed_leader_epoch)
                 .with_metadata(partition.metadata)
-                .with_error_code(number)
+                .with_error_code(error_code)
         });
         OffsetFetchResponseTopic::default().with_name(topic.name).with_partitions(partitions.collect())
     });
@@ -211,40 +213,42 @@ async fn fetch_of(
     let found = |topic: &OffsetFetchRequestTopics| {
         partitions::consumable(client, &topic.name).map(|topic| topic.id())
     };
-    let asked =
+    let request =
         topics.map(|topics| topics.into_iter().map(|topic| (found(&topic), topic)).collect::<Vec<_>>());
-    let wanted = asked.as_ref().map(|topics| {
+    let wanted = request.as_ref().map(|topics| {
         let known = topics.iter().filter_map(|(found, topic)| Some((found.ok()?, &topic.partition_indexes)));
         known.flat_map(|(topic, indexes)| indexes.iter().map(move |index| partition(topic, *index))).collect()
     });
     let fetch = Request::FetchOffsets(FetchOffsets { group: group.as_str().into(), partitions: wanted });
-    let (committed, error) = match ask_group(client, &group, fetch).await {
+    let (committed, error) = match send_to_coordinator(client, &group, fetch).await {
         Ok(Response::Offsets(offsets)) => (offsets.into_iter().collect::<BTreeMap<_, _>>(), errors::NONE),
         Ok(_) => (BTreeMap::new(), errors::UNKNOWN_SERVER_ERROR),
-        Err(refused) => (BTreeMap::new(), refused.number()),
+        Err(rejected) => (BTreeMap::new(), rejected.error_code()),
     };
-    let topics = match asked {
-        Some(topics) => topics.into_iter().map(|(found, topic)| answer(found, topic, &committed)).collect(),
+    let topics = match request {
+        Some(topics) => {
+            topics.into_iter().map(|(found, topic)| topic_response(found, topic, &committed)).collect()
+        }
         None => all(client, &committed),
     };
     OffsetFetchResponseGroup::default().with_group_id(group).with_topics(topics).with_error_code(error)
 }
 
-fn answer(
+fn topic_response(
     found: Result<TopicId, i16>,
-    asked: OffsetFetchRequestTopics,
+    request: OffsetFetchRequestTopics,
     committed: &BTreeMap<TopicPartition, Committed>,
 ) -> OffsetFetchResponseTopics {
-    let partitions = asked.partition_indexes.iter().map(|index| {
+    let partitions = request.partition_indexes.iter().map(|index| {
         let known = found.ok().and_then(|topic| committed.get(&partition(topic, *index)));
-        let number = match found {
+        let error_code = match found {
             // A deleted topic has no offset, which is not an error.
             Err(errors::UNKNOWN_TOPIC_OR_PARTITION) | Ok(_) => errors::NONE,
-            Err(number) => number,
+            Err(error_code) => error_code,
         };
-        describe(*index, known).with_error_code(number)
+        describe(*index, known).with_error_code(error_code)
     });
-    OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(asked.name)
+    OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(request.name)
 }
 
 /// Groups all committed offsets by topic.

@@ -8,7 +8,7 @@ use super::{Client, start};
 
 /// A client on the wrong port, or with a malformed request, affects no other client.
 #[tokio::test]
-async fn what_is_no_request_closes_its_connection_alone() -> Result<()> {
+async fn malformed_request_closes_only_its_connection() -> Result<()> {
     let broker = start().await?;
     let mut client = Client::connect(&broker).await?;
     let hostile: &[(&str, &[u8])] = &[
@@ -25,22 +25,22 @@ async fn what_is_no_request_closes_its_connection_alone() -> Result<()> {
         stranger.stream.write_all(bytes).await?;
         ensure!(stranger.is_closed().await, "{what} is answered");
     }
-    client.ask(0, &ApiVersionsRequest::default()).await?;
-    client.ask(1, &MetadataRequest::default().with_topics(None)).await?;
+    client.call(0, &ApiVersionsRequest::default()).await?;
+    client.call(1, &MetadataRequest::default().with_topics(None)).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn idle_clients_keep_no_broker_from_stopping() -> Result<()> {
+async fn idle_clients_do_not_delay_shutdown() -> Result<()> {
     let broker = start().await?;
     let mut clients = Vec::new();
     for _ in 0..5 {
         let mut client = Client::connect(&broker).await?;
-        client.ask(0, &ApiVersionsRequest::default()).await?;
+        client.call(0, &ApiVersionsRequest::default()).await?;
         clients.push(client);
     }
     let report = broker.broker.shutdown().await;
-    ensure!(report.clean && report.took < super::AT_ONCE, "{report:?}");
+    ensure!(report.clean && report.took < super::PROMPT_TIMEOUT, "{report:?}");
     for mut client in clients {
         ensure!(client.is_closed().await);
     }

@@ -29,7 +29,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-struct Entered {
+struct Authenticated {
     stream: Box<dyn Stream>,
     login: Login,
     /// The host name or address that the client connected to.
@@ -47,11 +47,11 @@ pub(super) async fn serve(
     let name = &listener.listen.name;
     let ended = tokio::select! {
         ended = run(socket, address, &slot, &listener, &context) => ended,
-        () = slot.evicted() => Err(Close::refused(EVICTED)),
+        () = slot.evicted() => Err(Close::rejected(EVICTED)),
     };
     match ended {
         Ok(()) | Err(Close::Gone) => tracing::debug!(%address, listener = name, "Kafka client disconnected"),
-        Err(Close::Refused(why)) => listener.log_refusal(address, &why),
+        Err(Close::Rejected(why)) => listener.log_rejection(address, &why),
     }
 }
 
@@ -68,19 +68,19 @@ async fn run(
     }
     let mut stopping = context.stopping.clone();
     // Boxed, to keep the future of an idle connection small.
-    let entering = timeout(limits::HELLO_TIME_MAX, Box::pin(enter(socket, listener, context)));
-    let entered = tokio::select! {
-        entered = entering => entered.unwrap_or_else(|_| Err(Close::refused("the client did not log in in time"))),
+    let authenticating = timeout(limits::HELLO_TIME_MAX, Box::pin(authenticate(socket, listener, context)));
+    let authenticated = tokio::select! {
+        authenticated = authenticating => authenticated.unwrap_or_else(|_| Err(Close::rejected("the client did not log in in time"))),
         () = stopping.requested() => return Ok(()),
     };
-    if let Err(Close::Refused(why)) = &entered {
+    if let Err(Close::Rejected(why)) = &authenticated {
         context.metrics.handshake_failed(address, &format!("Kafka listener {}: {why}", listener.listen.name));
         return Ok(());
     }
-    let Entered { mut stream, login, host } = entered?;
+    let Authenticated { mut stream, login, host } = authenticated?;
     if !slot.log_in(&login.principal, Instant::now()) {
         context.metrics.connections_refused.increment(1);
-        return Err(Close::refused(FULL));
+        return Err(Close::rejected(FULL));
     }
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");
     let client =
@@ -88,20 +88,25 @@ async fn run(
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client, slot) => ended,
         () = context.cluster.removed() => Ok(()),
-        () = client.sent_away() => Ok(()),
-        why = login.ended(context) => Err(Close::refused(why)),
+        () = client.must_close() => Ok(()),
+        why = login.ended(context) => Err(Close::rejected(why)),
     };
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
     ended
 }
 
-async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Result<Entered, Close> {
+async fn authenticate(
+    socket: TcpStream,
+    listener: &Listener,
+    context: &Context,
+) -> Result<Authenticated, Close> {
     // Responses are written whole, so Nagle's algorithm would only delay them.
     socket.set_nodelay(true)?;
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
     let peer = socket.peer_addr()?.ip();
-    let (security, mut login) = (listener.listen.security, Login::unproven(&listener.listen.principal));
+    let (security, mut login) =
+        (listener.listen.security, Login::without_credentials(&listener.listen.principal));
     let mut stream: Box<dyn Stream> = match &listener.tls {
         None => Box::new(socket),
         Some(acceptor) => {
@@ -109,14 +114,14 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
             let stream = acceptor
                 .accept(socket)
                 .await
-                .map_err(|error| Close::refused(format!("the TLS handshake failed: {error}")))?;
+                .map_err(|error| Close::rejected(format!("the TLS handshake failed: {error}")))?;
             let session = stream.get_ref().1;
             // Prefer the SNI name: the client accepts the certificate for it, but may not for an address.
             host = session.server_name().map_or(host, str::to_owned);
             if security == KafkaSecurity::Mtls {
                 login = Login::by_certificate(context, session.peer_certificates().unwrap_or_default())
                     .await
-                    .map_err(Close::refused)?;
+                    .map_err(Close::rejected)?;
             }
             Box::new(stream)
         }
@@ -125,15 +130,15 @@ async fn enter(socket: TcpStream, listener: &Listener, context: &Context) -> Res
         login = sasl::log_in(&mut stream, peer, listener, context).await?;
     }
     if login.has_expired() {
-        return Err(Close::refused(format!(
+        return Err(Close::rejected(format!(
             "the certificate of {:?} has expired; 'quire user renew' makes a new one",
             login.principal
         )));
     }
     if broker_named(&login.principal).is_some() {
-        return Err(Close::refused("a broker's certificate is not that of a user"));
+        return Err(Close::rejected("a broker's certificate is not that of a user"));
     }
-    Ok(Entered { stream, login, host })
+    Ok(Authenticated { stream, login, host })
 }
 
 /// Rejects a client without TLS. It gets no TLS alert, which it would read as the length of a huge response.
@@ -142,6 +147,6 @@ async fn expect_tls(socket: &TcpStream) -> Result<(), Close> {
     match (socket.peek(&mut first).await?, first) {
         (0, _) => Err(Close::Gone),
         (_, [TLS_HANDSHAKE]) => Ok(()),
-        _ => Err(Close::refused("this listener needs TLS: set security.protocol to SSL or SASL_SSL")),
+        _ => Err(Close::rejected("this listener needs TLS: set security.protocol to SSL or SASL_SSL")),
     }
 }

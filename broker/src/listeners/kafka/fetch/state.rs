@@ -11,25 +11,25 @@ use futures_util::{FutureExt, StreamExt};
 use quire_protocol::TopicPartition;
 
 use crate::handlers::authorized::ReadablePartition;
-use crate::handlers::reading::Ahead;
+use crate::handlers::reading::ReadAheadState;
 
 /// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
 /// records they still buffer.
 const SPARE_PARTITIONS: usize = 64;
 
 #[derive(Default)]
-pub(in crate::listeners::kafka) struct Interest {
+pub(in crate::listeners::kafka) struct FetchState {
     watched: HashSet<TopicPartition>,
     /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
-    pub(super) ahead: HashMap<TopicPartition, Ahead>,
+    pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
 }
 
-impl Interest {
+impl FetchState {
     /// Clears the state once most of it concerns partitions that are no longer fetched.
     pub(super) fn shrink_to(&mut self, partitions: usize) {
         if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {
-            *self = Interest::default();
+            *self = FetchState::default();
         }
     }
 

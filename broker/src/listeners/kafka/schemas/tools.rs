@@ -11,10 +11,10 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::shape::{Field, Kind, Shape, int8, int32, list, text};
+use super::super::schema::{Field, Kind, Schema, int8, int32, list, text};
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static DESCRIBE_GROUPS: Shape = Shape {
+pub(in crate::listeners::kafka) static DESCRIBE_GROUPS: Schema = Schema {
     flexible_from: 5,
     fields: &[
         list("groups", &Kind::Text, size_of::<StrBytes>()),
@@ -23,7 +23,7 @@ pub(in crate::listeners::kafka) static DESCRIBE_GROUPS: Shape = Shape {
 };
 
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static LIST_GROUPS: Shape = Shape {
+pub(in crate::listeners::kafka) static LIST_GROUPS: Schema = Schema {
     flexible_from: 3,
     fields: &[
         list("states_filter", &Kind::Text, size_of::<StrBytes>()).since(4),
@@ -32,8 +32,8 @@ pub(in crate::listeners::kafka) static LIST_GROUPS: Shape = Shape {
 };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DELETE_GROUPS: Shape =
-    Shape { flexible_from: 2, fields: &[list("groups_names", &Kind::Text, size_of::<StrBytes>())] };
+pub(in crate::listeners::kafka) static DELETE_GROUPS: Schema =
+    Schema { flexible_from: 2, fields: &[list("groups_names", &Kind::Text, size_of::<StrBytes>())] };
 
 static OFFSET_DELETE_PARTITION: &[Field] = &[int32("partition_index")];
 static OFFSET_DELETE_TOPIC: &[Field] = &[
@@ -41,7 +41,7 @@ static OFFSET_DELETE_TOPIC: &[Field] = &[
     list("partitions", &Kind::Struct(OFFSET_DELETE_PARTITION), size_of::<OffsetDeleteRequestPartition>()),
 ];
 /// Version 0.
-pub(in crate::listeners::kafka) static OFFSET_DELETE: Shape = Shape {
+pub(in crate::listeners::kafka) static OFFSET_DELETE: Schema = Schema {
     flexible_from: i16::MAX,
     fields: &[
         text("group_id"),
@@ -57,7 +57,7 @@ static GROWING_TOPIC: &[Field] = &[
         .nullable_from(0),
 ];
 /// Versions 0-3.
-pub(in crate::listeners::kafka) static CREATE_PARTITIONS: Shape = Shape {
+pub(in crate::listeners::kafka) static CREATE_PARTITIONS: Schema = Schema {
     flexible_from: 2,
     fields: &[
         list("topics", &Kind::Struct(GROWING_TOPIC), size_of::<CreatePartitionsTopic>()),
@@ -72,7 +72,7 @@ static DESCRIBED_RESOURCE: &[Field] = &[
     list("configuration_keys", &Kind::Text, size_of::<StrBytes>()).nullable_from(0),
 ];
 /// Versions 1-4.
-pub(in crate::listeners::kafka) static DESCRIBE_CONFIGS: Shape = Shape {
+pub(in crate::listeners::kafka) static DESCRIBE_CONFIGS: Schema = Schema {
     flexible_from: 4,
     fields: &[
         list("resources", &Kind::Struct(DESCRIBED_RESOURCE), size_of::<DescribeConfigsResource>()),
@@ -88,7 +88,7 @@ static WHOLE_RESOURCE: &[Field] = &[
     list("configs", &Kind::Struct(WHOLE_CONFIG), size_of::<whole::AlterableConfig>()),
 ];
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static ALTER_CONFIGS: Shape = Shape {
+pub(in crate::listeners::kafka) static ALTER_CONFIGS: Schema = Schema {
     flexible_from: 2,
     fields: &[
         list("resources", &Kind::Struct(WHOLE_RESOURCE), size_of::<whole::AlterConfigsResource>()),
@@ -104,7 +104,7 @@ static INCREMENTAL_RESOURCE: &[Field] = &[
     list("configs", &Kind::Struct(INCREMENTAL_CONFIG), size_of::<incremental::AlterableConfig>()),
 ];
 /// Versions 0-1.
-pub(in crate::listeners::kafka) static INCREMENTAL_ALTER_CONFIGS: Shape = Shape {
+pub(in crate::listeners::kafka) static INCREMENTAL_ALTER_CONFIGS: Schema = Schema {
     flexible_from: 1,
     fields: &[
         list(
@@ -118,7 +118,7 @@ pub(in crate::listeners::kafka) static INCREMENTAL_ALTER_CONFIGS: Shape = Shape 
 
 static LOG_DIR_TOPIC: &[Field] = &[text("topic"), list("partitions", &Kind::Fixed(4), size_of::<i32>())];
 /// Versions 1-4.
-pub(in crate::listeners::kafka) static DESCRIBE_LOG_DIRS: Shape = Shape {
+pub(in crate::listeners::kafka) static DESCRIBE_LOG_DIRS: Schema = Schema {
     flexible_from: 2,
     fields: &[
         list("topics", &Kind::Struct(LOG_DIR_TOPIC), size_of::<DescribableLogDirTopic>()).nullable_from(0)
@@ -128,7 +128,7 @@ pub(in crate::listeners::kafka) static DESCRIBE_LOG_DIRS: Shape = Shape {
 static REASSIGNED_TOPIC: &[Field] =
     &[text("name"), list("partition_indexes", &Kind::Fixed(4), size_of::<i32>())];
 /// Version 0.
-pub(in crate::listeners::kafka) static LIST_PARTITION_REASSIGNMENTS: Shape = Shape {
+pub(in crate::listeners::kafka) static LIST_PARTITION_REASSIGNMENTS: Schema = Schema {
     flexible_from: 0,
     fields: &[
         int32("timeout_ms"),

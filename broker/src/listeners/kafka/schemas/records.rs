@@ -8,8 +8,8 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
 };
 
-use super::super::shape::{
-    Field, Kind, Shape, bytes, int8, int16, int32, int64, list, structure, text, uuid,
+use super::super::schema::{
+    Field, Kind, Schema, bytes, int8, int16, int32, int64, list, structure, text, uuid,
 };
 
 static PARTITION_PRODUCE_DATA: &[Field] = &[int32("index"), bytes("records").nullable_from(0)];
@@ -19,7 +19,7 @@ static TOPIC_PRODUCE_DATA: &[Field] = &[
     list("partition_data", &Kind::Struct(PARTITION_PRODUCE_DATA), size_of::<PartitionProduceData>()),
 ];
 /// Versions 3-13.
-pub(in crate::listeners::kafka) static PRODUCE: Shape = Shape {
+pub(in crate::listeners::kafka) static PRODUCE: Schema = Schema {
     flexible_from: 9,
     fields: &[
         text("transactional_id").nullable_from(3),
@@ -51,7 +51,7 @@ static FORGOTTEN_TOPIC: &[Field] = &[
     list("partitions", &Kind::Fixed(4), size_of::<i32>()).since(7),
 ];
 /// Versions 4-18.
-pub(in crate::listeners::kafka) static FETCH: Shape = Shape {
+pub(in crate::listeners::kafka) static FETCH: Schema = Schema {
     flexible_from: 12,
     fields: &[
         text("cluster_id").since(12).nullable_from(12).tagged(0),
@@ -76,7 +76,7 @@ static LIST_OFFSETS_TOPIC: &[Field] = &[
     list("partitions", &Kind::Struct(LIST_OFFSETS_PARTITION), size_of::<ListOffsetsPartition>()),
 ];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static LIST_OFFSETS: Shape = Shape {
+pub(in crate::listeners::kafka) static LIST_OFFSETS: Schema = Schema {
     flexible_from: 6,
     fields: &[
         int32("replica_id"),
@@ -92,7 +92,7 @@ static DELETE_RECORDS_TOPIC: &[Field] = &[
     list("partitions", &Kind::Struct(DELETE_RECORDS_PARTITION), size_of::<DeleteRecordsPartition>()),
 ];
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DELETE_RECORDS: Shape = Shape {
+pub(in crate::listeners::kafka) static DELETE_RECORDS: Schema = Schema {
     flexible_from: 2,
     fields: &[
         list("topics", &Kind::Struct(DELETE_RECORDS_TOPIC), size_of::<DeleteRecordsTopic>()),
@@ -101,7 +101,7 @@ pub(in crate::listeners::kafka) static DELETE_RECORDS: Shape = Shape {
 };
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static INIT_PRODUCER_ID: Shape = Shape {
+pub(in crate::listeners::kafka) static INIT_PRODUCER_ID: Schema = Schema {
     flexible_from: 2,
     fields: &[
         text("transactional_id").nullable_from(0),
@@ -120,7 +120,7 @@ static EPOCH_TOPIC: &[Field] = &[
     list("partitions", &Kind::Struct(EPOCH_PARTITION), size_of::<OffsetForLeaderPartition>()),
 ];
 /// Versions 2-4.
-pub(in crate::listeners::kafka) static OFFSET_FOR_LEADER_EPOCH: Shape = Shape {
+pub(in crate::listeners::kafka) static OFFSET_FOR_LEADER_EPOCH: Schema = Schema {
     flexible_from: 4,
     fields: &[
         int32("replica_id").since(3),

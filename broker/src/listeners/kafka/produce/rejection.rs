@@ -5,13 +5,13 @@ use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsEr
 
 use crate::error::RequestError;
 use crate::handlers::produce::HeaderError;
-use crate::listeners::kafka::errors::{self, About};
+use crate::listeners::kafka::errors::{self, RequestKind};
 
 const CORRUPT_MESSAGE: i16 = 2;
 
 /// The error response for one partition.
-pub(super) struct Refusal {
-    pub(super) number: i16,
+pub(super) struct Rejection {
+    pub(super) error_code: i16,
     pub(super) message: Option<String>,
     /// Kafka reports it if the batch's content is invalid.
     pub(super) log_start: Option<Offset>,
@@ -19,9 +19,9 @@ pub(super) struct Refusal {
     pub(super) records: Vec<u32>,
 }
 
-impl Refusal {
-    pub(super) fn of_header(error: HeaderError, log_start: Offset) -> Refusal {
-        let (number, log_start) = match error {
+impl Rejection {
+    pub(super) fn of_header(error: HeaderError, log_start: Offset) -> Rejection {
+        let (error_code, log_start) = match error {
             HeaderError::Batch(BatchError::Magic(3..)) => (Some(CORRUPT_MESSAGE), None),
             HeaderError::Batch(
                 BatchError::Short { .. }
@@ -36,31 +36,39 @@ impl Refusal {
             }
             _ => (None, Some(log_start)),
         };
-        let refusal = Refusal::from(RequestError::from(error));
-        Refusal { number: number.unwrap_or(refusal.number), log_start, ..refusal }
+        let rejection = Rejection::from(RequestError::from(error));
+        Rejection { error_code: error_code.unwrap_or(rejection.error_code), log_start, ..rejection }
     }
 
-    pub(super) fn of_records(error: ValidationError, log_start: Offset) -> Refusal {
-        let (number, records) = match &error {
+    pub(super) fn of_records(error: ValidationError, log_start: Offset) -> Rejection {
+        let (error_code, records) = match &error {
             // Kafka has no specific code for these. Clients retry neither.
             ValidationError::Records(RecordsError::Compression(CompressionError::Damaged(..)))
             | ValidationError::Offsets => (Some(errors::UNKNOWN_SERVER_ERROR), Vec::new()),
             ValidationError::Records(_) => (None, Vec::new()),
             ValidationError::Keyless(records) => (None, records.clone()),
         };
-        let refusal = Refusal::from(RequestError::from(error));
-        Refusal { number: number.unwrap_or(refusal.number), log_start: Some(log_start), records, ..refusal }
+        let rejection = Rejection::from(RequestError::from(error));
+        Rejection {
+            error_code: error_code.unwrap_or(rejection.error_code),
+            log_start: Some(log_start),
+            records,
+            ..rejection
+        }
     }
 }
 
-impl From<i16> for Refusal {
-    fn from(number: i16) -> Refusal {
-        Refusal { number, message: None, log_start: None, records: Vec::new() }
+impl From<i16> for Rejection {
+    fn from(error_code: i16) -> Rejection {
+        Rejection { error_code, message: None, log_start: None, records: Vec::new() }
     }
 }
 
-impl From<RequestError> for Refusal {
-    fn from(error: RequestError) -> Refusal {
-        Refusal { message: Some(error.message), ..errors::number(error.code, About::Produce).into() }
+impl From<RequestError> for Rejection {
+    fn from(error: RequestError) -> Rejection {
+        Rejection {
+            message: Some(error.message),
+            ..errors::error_code(error.code, RequestKind::Produce).into()
+        }
     }
 }

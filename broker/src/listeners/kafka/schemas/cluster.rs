@@ -7,25 +7,25 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::shape::{Field, Kind, Shape, bytes, int8, int16, int32, list, text, uuid};
+use super::super::schema::{Field, Kind, Schema, bytes, int8, int16, int32, list, text, uuid};
 
 /// Versions 0-4.
-pub(in crate::listeners::kafka) static API_VERSIONS: Shape = Shape {
+pub(in crate::listeners::kafka) static API_VERSIONS: Schema = Schema {
     flexible_from: 3,
     fields: &[text("client_software_name").since(3), text("client_software_version").since(3)],
 };
 
 /// Versions 0-1.
-pub(in crate::listeners::kafka) static SASL_HANDSHAKE: Shape =
-    Shape { flexible_from: i16::MAX, fields: &[text("mechanism")] };
+pub(in crate::listeners::kafka) static SASL_HANDSHAKE: Schema =
+    Schema { flexible_from: i16::MAX, fields: &[text("mechanism")] };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static SASL_AUTHENTICATE: Shape =
-    Shape { flexible_from: 2, fields: &[bytes("auth_bytes")] };
+pub(in crate::listeners::kafka) static SASL_AUTHENTICATE: Schema =
+    Schema { flexible_from: 2, fields: &[bytes("auth_bytes")] };
 
 static METADATA_REQUEST_TOPIC: &[Field] = &[uuid("topic_id").since(10), text("name").nullable_from(10)];
 /// Versions 0-13.
-pub(in crate::listeners::kafka) static METADATA: Shape = Shape {
+pub(in crate::listeners::kafka) static METADATA: Schema = Schema {
     flexible_from: 9,
     fields: &[
         list("topics", &Kind::Struct(METADATA_REQUEST_TOPIC), size_of::<MetadataRequestTopic>())
@@ -37,7 +37,7 @@ pub(in crate::listeners::kafka) static METADATA: Shape = Shape {
 };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DESCRIBE_CLUSTER: Shape = Shape {
+pub(in crate::listeners::kafka) static DESCRIBE_CLUSTER: Schema = Schema {
     flexible_from: 0,
     fields: &[
         int8("include_cluster_authorized_operations"),
@@ -57,7 +57,7 @@ static CREATABLE_TOPIC: &[Field] = &[
     list("configs", &Kind::Struct(CREATABLE_TOPIC_CONFIG), size_of::<CreatableTopicConfig>()),
 ];
 /// Versions 2-7.
-pub(in crate::listeners::kafka) static CREATE_TOPICS: Shape = Shape {
+pub(in crate::listeners::kafka) static CREATE_TOPICS: Schema = Schema {
     flexible_from: 5,
     fields: &[
         list("topics", &Kind::Struct(CREATABLE_TOPIC), size_of::<CreatableTopic>()),
@@ -68,7 +68,7 @@ pub(in crate::listeners::kafka) static CREATE_TOPICS: Shape = Shape {
 
 static DELETE_TOPIC_STATE: &[Field] = &[text("name").since(6).nullable_from(6), uuid("topic_id").since(6)];
 /// Versions 1-6.
-pub(in crate::listeners::kafka) static DELETE_TOPICS: Shape = Shape {
+pub(in crate::listeners::kafka) static DELETE_TOPICS: Schema = Schema {
     flexible_from: 4,
     fields: &[
         list("topics", &Kind::Struct(DELETE_TOPIC_STATE), size_of::<DeleteTopicState>()).since(6),

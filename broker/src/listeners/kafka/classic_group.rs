@@ -26,7 +26,7 @@ use crate::handlers::groups::Group;
 
 /// The first JoinGroup versions with these features.
 const HAS_REBALANCE_TIMEOUT: i16 = 1;
-const GIVES_IDS_FIRST: i16 = 4;
+const REQUIRES_MEMBER_ID: i16 = 4;
 const NAMES_PROTOCOL_TYPE: i16 = 7;
 const SKIPS_ASSIGNMENT: i16 = 9;
 /// From this version on, one request can remove several members.
@@ -38,36 +38,36 @@ const INVALID_SESSION_TIMEOUT: i16 = 26;
 pub(super) async fn join(
     client: &Client,
     client_id: &str,
-    mut asked: JoinGroupRequest,
+    mut message: JoinGroupRequest,
     version: i16,
 ) -> JoinGroupResponse {
-    let member = text(&asked.member_id);
-    let session = millis(asked.session_timeout_ms);
-    let protocols = std::mem::take(&mut asked.protocols).into_iter();
+    let member = text(&message.member_id);
+    let session = millis(message.session_timeout_ms);
+    let protocols = std::mem::take(&mut message.protocols).into_iter();
     let request = JoinGroup {
-        group: shared(&asked.group_id),
-        member: shared(&asked.member_id),
-        instance: asked.group_instance_id.as_ref().map(shared),
+        group: shared(&message.group_id),
+        member: shared(&message.member_id),
+        instance: message.group_instance_id.as_ref().map(shared),
         principal: client.caller.principal.as_str().into(),
         client: client_id.into(),
         host: client.address.ip().to_string().into(),
         session,
         rebalance: match version >= HAS_REBALANCE_TIMEOUT {
-            true => millis(asked.rebalance_timeout_ms),
+            true => millis(message.rebalance_timeout_ms),
             false => session,
         },
-        protocol_type: shared(&asked.protocol_type),
+        protocol_type: shared(&message.protocol_type),
         protocols: protocols
             .map(|protocol| MemberProtocol { name: shared(&protocol.name), metadata: protocol.metadata })
             .collect(),
-        needs_id: version >= GIVES_IDS_FIRST,
+        needs_id: version >= REQUIRES_MEMBER_ID,
         can_skip_assignment: version >= SKIPS_ASSIGNMENT,
     };
     // The protocol name is nullable only in versions that also have the protocol type.
     let no_protocol = (version < NAMES_PROTOCOL_TYPE).then(StrBytes::default);
-    let failed = |number, member| {
+    let failed = |error_code, member| {
         JoinGroupResponse::default()
-            .with_error_code(number)
+            .with_error_code(error_code)
             .with_generation_id(-1)
             .with_protocol_name(no_protocol.clone())
             .with_member_id(member)
@@ -80,18 +80,18 @@ pub(super) async fn join(
         return failed(INCONSISTENT_GROUP_PROTOCOL, member);
     }
     // Any field would keep the whole request buffer alive while the join waits.
-    drop(asked);
-    match ask(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
+    drop(message);
+    match send_classic(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR, member),
-        Err(Refused::Refusal(GroupRefusal::MemberIdRequired { member })) => {
+        Err(GroupError::Rejected(GroupRefusal::MemberIdRequired { member })) => {
             failed(errors::MEMBER_ID_REQUIRED, text(&member))
         }
         // The instance id belongs to another principal, so rejoining would not help.
-        Err(Refused::Refusal(GroupRefusal::NotItsPrincipal { .. })) if member.is_empty() => {
+        Err(GroupError::Rejected(GroupRefusal::NotItsPrincipal { .. })) if member.is_empty() => {
             failed(errors::GROUP_AUTHORIZATION_FAILED, member)
         }
-        Err(refused) => failed(refused.number(), member),
+        Err(rejected) => failed(rejected.error_code(), member),
     }
 }
 
@@ -113,18 +113,18 @@ fn joined_response(joined: Joined, version: i16) -> JoinGroupResponse {
 }
 
 /// Waits for the group leader's assignment.
-pub(super) async fn sync(client: &Client, asked: SyncGroupRequest, version: i16) -> SyncGroupResponse {
-    let assignments = asked.assignments.iter();
+pub(super) async fn sync(client: &Client, message: SyncGroupRequest, version: i16) -> SyncGroupResponse {
+    let assignments = message.assignments.iter();
     let request = SyncGroup {
-        group: shared(&asked.group_id),
-        asker: asker(client, &asked.member_id, asked.generation_id, asked.group_instance_id.as_ref()),
-        protocol_type: asked.protocol_type.as_ref().map(shared),
-        protocol: asked.protocol_name.as_ref().map(shared),
+        group: shared(&message.group_id),
+        asker: asker(client, &message.member_id, message.generation_id, message.group_instance_id.as_ref()),
+        protocol_type: message.protocol_type.as_ref().map(shared),
+        protocol: message.protocol_name.as_ref().map(shared),
         assignments: assignments.map(|one| (shared(&one.member_id), one.assignment.clone())).collect(),
     };
-    let failed = |number| SyncGroupResponse::default().with_error_code(number);
-    drop(asked);
-    match ask(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
+    let failed = |error_code| SyncGroupResponse::default().with_error_code(error_code);
+    drop(message);
+    match send_classic(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
         Ok(ClassicResponse::Synced(Synced { protocol_type, protocol, assignment })) => {
             let names_protocol = version >= 5;
             SyncGroupResponse::default()
@@ -133,93 +133,102 @@ pub(super) async fn sync(client: &Client, asked: SyncGroupRequest, version: i16)
                 .with_assignment(assignment)
         }
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR),
-        Err(refused) => failed(refused.number_for_member()),
+        Err(rejected) => failed(rejected.error_code_for_member()),
     }
 }
 
-pub(super) async fn beat(client: &Client, asked: HeartbeatRequest) -> HeartbeatResponse {
-    let asker = asker(client, &asked.member_id, asked.generation_id, asked.group_instance_id.as_ref());
-    let beat = ClassicBeat { group: shared(&asked.group_id), asker };
-    let answered = ask(client, &asked.group_id, ClassicRequest::Beat(beat)).await;
+pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> HeartbeatResponse {
+    let asker = asker(client, &request.member_id, request.generation_id, request.group_instance_id.as_ref());
+    let heartbeat = ClassicBeat { group: shared(&request.group_id), asker };
+    let response = send_classic(client, &request.group_id, ClassicRequest::Beat(heartbeat)).await;
     HeartbeatResponse::default()
-        .with_error_code(answered.map_or_else(Refused::number_for_member, |_| errors::NONE))
+        .with_error_code(response.map_or_else(GroupError::error_code_for_member, |_| errors::NONE))
 }
 
 /// Returns one result for each member.
-pub(super) async fn leave(client: &Client, asked: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
     let leaver = |member: &StrBytes, instance: Option<&StrBytes>| Leaver {
         member: shared(member),
         instance: instance.map(shared),
     };
     let members: Vec<Leaver> = match version >= LEAVES_MANY {
         true => {
-            let members = asked.members.iter();
+            let members = message.members.iter();
             members.map(|member| leaver(&member.member_id, member.group_instance_id.as_ref())).collect()
         }
-        false => vec![leaver(&asked.member_id, None)],
+        false => vec![leaver(&message.member_id, None)],
     };
-    let request = LeaveGroup { group: shared(&asked.group_id), members };
-    let failed = |number| LeaveGroupResponse::default().with_error_code(number);
-    let outcomes = match ask(client, &asked.group_id, ClassicRequest::Leave(request)).await {
+    let request = LeaveGroup { group: shared(&message.group_id), members };
+    let failed = |error_code| LeaveGroupResponse::default().with_error_code(error_code);
+    let outcomes = match send_classic(client, &message.group_id, ClassicRequest::Leave(request)).await {
         Ok(ClassicResponse::Left(outcomes)) => outcomes,
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
-        Err(refused) => return failed(refused.number()),
+        Err(rejected) => return failed(rejected.error_code()),
     };
     let mut numbers =
         outcomes.iter().map(|outcome| outcome.as_ref().err().map_or(errors::NONE, errors::of_group));
     if version < LEAVES_MANY {
         return failed(numbers.next().unwrap_or(errors::NONE));
     }
-    let members = asked.members.into_iter().zip(numbers).map(|(member, number)| {
+    let members = message.members.into_iter().zip(numbers).map(|(member, error_code)| {
         MemberResponse::default()
             .with_member_id(member.member_id)
             .with_group_instance_id(member.group_instance_id)
-            .with_error_code(number)
+            .with_error_code(error_code)
     });
     LeaveGroupResponse::default().with_members(members.collect())
 }
 
 /// Why a group request failed.
-pub(super) enum Refused {
+pub(super) enum GroupError {
     /// The client may not join the group.
     NotAuthorized,
-    Refusal(GroupRefusal),
+    Rejected(GroupRefusal),
 }
 
-impl Refused {
+impl GroupError {
     /// Returns the error code for Heartbeat and SyncGroup. Clients do not expect a loading coordinator there:
     /// Java's and aiokafka throw an exception. sarama 1.43 does not expect an unavailable one either.
-    fn number_for_member(self) -> i16 {
-        match self.number() {
+    fn error_code_for_member(self) -> i16 {
+        match self.error_code() {
             errors::COORDINATOR_LOAD_IN_PROGRESS => errors::NOT_COORDINATOR,
-            number => number,
+            error_code => error_code,
         }
     }
 
-    pub(super) fn number(self) -> i16 {
+    pub(super) fn error_code(self) -> i16 {
         match self {
-            Refused::NotAuthorized => errors::GROUP_AUTHORIZATION_FAILED,
-            Refused::Refusal(refusal) => errors::of_group(&refusal),
+            GroupError::NotAuthorized => errors::GROUP_AUTHORIZATION_FAILED,
+            GroupError::Rejected(rejection) => errors::of_group(&rejection),
         }
     }
 }
 
-async fn ask(client: &Client, group: &str, request: ClassicRequest) -> Result<ClassicResponse, Refused> {
+async fn send_classic(
+    client: &Client,
+    group: &str,
+    request: ClassicRequest,
+) -> Result<ClassicResponse, GroupError> {
     // Clients would rejoin after UNKNOWN_MEMBER_ID, which cannot help here.
     if group.is_empty() {
-        return Err(Refused::Refusal(GroupRefusal::InvalidName(GroupNameError::Empty)));
+        return Err(GroupError::Rejected(GroupRefusal::InvalidName(GroupNameError::Empty)));
     }
-    match ask_group(client, group, Request::Classic(request)).await? {
+    match send_to_coordinator(client, group, Request::Classic(request)).await? {
         Response::Classic(response) => Ok(response),
-        _ => Err(Refused::Refusal(GroupRefusal::Unknown)),
+        _ => Err(GroupError::Rejected(GroupRefusal::Unknown)),
     }
 }
 
 /// Sends a request to the group's coordinator, if the client may join the group.
-pub(super) async fn ask_group(client: &Client, group: &str, request: Request) -> Result<Response, Refused> {
-    let authorized = Group::authorize(&client.caller, "join", group).map_err(|_| Refused::NotAuthorized)?;
-    client.check_coordinator_known(group).map_err(|_| Refused::Refusal(GroupRefusal::NotCoordinator))?;
-    authorized.forward(request).await.map_err(Refused::Refusal)
+pub(super) async fn send_to_coordinator(
+    client: &Client,
+    group: &str,
+    request: Request,
+) -> Result<Response, GroupError> {
+    let authorized =
+        Group::authorize(&client.caller, "join", group).map_err(|_| GroupError::NotAuthorized)?;
+    client.check_coordinator_known(group).map_err(|_| GroupError::Rejected(GroupRefusal::NotCoordinator))?;
+    authorized.forward(request).await.map_err(GroupError::Rejected)
 }
 
 pub(super) fn asker(
@@ -249,9 +258,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_look_for_a_loading_coordinator_again() {
-        for refusal in [GroupRefusal::Loading, GroupRefusal::Busy] {
-            assert_eq!(Refused::Refusal(refusal).number_for_member(), errors::NOT_COORDINATOR);
+    fn loading_coordinator_maps_to_not_coordinator_for_members() {
+        for rejection in [GroupRefusal::Loading, GroupRefusal::Busy] {
+            assert_eq!(GroupError::Rejected(rejection).error_code_for_member(), errors::NOT_COORDINATOR);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks an untrusted request against its schema before it is decoded, because the decoder allocates memory
 //! for each count that it reads.
 //!
-//! A [`Shape`] lists a request's fields as Kafka's message definitions do (`schemas/`). [`check`] walks the
+//! A [`Schema`] lists a request's fields as Kafka's message definitions do (`schemas/`). [`check`] walks the
 //! bytes field by field. It rejects lengths and counts that the bytes cannot hold, and counts whose decoded
 //! elements would take far more memory than the request itself. Recursion is bounded by the schema's depth.
 //!
@@ -27,7 +27,7 @@ const UNKNOWN_TAG_COST: usize = 512;
 
 /// The fields of one request.
 #[derive(Debug)]
-pub(super) struct Shape {
+pub(super) struct Schema {
     /// From this version on lengths are varints, and structures end with tagged fields.
     pub(super) flexible_from: i16,
     pub(super) fields: &'static [Field],
@@ -128,14 +128,14 @@ pub(super) const fn list(name: &'static str, of: &'static Kind, cost: usize) -> 
 /// Why a request must not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
-pub(super) struct ShapeError {
+pub(super) struct SchemaError {
     /// The field at which the check failed.
     field: &'static str,
-    why: Why,
+    why: Violation,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-enum Why {
+enum Violation {
     #[error("the request ends in it")]
     Short,
     #[error("it is null, which this version does not allow")]
@@ -152,9 +152,9 @@ enum Why {
 
 /// Checks a request's body, and returns it in the form that the decoder reads. It is copied only if a field
 /// must be rewritten.
-pub(super) fn check(shape: &Shape, version: i16, mut body: BytesMut) -> Result<BytesMut, ShapeError> {
-    let mut walk = Walk::new(&body, version, version >= shape.flexible_from);
-    walk.fields(shape.fields).map_err(|why| ShapeError { field: walk.field, why })?;
+pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result<BytesMut, SchemaError> {
+    let mut walk = Walk::new(&body, version, version >= schema.flexible_from);
+    walk.fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
     let (end, rewrites) = (walk.position(), walk.rewrites);
     body.truncate(end);
     if rewrites.is_empty() {
@@ -227,7 +227,7 @@ impl<'a> Walk<'a> {
         self.len - self.rest.len()
     }
 
-    fn fields(&mut self, fields: &'static [Field]) -> Result<(), Why> {
+    fn fields(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
         for field in fields {
             if field.tag.is_none() && field.is_in(self.version) {
                 self.field(field)?;
@@ -236,29 +236,29 @@ impl<'a> Walk<'a> {
         if self.is_flexible { self.tagged(fields) } else { Ok(()) }
     }
 
-    fn field(&mut self, field: &'static Field) -> Result<(), Why> {
+    fn field(&mut self, field: &'static Field) -> Result<(), Violation> {
         self.field = field.name;
         self.value(&field.kind, self.version >= field.nullable_from)
     }
 
-    fn value(&mut self, kind: &'static Kind, is_nullable: bool) -> Result<(), Why> {
+    fn value(&mut self, kind: &'static Kind, is_nullable: bool) -> Result<(), Violation> {
         match kind {
             Kind::Fixed(len) => self.take(*len).map(|_| ()),
             Kind::Struct(fields) => self.fields(fields),
             Kind::Text => self.text(is_nullable),
             Kind::Bytes => {
-                let Some(len) = self.length(OTHER, is_nullable)? else { return Ok(()) };
+                let Some(len) = self.length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
                 self.take(len).map(|_| ())
             }
             Kind::List(of, cost) => {
-                let Some(count) = self.length(OTHER, is_nullable)? else { return Ok(()) };
+                let Some(count) = self.length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
                 // Count at least one byte for each element, or empty elements would be free for the sender.
-                let least = least_len(of, self.version, self.is_flexible).max(1);
+                let least = min_len(of, self.version, self.is_flexible).max(1);
                 if count > self.rest.len() / least {
-                    return Err(Why::Short);
+                    return Err(Violation::Short);
                 }
                 self.charge(count.saturating_mul(*cost))?;
-                self.items_left = self.items_left.checked_sub(count).ok_or(Why::Items)?;
+                self.items_left = self.items_left.checked_sub(count).ok_or(Violation::Items)?;
                 let name = self.field;
                 for _ in 0..count {
                     self.value(of, false)?;
@@ -269,27 +269,27 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn text(&mut self, is_nullable: bool) -> Result<(), Why> {
+    fn text(&mut self, is_nullable: bool) -> Result<(), Violation> {
         let start = self.position();
-        let Some(len) = self.length(TEXT, is_nullable)? else { return Ok(()) };
+        let Some(len) = self.length(TEXT_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
         let given = self.take(len)?;
         if str::from_utf8(given).is_ok() {
             return Ok(());
         }
         // Kafka accepts no longer string, and the replacement can triple its length.
         if len > i16::MAX as usize {
-            return Err(Why::Text);
+            return Err(Violation::Text);
         }
         let (text, mut bytes) = (String::from_utf8_lossy(given), Vec::new());
         match self.is_flexible {
             true => put_varint(&mut bytes, text.len() as u32 + 1),
-            false => bytes.put_i16(i16::try_from(text.len()).map_err(|_| Why::Text)?),
+            false => bytes.put_i16(i16::try_from(text.len()).map_err(|_| Violation::Text)?),
         }
         bytes.put_slice(text.as_bytes());
         self.rewrite(start, bytes)
     }
 
-    fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Why> {
+    fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
         for _ in 0..self.varint()? {
             let (tag, len) = (self.varint()?, self.varint()? as usize);
             match fields.iter().find(|field| field.tag == Some(tag) && field.is_in(self.version)) {
@@ -304,19 +304,19 @@ impl<'a> Walk<'a> {
     }
 
     /// Replaces everything that was read since `start`.
-    fn rewrite(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Why> {
+    fn rewrite(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Violation> {
         self.charge(size_of::<Rewrite>() + bytes.len())?;
         self.rewrites.push(Rewrite { range: start..self.position(), bytes });
         Ok(())
     }
 
-    fn charge(&mut self, cost: usize) -> Result<(), Why> {
-        self.cost_left = self.cost_left.checked_sub(cost).ok_or(Why::Cost)?;
+    fn charge(&mut self, cost: usize) -> Result<(), Violation> {
+        self.cost_left = self.cost_left.checked_sub(cost).ok_or(Violation::Cost)?;
         Ok(())
     }
 
     /// Reads the next length or count; `None` for null.
-    fn length(&mut self, width: usize, is_nullable: bool) -> Result<Option<usize>, Why> {
+    fn length(&mut self, width: usize, is_nullable: bool) -> Result<Option<usize>, Violation> {
         let length = if self.is_flexible {
             i64::from(self.varint()?) - 1
         } else {
@@ -329,46 +329,46 @@ impl<'a> Walk<'a> {
         };
         match length {
             0.. => Ok(Some(length as usize)),
-            _ if !is_nullable => Err(Why::Null),
+            _ if !is_nullable => Err(Violation::Null),
             -1 => Ok(None),
             _ => self.rewrite(self.position() - width, vec![0xff; width]).map(|()| None),
         }
     }
 
-    fn varint(&mut self) -> Result<u32, Why> {
+    fn varint(&mut self) -> Result<u32, Violation> {
         let mut value = 0;
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.take(1)?[0];
             value |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                return if shift == 28 && byte > 0x0f { Err(Why::Varint) } else { Ok(value) };
+                return if shift == 28 && byte > 0x0f { Err(Violation::Varint) } else { Ok(value) };
             }
         }
-        Err(Why::Varint)
+        Err(Violation::Varint)
     }
 
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Why> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or(Why::Short)?;
+    fn take(&mut self, len: usize) -> Result<&'a [u8], Violation> {
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or(Violation::Short)?;
         self.rest = rest;
         Ok(taken)
     }
 }
 
 /// The width of a string's length in non-flexible versions (bytes).
-const TEXT: usize = 2;
+const TEXT_LENGTH_WIDTH: usize = 2;
 /// The width of any other length (bytes).
-const OTHER: usize = 4;
+const OTHER_LENGTH_WIDTH: usize = 4;
 
 /// Returns the minimum encoded length of a value.
-fn least_len(kind: &Kind, version: i16, is_flexible: bool) -> usize {
+fn min_len(kind: &Kind, version: i16, is_flexible: bool) -> usize {
     match kind {
         Kind::Fixed(len) => *len,
         _ if is_flexible && !matches!(kind, Kind::Struct(_)) => 1,
-        Kind::Text => TEXT,
-        Kind::Bytes | Kind::List(..) => OTHER,
+        Kind::Text => TEXT_LENGTH_WIDTH,
+        Kind::Bytes | Kind::List(..) => OTHER_LENGTH_WIDTH,
         Kind::Struct(fields) => {
             let there = fields.iter().filter(|field| field.tag.is_none() && field.is_in(version));
-            let least: usize = there.map(|field| least_len(&field.kind, version, is_flexible)).sum();
+            let least: usize = there.map(|field| min_len(&field.kind, version, is_flexible)).sum();
             least + usize::from(is_flexible)
         }
     }

@@ -84,7 +84,7 @@ fn severable(is_cut: &Arc<AtomicBool>) -> Sockets {
 async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Vec<TestBroker>> {
     let free = "127.0.0.1:0".parse()?;
     let Embedded { brokers, dirs } =
-        Embedded::start(count, |place, builder| adjust(place, builder.kafka(Some(free)))).await?;
+        Embedded::start(count, |index, builder| adjust(index, builder.kafka(Some(free)))).await?;
     let brokers: Vec<_> =
         brokers.into_iter().zip(dirs).map(|(broker, dir)| TestBroker { broker, dir }).collect();
     let client = RawClient::connect(&brokers[0].broker).await?;
@@ -104,7 +104,7 @@ impl Client {
             .with_num_partitions(-1)
             .with_replication_factor(-1)
             .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)]);
-        let created = self.ask(7, &CreateTopicsRequest::default().with_topics(vec![topic])).await?;
+        let created = self.call(7, &CreateTopicsRequest::default().with_topics(vec![topic])).await?;
         assert_eq!(created.topics[0].error_code, 0, "{created:?}");
         Ok(created.topics[0].topic_id)
     }
@@ -117,8 +117,8 @@ impl Client {
 
     /// Produces a record with `acks=all`, and returns the error code.
     async fn write_to(&mut self, topic: Uuid) -> Result<i16> {
-        let answer = self.ask(13, &produce(13, topic, -1, batch(1, &["a"]))).await?;
-        Ok(answer.responses[0].partition_responses[0].error_code)
+        let response = self.call(13, &produce(13, topic, -1, batch(1, &["a"]))).await?;
+        Ok(response.responses[0].partition_responses[0].error_code)
     }
 }
 
@@ -127,7 +127,7 @@ impl Client {
 async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
     let client = RawClient::connect(&broker.broker).await?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
-    until("it misses the controller", async || {
+    until("it loses the controller", async || {
         let greeting = client.rpc(request::Body::Hello(hello.clone())).await?;
         Ok(matches!(greeting, response::Body::Hello(greeting) if greeting.has_lost_controller))
     })
@@ -138,47 +138,47 @@ async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back() -> Result<()> {
+async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));
     let brokers =
-        start(3, |place, builder| if place == 0 { builder.sockets(severable(&is_cut)) } else { builder })
+        start(3, |index, builder| if index == 0 { builder.sockets(severable(&is_cut)) } else { builder })
             .await?;
     let connect = async || Client::connect(&brokers[0]).await;
     let mut open = connect().await?;
     let (shared, own) = (open.create_on(TOPIC, &[1, 2, 3]).await?, open.create_on("own", &[1]).await?);
     let find = FindCoordinatorRequest::default().with_key(text(GROUP));
-    until("groups are served", async || Ok(open.ask(3, &find).await?.error_code == 0)).await?;
+    until("groups are served", async || Ok(open.call(3, &find).await?.error_code == 0)).await?;
     assert_eq!(open.write_to(shared).await?, 0);
 
     is_cut.store(true, Ordering::Relaxed);
     assert!(open.is_closed().await, "a connection from before");
 
     let mut client = connect().await?;
-    let answer = client.ask(12, &metadata_of(TOPIC, false)).await?;
-    let partition = &answer.topics[0].partitions[0];
+    let response = client.call(12, &metadata_of(TOPIC, false)).await?;
+    let partition = &response.topics[0].partitions[0];
     assert_eq!((partition.error_code, partition.leader_id.0), (LEADER_NOT_AVAILABLE, -1));
-    assert_eq!((answer.brokers.len(), answer.controller_id.0), (3, -1), "the client learns the others");
+    assert_eq!((response.brokers.len(), response.controller_id.0), (3, -1), "the client learns the others");
     assert!(client.is_closed().await);
 
     let mut client = connect().await?;
-    assert_eq!(client.ask(3, &find).await?.error_code, COORDINATOR_NOT_AVAILABLE);
+    assert_eq!(client.call(3, &find).await?.error_code, COORDINATOR_NOT_AVAILABLE);
     assert!(client.is_closed().await);
     let mut client = connect().await?;
-    assert_eq!(client.ask(0, &DescribeClusterRequest::default()).await?.controller_id.0, -1);
+    assert_eq!(client.call(0, &DescribeClusterRequest::default()).await?.controller_id.0, -1);
     assert!(client.is_closed().await);
     let mut client = connect().await?;
-    client.ask(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
+    client.call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
     assert!(client.is_closed().await, "an administrator's client asks for no topics");
     // Before version 4 a client cannot decline the creation of a topic, which would wait for the controller.
     let newer =
-        timeout(limits::PROPOSE_TIME_MAX / 2, connect().await?.ask(1, &metadata_of("newer", true))).await;
+        timeout(limits::PROPOSE_TIME_MAX / 2, connect().await?.call(1, &metadata_of("newer", true))).await;
     assert_eq!(newer??.topics[0].error_code, LEADER_NOT_AVAILABLE);
 
     // With acks=1 the record would be acknowledged, and truncated when the broker returns.
-    let answer = connect().await?.ask(13, &produce(13, shared, 1, batch(1, &["lost"]))).await?;
-    let refused = &answer.responses[0].partition_responses[0];
-    assert_eq!((refused.error_code, refused.current_leader.leader_id.0), (NOT_LEADER, -1));
-    assert_eq!(one(connect().await?.ask(16, &fetch(16, shared, 1)).await?)?.error_code, NOT_LEADER);
+    let response = connect().await?.call(13, &produce(13, shared, 1, batch(1, &["lost"]))).await?;
+    let rejected = &response.responses[0].partition_responses[0];
+    assert_eq!((rejected.error_code, rejected.current_leader.leader_id.0), (NOT_LEADER, -1));
+    assert_eq!(one(connect().await?.call(16, &fetch(16, shared, 1)).await?)?.error_code, NOT_LEADER);
     assert_eq!(connect().await?.offset_of(7, -1).await?.0, NOT_LEADER);
     assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
     assert_eq!(committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
@@ -186,9 +186,9 @@ async fn a_broker_that_is_cut_off_sends_clients_to_the_others_until_it_is_back()
     // Enough groups for this broker to have coordinated one of them.
     let groups: Vec<_> = (0..32).map(|number| GroupId(text(&format!("group-{number}")))).collect();
     let described =
-        connect().await?.ask(5, &DescribeGroupsRequest::default().with_groups(groups.clone())).await?;
+        connect().await?.call(5, &DescribeGroupsRequest::default().with_groups(groups.clone())).await?;
     assert!(described.groups.iter().all(|group| group.error_code == NOT_COORDINATOR), "{described:?}");
-    let deleted = connect().await?.ask(2, &DeleteGroupsRequest::default().with_groups_names(groups)).await?;
+    let deleted = connect().await?.call(2, &DeleteGroupsRequest::default().with_groups_names(groups)).await?;
     assert!(deleted.results.iter().all(|group| group.error_code == NOT_COORDINATOR), "{deleted:?}");
 
     let mut client = connect().await?;
@@ -222,7 +222,7 @@ async fn partitions_whose_replicas_all_lost_the_controller_are_still_served() ->
     let is_cut = Arc::new(AtomicBool::new(false));
     // Brokers 1 and 2 are two of the three voters.
     let brokers =
-        start(4, |place, builder| if place < 2 { builder.sockets(severable(&is_cut)) } else { builder })
+        start(4, |index, builder| if index < 2 { builder.sockets(severable(&is_cut)) } else { builder })
             .await?;
     let mut client = Client::connect(&brokers[2]).await?;
     let near = client.create_on("near", &[3, 4]).await?;

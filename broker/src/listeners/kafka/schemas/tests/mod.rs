@@ -19,10 +19,10 @@ use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
 use super::super::produce;
-use super::super::shape::{Field, Kind, ShapeError, check};
+use super::super::schema::{Field, Kind, SchemaError, check};
 
-fn checked(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, ShapeError> {
-    check(api.shape, version, body.into())
+fn checked(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
+    check(api.schema, version, body.into())
 }
 
 fn api_named(name: &str) -> &'static Api {
@@ -174,7 +174,7 @@ impl Writer<'_> {
 }
 
 /// Whether `kafka-protocol` lacks this version, so that it is decoded by hand.
-fn is_decoded_here(api: &Api, version: i16) -> bool {
+fn is_decoded_by_hand(api: &Api, version: i16) -> bool {
     api.name == "OffsetCommit" && version == 1
 }
 
@@ -183,18 +183,18 @@ fn request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {
 }
 
 fn request_with(api: &Api, version: i16, random: &mut SplitMix64, is_plausible: bool) -> Vec<u8> {
-    let is_flexible = version >= api.shape.flexible_from;
+    let is_flexible = version >= api.schema.flexible_from;
     let mut writer = Writer { random, version, is_flexible, is_plausible, bytes: Vec::new() };
-    writer.fields(api.shape.fields);
+    writer.fields(api.schema.fields);
     writer.bytes
 }
 
 #[test]
-fn what_has_the_shape_is_decoded_to_its_last_byte() {
+fn request_that_matches_its_schema_is_decoded_completely() {
     let mut random = SplitMix64::new(1);
     for api in APIS {
         for version in api.since..=api.until {
-            if is_decoded_here(api, version) {
+            if is_decoded_by_hand(api, version) {
                 continue;
             }
             for _ in 0..1000 {
@@ -211,7 +211,7 @@ fn what_has_the_shape_is_decoded_to_its_last_byte() {
 }
 
 #[test]
-fn requests_with_records_are_read_as_the_decoder_reads_them() {
+fn produce_parser_agrees_with_the_decoder() {
     let (api, mut random) = (&APIS[0], SplitMix64::new(3));
     for version in (api.since..=api.until).cycle().take(5000) {
         let mut bytes = request(api, version, &mut random);
@@ -221,8 +221,8 @@ fn requests_with_records_are_read_as_the_decoder_reads_them() {
         let Ok(bytes) = checked(api, version, &bytes) else { continue };
         let ours = produce::request::parse(bytes.clone(), version);
         let (ours, theirs) = (
-            ours.expect("it has the shape"),
-            ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it has the shape"),
+            ours.expect("it matches the schema"),
+            ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it matches the schema"),
         );
         assert_eq!(
             (ours.acks, ours.timeout_ms, ours.topics.len()),
@@ -270,7 +270,7 @@ fn unknown_tagged_fields_count_as_memory() {
 }
 
 #[test]
-fn the_manual_lists_what_is_served() {
+fn manual_lists_every_supported_api() {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-clients.md"))
         .expect("it is there");
     for Api { name, since, until, .. } in APIS {
@@ -294,7 +294,7 @@ fn damaged_requests_take_no_memory() {
     let limit = crate::ALLOCATOR.allocated() + (512 << 20);
     crate::ALLOCATOR.set_limit(limit).expect("less is allocated");
     let mut random = SplitMix64::new(2);
-    let (mut passed, mut refused) = (0, 0);
+    let (mut passed, mut rejected) = (0, 0);
     for api in APIS {
         for version in api.since..=api.until {
             for _ in 0..1000 {
@@ -307,13 +307,16 @@ fn damaged_requests_take_no_memory() {
                             assert_eq!(left, 0, "{} {version}", api.name);
                         }
                     }
-                    Err(_) => refused += 1,
+                    Err(_) => rejected += 1,
                 }
             }
         }
     }
     crate::ALLOCATOR.set_limit(usize::MAX).expect("that is no limit");
-    assert!(passed > 1000 && refused > 1000, "{passed} requests had a shape and {refused} had none");
+    assert!(
+        passed > 1000 && rejected > 1000,
+        "{passed} requests matched their schema and {rejected} did not"
+    );
 }
 
 fn damage(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
@@ -334,16 +337,19 @@ fn damage(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
 
 /// A megabyte of empty names would be decoded to a hundred times as much.
 #[test]
-fn many_small_elements_are_refused() {
+fn many_small_elements_are_rejected() {
     let api = api_named("Metadata");
     let names = 4_000_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     bytes.resize(4 + 2 * names as usize, 0);
-    let refused = checked(api, 1, &bytes).expect_err("it would take too much memory");
-    assert_eq!(refused.to_string(), "topics: decoding would take far more memory than the request has bytes");
+    let rejected = checked(api, 1, &bytes).expect_err("it would take too much memory");
+    assert_eq!(
+        rejected.to_string(),
+        "topics: decoding would take far more memory than the request has bytes"
+    );
     let names = 70_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     (0..names).for_each(|_| bytes.extend_from_slice(b"\0\x1da name of thirty characters.."));
-    let refused = checked(api, 1, &bytes).expect_err("its answer would be far longer");
-    assert_eq!(refused.to_string(), "topics: the request has more than 65536 elements");
+    let rejected = checked(api, 1, &bytes).expect_err("its response would be far longer");
+    assert_eq!(rejected.to_string(), "topics: the request has more than 65536 elements");
 }

@@ -18,7 +18,7 @@ const FOLLOWING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
 
 /// Whether the request got a response, or may still get one. Otherwise the connection was closed.
 async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) -> bool {
-    let tags: &[u8] = if version >= api.shape.flexible_from { &[0] } else { &[] };
+    let tags: &[u8] = if version >= api.schema.flexible_from { &[0] } else { &[] };
     let request =
         [&api.key.to_be_bytes()[..], &version.to_be_bytes(), &[0, 0, 0, 1, 0, 0], tags, body].concat();
     let mut stream = TcpStream::connect(address).await.expect("the broker listens");
@@ -28,8 +28,8 @@ async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) ->
         .expect("it reads");
     // A member waits for the rest of its group.
     let may_wait = api.name == "JoinGroup";
-    let patience = Duration::from_millis(if may_wait { 100 } else { 60_000 });
-    match timeout(patience, stream.read_u64()).await {
+    let wait_max = Duration::from_millis(if may_wait { 100 } else { 60_000 });
+    match timeout(wait_max, stream.read_u64()).await {
         Ok(start) => start.is_ok_and(|length_and_correlation| length_and_correlation as u32 == 1),
         Err(_) if may_wait => true,
         Err(_) => panic!("{} {version} hangs: {body:?}", api.name),
@@ -37,7 +37,7 @@ async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) ->
 }
 
 #[tokio::test]
-async fn every_offered_version_is_answered_whatever_came_before() -> anyhow::Result<()> {
+async fn every_advertised_version_is_served_despite_damaged_requests() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let broker =
         Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?)).start().await?;
@@ -48,11 +48,12 @@ async fn every_offered_version_is_answered_whatever_came_before() -> anyhow::Res
         // Metadata 1 creates the topic that the requests name.
         assert!(is_served(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
         let mut body = request_with(api, version, &mut random, true);
-        let wants_no_answer = api.name == "Produce"
-            && super::produce::request::parse(body[..].into(), version).is_some_and(|asked| asked.acks == 0);
+        let is_acks_none = api.name == "Produce"
+            && super::produce::request::parse(body[..].into(), version)
+                .is_some_and(|request| request.acks == 0);
         assert_eq!(
             is_served(address, api, version, &body).await,
-            !wants_no_answer,
+            !is_acks_none,
             "{} {version}: {body:?}",
             api.name
         );

@@ -9,10 +9,10 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::shape::{Field, Kind, Shape, bytes, int8, int32, int64, list, text, uuid};
+use super::super::schema::{Field, Kind, Schema, bytes, int8, int32, int64, list, text, uuid};
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static FIND_COORDINATOR: Shape = Shape {
+pub(in crate::listeners::kafka) static FIND_COORDINATOR: Schema = Schema {
     flexible_from: 3,
     fields: &[
         text("key").until(3),
@@ -23,7 +23,7 @@ pub(in crate::listeners::kafka) static FIND_COORDINATOR: Shape = Shape {
 
 static JOIN_GROUP_REQUEST_PROTOCOL: &[Field] = &[text("name"), bytes("metadata")];
 /// Versions 0-9.
-pub(in crate::listeners::kafka) static JOIN_GROUP: Shape = Shape {
+pub(in crate::listeners::kafka) static JOIN_GROUP: Schema = Schema {
     flexible_from: 6,
     fields: &[
         text("group_id"),
@@ -39,7 +39,7 @@ pub(in crate::listeners::kafka) static JOIN_GROUP: Shape = Shape {
 
 static SYNC_GROUP_REQUEST_ASSIGNMENT: &[Field] = &[text("member_id"), bytes("assignment")];
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static SYNC_GROUP: Shape = Shape {
+pub(in crate::listeners::kafka) static SYNC_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
@@ -57,7 +57,7 @@ pub(in crate::listeners::kafka) static SYNC_GROUP: Shape = Shape {
 };
 
 /// Versions 0-4.
-pub(in crate::listeners::kafka) static HEARTBEAT: Shape = Shape {
+pub(in crate::listeners::kafka) static HEARTBEAT: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
@@ -73,7 +73,7 @@ static MEMBER_IDENTITY: &[Field] = &[
     text("reason").since(5).nullable_from(5),
 ];
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static LEAVE_GROUP: Shape = Shape {
+pub(in crate::listeners::kafka) static LEAVE_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
@@ -99,7 +99,7 @@ static OFFSET_COMMIT_REQUEST_TOPIC: &[Field] = &[
     ),
 ];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static OFFSET_COMMIT: Shape = Shape {
+pub(in crate::listeners::kafka) static OFFSET_COMMIT: Schema = Schema {
     flexible_from: 8,
     fields: &[
         text("group_id"),
@@ -127,7 +127,7 @@ static OFFSET_FETCH_REQUEST_GROUP: &[Field] = &[
         .nullable_from(8),
 ];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static OFFSET_FETCH: Shape = Shape {
+pub(in crate::listeners::kafka) static OFFSET_FETCH: Schema = Schema {
     flexible_from: 6,
     fields: &[
         text("group_id").until(7),

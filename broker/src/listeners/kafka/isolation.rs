@@ -24,9 +24,9 @@ const NO_BROKER: NodeId = NodeId(-1);
 impl Client {
     /// Returns when the connection must be closed. Requests that were waiting when the broker became isolated
     /// would never complete.
-    pub(super) async fn sent_away(&self) {
+    pub(super) async fn must_close(&self) {
         let delayed = async {
-            self.must_leave.notified().await;
+            self.close_soon.notified().await;
             tokio::time::sleep(CLOSE_AFTER).await;
         };
         tokio::select! {
@@ -45,7 +45,7 @@ impl Client {
         if known.is_some_and(|(topic, partition)| !isolation.may_have_moved(topic, partition)) {
             return Ok(());
         }
-        self.must_leave.notify_one();
+        self.close_soon.notify_one();
         let message =
             format!("broker {} is cut off from the cluster: ask another one", context.identity.broker);
         Err(RequestError::new(ErrorCode::NotLeader, message))
@@ -54,32 +54,32 @@ impl Client {
     /// Fails, and schedules the close of the connection, if isolation may have made the group's coordinator
     /// stale.
     pub(super) fn check_coordinator_known(&self, group: &str) -> Result<(), RequestError> {
-        if !self.is_cut_off() {
+        if !self.is_isolated() {
             return Ok(());
         }
         let partition = groups::partition_of(&self.caller, group);
-        self.check_leader_known(partition.inspect_err(|_| self.must_leave.notify_one())?)
+        self.check_leader_known(partition.inspect_err(|_| self.close_soon.notify_one())?)
     }
 
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(super) fn is_isolated(&self) -> bool {
         self.caller.context.cluster.isolation().is_some()
     }
 }
 
 /// Handles Metadata. An isolated broker keeps the connection only if the request names topics whose leaders
 /// are all known.
-pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i16) -> MetadataResponse {
-    if !client.is_cut_off() {
-        return metadata::describe(client, asked, version).await;
+pub(super) async fn metadata(client: &Client, request: MetadataRequest, version: i16) -> MetadataResponse {
+    if !client.is_isolated() {
+        return metadata::describe(client, request, version).await;
     }
-    if asked.topics.as_ref().is_none_or(Vec::is_empty) {
-        client.must_leave.notify_one();
+    if request.topics.as_ref().is_none_or(Vec::is_empty) {
+        client.close_soon.notify_one();
     }
-    let mut answer = metadata::describe(client, asked, version).await;
-    for topic in &mut answer.topics {
+    let mut response = metadata::describe(client, request, version).await;
+    for topic in &mut response.topics {
         // The topic, or the permission, may be newer than this broker's metadata.
         if topic.error_code != errors::NONE {
-            client.must_leave.notify_one();
+            client.close_soon.notify_one();
         }
         if topic.error_code == errors::UNKNOWN_TOPIC_OR_PARTITION {
             topic.error_code = errors::LEADER_NOT_AVAILABLE;
@@ -91,14 +91,14 @@ pub(super) async fn metadata(client: &Client, asked: MetadataRequest, version: i
             }
         }
     }
-    answer.with_controller_id(NO_BROKER)
+    response.with_controller_id(NO_BROKER)
 }
 
-pub(super) fn describe_cluster(client: &Client, asked: &DescribeClusterRequest) -> DescribeClusterResponse {
-    let answer = metadata::describe_cluster(client, asked);
-    if !client.is_cut_off() {
-        return answer;
+pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
+    let response = metadata::describe_cluster(client, request);
+    if !client.is_isolated() {
+        return response;
     }
-    client.must_leave.notify_one();
-    answer.with_controller_id(NO_BROKER)
+    client.close_soon.notify_one();
+    response.with_controller_id(NO_BROKER)
 }
