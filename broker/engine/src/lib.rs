@@ -1,11 +1,15 @@
-//! Decides; does nothing itself.
+//! Quire's decision logic, as pure, synchronous state machines.
 //!
-//! Pure, synchronous state machines: no clock, no thread, no file, no socket, no randomness of the operating system,
-//! no map with a random order. What a machine needs of these is handed to it, so that a seed replays a run exactly.
-//! [`machine`] names the two shapes, [`replication`] is one partition's leader and its followers, [`producer`] what a partition
-//! knows of who writes to it, [`controller`] the cluster's metadata,
-//! [`group`] who consumes what and up to where, [`coordination`] how such a machine runs on a partition,
-//! [`wall_clock`] whether a broker can go by its own clock.
+//! They use no clock, thread, file, socket, OS randomness or randomly ordered map. The caller passes in what
+//! they need, so a seed replays a run exactly.
+//!
+//! - [`machine`]: the two traits that the machines implement.
+//! - [`replication`]: a partition's leader and followers.
+//! - [`producer`]: a partition's state for idempotent producers.
+//! - [`controller`]: the cluster's metadata.
+//! - [`group`]: consumer groups and their offsets.
+//! - [`coordination`]: runs a machine on a partition.
+//! - [`wall_clock`]: whether a broker can trust its own clock.
 #![forbid(unsafe_code)]
 
 pub mod controller;

@@ -1,53 +1,54 @@
-//! The two shapes that every machine here has.
+//! The two kinds of state machine in this crate.
 
 use quire_protocol::Timestamp;
 
 use crate::{Random, Time};
 
-/// A machine that answers each input with actions, for its owner to carry out in order.
+/// A state machine that turns each input into actions, which its owner executes in order.
 pub trait Reactive {
-    /// Everything that can happen to it.
+    /// The events that it handles.
     type Input;
-    /// Everything it can want done.
+    /// The effects that it requests.
     type Action;
 
-    /// Takes one input and appends what follows from it to `actions`.
+    /// Handles one input, and appends the resulting actions.
     fn handle(&mut self, now: Time, input: Self::Input, actions: &mut Vec<Self::Action>);
 
-    /// When it wants to be handed the time next, if nothing else happens before.
+    /// Returns when it must be called again if no other input arrives.
     fn deadline(&self) -> Option<Time>;
 }
 
-/// What a replicated machine decided: nothing has changed until the records are committed and applied.
+/// The outcome of a request. The state changes only when the records are committed and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision<Record, Response> {
-    /// To be committed together, in this order. Empty if nothing has to change.
+    /// The records, committed atomically and in order. Empty if nothing changes.
     pub records: Vec<Record>,
-    /// The answer, to be given once the records are applied.
+    /// The response, sent once the records are applied.
     pub response: Response,
 }
 
-/// A machine whose state changes by committed records alone, so that every replica that applies them has the same.
+/// A state machine that changes only by applying committed records, so that all its replicas have the same
+/// state.
 ///
-/// decide → append → (pending) → commit → apply → answer. It decides on applied *and* pending state, so that two
-/// requests decided before the first is committed can not contradict each other; whoever loses the right to decide
-/// calls [`Replicated::discard_pending`] before it applies what others decided.
+/// decide → append → (pending) → commit → apply → respond. Decisions see applied *and* pending records, so
+/// two requests in flight cannot contradict each other. A replica that loses leadership calls
+/// [`Replicated::discard_pending`] before it applies another leader's records.
 pub trait Replicated {
-    /// What it can be asked.
+    /// Its requests.
     type Request;
-    /// What it answers.
+    /// Its responses.
     type Response;
-    /// What is committed.
+    /// The entries of its log.
     type Record;
-    /// Why it refuses a request.
+    /// Why it rejects a request.
     type Refusal;
-    /// Why a committed record does not fit its state: a defect, or another version's log.
+    /// Why a committed record contradicts its state: a bug, or another version's log.
     type Conflict;
 
-    /// Decides a request; its records are pending from here on.
+    /// Decides a request. The returned records are pending until applied.
     ///
     /// # Errors
-    /// If the request is refused; nothing is pending then.
+    /// If the request is rejected, which adds no pending records.
     fn decide(
         &mut self,
         now: Timestamp,
@@ -61,6 +62,6 @@ pub trait Replicated {
     /// If it contradicts the state; the state is unchanged then, and the machine must not go on.
     fn apply(&mut self, record: &Self::Record) -> Result<(), Self::Conflict>;
 
-    /// Forgets what was decided and not yet applied.
+    /// Discards the records that were decided but not applied.
     fn discard_pending(&mut self);
 }

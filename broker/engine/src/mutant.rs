@@ -1,56 +1,57 @@
-//! Old bugs, to be put back one at a time: a simulator that finds none of them proves nothing.
+//! Switches that each disable one safety rule, to prove that the simulator detects the resulting bug.
 //!
-//! Each is one rule of the machines left out. Without the feature `mutants`, which only tests switch on, [`is_on`] is
-//! always false and costs nothing.
+//! Without the `mutants` feature, which only tests enable, [`is_on`] is always false and costs nothing.
 
-/// A rule that can be left out.
+/// A rule that can be disabled. Each variant describes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
-    /// A follower is admitted whatever registration it follows under.
+    /// A leader rejects a follower with a stale broker epoch.
     BrokerEpochOnFollow,
-    /// A follower is admitted whatever leadership it believes in.
+    /// A leader rejects a follower with another leader epoch.
     LeaderEpochOnFollow,
-    /// A leader forgets what followers told it in an earlier leadership.
+    /// A leader discards follower progress from earlier leader epochs.
     ProgressReset,
-    /// Only who followed in this leadership joins the in-sync replicas, or counts as one.
+    /// Only a follower that has fetched in this leader epoch joins the ISR, or counts as in sync.
     FollowedInEpoch,
-    /// Only who has everything committed joins the in-sync replicas.
+    /// Only a follower that has reached the high watermark joins the ISR.
     CaughtUpToHighWatermark,
-    /// Only who has everything that was there when the leadership began joins the in-sync replicas.
+    /// Only a follower that has reached the start of the current leader epoch joins the ISR.
     CaughtUpToEpochStart,
-    /// Only who told how far it is joins the in-sync replicas: a follower that knows that its leader lacks records does not.
+    /// Only a follower that has reported its position joins the ISR. One that knows that its leader lacks
+    /// records does not report.
     ReportedBeforeInSync,
-    /// A change of the in-sync replicas names the registrations it is about.
+    /// An ISR change is checked against the broker epochs of its members.
     BrokerEpochInProposal,
-    /// A change of the in-sync replicas applies to the partition epoch it was made for.
+    /// An ISR change applies only to the partition epoch that it was proposed for.
     PartitionEpochCompared,
     /// Nothing is committed while too few replicas are in sync.
     MinIsrGate,
-    /// What is committed is safe on the proposed in-sync replicas too.
+    /// A commit also waits for the replicas of proposed ISR changes.
     MaximalIsr,
     /// A follower truncates before it publishes a high watermark.
     TruncateBeforeHighWatermark,
-    /// Only what is synced is acknowledged.
+    /// Records are acknowledged only after they are synced to disk.
     SyncBeforeAcknowledging,
-    /// A batch that was appended before is answered and not appended again.
+    /// A duplicate batch is acknowledged but not appended again.
     DedupeWindow,
     /// A suspect replica stays out of leadership and in-sync replicas until it caught up.
     SuspectRule,
-    /// A log that is closed without room for a checkpoint notes how far it is synced. The switch is the storage crate's.
+    /// A log that is closed without room for a checkpoint records its synced end. The storage crate has the
+    /// switch.
     SyncedEndNoted,
-    /// A broker whose data directory keeps an older registration than it served in is suspect.
+    /// A broker whose stored epoch is older than the last one that it served in is suspect.
     RememberedEpoch,
-    /// While a process of a broker is alive, a second one is refused.
+    /// A second process of a broker is rejected while the first is alive.
     OneProcess,
     /// A registration replaces only the one that it names.
     RegistrationCompared,
-    /// A follower does not cut what it knows to be committed for a leader that lacks it.
+    /// A follower does not truncate records that it knows to be committed, even if the leader lacks them.
     KeepCommitted,
     /// A replica that is fetched again keeps its segments until the new log has passed them.
     KeepUntilReplaced,
     /// An unclean election chooses the replica with the most intact records.
     ElectByContents,
-    /// Only a checksum or the chain says that a log is damaged, never the records that a producer sent.
+    /// Only a checksum or the hash chain marks a log as damaged, never the contents that a producer sent.
     RecordsAreNotDamage,
     /// A follower whose whole log lies before the leader's takes a new chain without becoming suspect.
     ResetForNewChain,
@@ -58,13 +59,14 @@ pub enum Mutant {
     WitnessFirst,
     /// A broker that cannot write records hands its leaderships to other brokers.
     RelievedOfLeading,
-    /// Records are not deleted for their age while the wall clock may be wrong, nor before the broker has had them for so long.
+    /// Time-based retention deletes no records while the wall clock may be wrong, nor before the broker has
+    /// held them for the retention time.
     TrustedClock,
-    /// What is written after the wall clock jumped back is not stamped as old.
+    /// Records written after the wall clock jumped back do not get old timestamps.
     StampedAfterJump,
     /// A broker appends nothing before the first verdict on its wall clock.
     VerdictBeforeAppend,
-    /// A controller decides on what is pending too, not on what is applied alone.
+    /// A controller's decisions see pending records, not only applied ones.
     DecideOnPending,
     /// A controller decides only once the first entry of its own term is applied.
     DecideAfterOwnTerm,
@@ -72,11 +74,11 @@ pub enum Mutant {
     MemberEpochOnCommit,
     /// A partition gets a new owner once the old one has given it up.
     RevokeBeforeAssign,
-    /// A group coordinator answers once what it decided on is committed.
+    /// A group coordinator responds only after the state behind the response is committed.
     AnswerWhenCommitted,
-    /// A group coordinator answers once it knows that it still led when it was asked.
+    /// A group coordinator responds only after confirming that it still led when the request arrived.
     ConfirmBeforeAnswer,
-    /// A group coordinator that loads begins with nothing.
+    /// A group coordinator discards its state before it loads the log.
     GroupsFromTheLog,
     /// Commits move offsets forwards only.
     CommitForwards,
@@ -84,11 +86,11 @@ pub enum Mutant {
     ReadableAssignment,
     /// A classic member commits in its current generation only.
     GenerationOnCommit,
-    /// A classic member fetches and makes assignments of its current generation only.
+    /// A classic member receives and submits assignments only in its current generation.
     GenerationOnSync,
-    /// A classic generation is in the log before members get to know it.
+    /// A classic generation is in the log before members learn of it.
     StoreGeneration,
-    /// Requests for assignments that wait for a leader are refused when the group rebalances.
+    /// Sync requests that wait for the group leader's assignment are rejected when the group rebalances.
     RefuseParkedAssignments,
 }
 
@@ -159,12 +161,12 @@ mod switch {
         static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// Leaves out this rule, or none, in every machine that this thread drives.
+    /// Disables this rule, or none, in every machine that this thread drives.
     pub fn set(mutant: Option<Mutant>) {
         ON.set(mutant);
     }
 
-    /// Whether this rule is left out.
+    /// Whether this rule is disabled.
     pub fn is_on(mutant: Mutant) -> bool {
         ON.get() == Some(mutant)
     }
@@ -173,7 +175,7 @@ mod switch {
 #[cfg(feature = "mutants")]
 pub use switch::{is_on, set};
 
-/// Whether this rule is left out.
+/// Whether this rule is disabled.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 pub const fn is_on(_: Mutant) -> bool {

@@ -1,6 +1,6 @@
-//! Randomness, handed in: from the operating system when the broker runs, from a seed when a test does.
+//! Injected randomness: seeded by the operating system in the broker, and by a fixed seed in tests.
 
-/// A source of random bits. Nothing here is fit for keys.
+/// A source of random bits. Not suitable for keys.
 pub trait Random {
     /// The next 64 bits.
     fn next_u64(&mut self) -> u64;
@@ -19,7 +19,7 @@ pub trait Random {
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {
-    /// The sequence of this seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> SplitMix64 {
         SplitMix64(seed)
     }

@@ -1,9 +1,9 @@
-//! The machines' time: handed in, never asked for.
+//! Monotonic time, which callers pass to the state machines.
 
 use std::ops::Add;
 use std::time::Duration;
 
-/// A moment on a clock that never goes back, in nanoseconds since some origin that only its owner knows.
+/// An instant on a monotonic clock, in nanoseconds since an arbitrary origin.
 ///
 /// Wall-clock time, which users see and which may jump, is [`quire_protocol::Timestamp`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

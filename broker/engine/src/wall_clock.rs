@@ -1,16 +1,17 @@
-//! Whether a broker may delete records by its own wall clock.
+//! Decides whether a broker may use its wall clock for time-based retention.
 //!
-//! A wall clock can be wrong from the start, or jump. Records that are deleted because of that are lost, and records that are
-//! kept too long are not: so nothing is deleted for its age while the clock is in doubt.
+//! A wall clock can be wrong from the start, or jump. Deleting records too early loses them and keeping them
+//! too long does not, so retention pauses while the clock is untrusted.
 //!
-//! - Brokers of a cluster compare their clocks ([`crate::controller::clocks`]). A clock is in doubt until the controller says that
-//!   it is right, and again after each jump.
-//! - A standalone broker has no other clock to compare with. After a jump, and after a start long after the last one, it waits for
-//!   an hour, so that people or NTP can set the clock first.
+//! - Brokers of a cluster compare their clocks ([`crate::controller::clocks`]). A clock is untrusted until
+//!   the controller confirms it, and again after each jump.
+//! - A standalone broker has nothing to compare with. After a jump, or a start long after the previous one,
+//!   it waits an hour, so that an operator or NTP can correct the clock.
 //!
-//! Nor is anything stamped older than it is: while a clock that jumped back is in doubt, time goes on from where it was
-//! ([`Lead`]). A broker whose clock has been behind since its start stamps by the time of the others, as soon as the controller
-//! reports the difference. It can be elected before that report arrives, so it appends nothing until then.
+//! Records must not get timestamps that are too old either. After a backward jump, timestamps continue from
+//! the previous time while the clock is untrusted ([`Lead`]). A broker whose clock has been behind since
+//! startup uses the other brokers' time once the controller reports the difference. It can be elected before
+//! that report, so it appends nothing until then.
 
 use quire_protocol::{Timestamp, limits};
 
@@ -18,37 +19,38 @@ use crate::Time;
 use crate::controller::clocks::ClockVerdict;
 use crate::mutant::{self, Mutant};
 
-/// How far (ms) the time for what is written now is at least ahead of the clock that never jumps.
+/// The minimum offset of new timestamps from the monotonic clock (ms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lead(pub i64);
 
 impl Lead {
-    /// The wall clock alone decides.
+    /// No minimum: timestamps follow the wall clock.
     pub const NONE: Lead = Lead(i64::MIN);
 
-    /// The time for what is written now. A wall clock that jumped ahead is believed: it may be right, as after a machine slept.
+    /// Returns the timestamp for a record written now. A forward jump is accepted, because it may be correct,
+    /// as after a suspend.
     pub fn stamp(self, now: Time, wall: Timestamp) -> Timestamp {
         wall.max(Timestamp(self.0.saturating_add(elapsed_ms(now))))
     }
 }
 
-/// What a broker knows about its own wall clock.
+/// Tracks whether a broker's wall clock can be trusted.
 #[derive(Debug)]
 pub struct WallClock {
     verdict: ClockVerdict,
-    /// How far it was ahead of the clock that never jumps (ms) at the last look; `None` before the first.
+    /// The offset from the monotonic clock at the last sample (ms); `None` before the first.
     ahead_ms: Option<i64>,
-    /// How far it was ahead (ms) when it was last trusted; the furthest that it was ahead if it never was.
+    /// That offset when the clock was last trusted; the largest offset so far if it never was.
     trusted_ahead_ms: Option<i64>,
     was_trusted: bool,
-    /// When a jump was noticed, if no verdict since then says that the clock is right.
+    /// When a jump was detected, unless a later verdict confirmed the clock.
     jumped_at: Option<Time>,
-    /// Whether records wait for the first verdict.
+    /// Whether appends wait for the first verdict.
     awaits_verdict: bool,
 }
 
 impl WallClock {
-    /// A clock that was not looked at yet.
+    /// Creates the state before the first sample.
     pub fn new(verdict: ClockVerdict) -> WallClock {
         WallClock {
             verdict,
@@ -60,14 +62,14 @@ impl WallClock {
         }
     }
 
-    /// Compares both clocks; by how much (ms) the wall clock has jumped since the last look, if it has.
+    /// Samples the wall clock. Returns by how much it has jumped since the last sample (ms), if it has.
     pub fn look(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
         let ahead_ms = wall.0.saturating_sub(elapsed_ms(now));
         let before = self.ahead_ms.replace(ahead_ms)?;
         if self.is_trusted(now) {
             (self.trusted_ahead_ms, self.was_trusted) = (Some(before), true);
         } else if !self.was_trusted {
-            // Which of the times that it showed is right, nobody knows: by the latest of them nothing is old too early.
+            // Any of the times so far could be right. With the latest one, no record expires early.
             self.trusted_ahead_ms = self.trusted_ahead_ms.max(Some(before));
         }
         let jump = ahead_ms.saturating_sub(before);
@@ -78,8 +80,8 @@ impl WallClock {
         Some(jump)
     }
 
-    /// Compares the clock with what it showed at an earlier start; whether it is in doubt, as after a jump. A broker that was
-    /// stopped for days looks the same as a clock that is days ahead.
+    /// Compares the clock with a time from before this start, and returns whether the gap counts as a jump. A
+    /// broker that was stopped for days looks the same as a clock that is days ahead.
     pub fn remember(&mut self, now: Time, wall: Timestamp, earlier: Timestamp) -> bool {
         let since_ms = wall.0.saturating_sub(earlier.0);
         let is_behind = since_ms < -(limits::CLOCK_JUMP_MIN.as_millis() as i64);
@@ -88,15 +90,15 @@ impl WallClock {
         is_doubtful
     }
 
-    /// Takes the controller's verdict on the time that this clock showed at a moment.
+    /// Applies the controller's verdict on the sample taken at `looked_at`.
     pub fn judged(&mut self, looked_at: Time, verdict: ClockVerdict) {
         if matches!(verdict, ClockVerdict::Pending | ClockVerdict::Uncompared) {
-            // Without another clock no better time will be known.
+            // With no other clock to compare, waiting would not help.
             self.awaits_verdict &= verdict == ClockVerdict::Pending;
             return;
         }
         self.verdict = verdict;
-        // The difference to the others is of no use if the clock has jumped since.
+        // The reported difference is useless if the clock has jumped since.
         let is_current = self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at);
         self.awaits_verdict &= matches!(verdict, ClockVerdict::Wrong { .. }) && !is_current;
         if verdict == ClockVerdict::Right {
@@ -111,14 +113,15 @@ impl WallClock {
         }
     }
 
-    /// What is stamped now is at least this far ahead of the clock that never jumps: as far as the wall clock was when it was last
-    /// trusted, or at its latest since the start.
+    /// Returns the minimum offset for new timestamps: that of the wall clock when it was last trusted, or
+    /// else its largest since startup.
     pub fn lead(&self, now: Time) -> Lead {
         let is_needed = !self.is_trusted(now) && !mutant::is_on(Mutant::StampedAfterJump);
         Lead(self.trusted_ahead_ms.filter(|_| is_needed).unwrap_or(Lead::NONE.0))
     }
 
-    /// Whether records wait for the first verdict. By a clock that is behind they would be stamped as old, and deleted early.
+    /// Whether appends wait for the first verdict. A clock that is behind would give records old timestamps,
+    /// and retention would delete them early.
     pub fn awaits_verdict(&self) -> bool {
         self.awaits_verdict && !mutant::is_on(Mutant::VerdictBeforeAppend)
     }
@@ -128,7 +131,7 @@ impl WallClock {
         self.verdict
     }
 
-    /// Whether records that are old by this clock may be deleted.
+    /// Whether time-based retention may use this clock.
     pub fn is_trusted(&self, now: Time) -> bool {
         match self.verdict {
             ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Wrong { .. } => false,

@@ -12,7 +12,7 @@ use quire_protocol::BrokerId;
 
 use crate::metadata_log::Metadata;
 
-/// An older controller refuses the request until it is upgraded.
+/// An older controller rejects the request until it is upgraded.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps this broker's feature level in every broker's metadata.
@@ -21,7 +21,8 @@ pub(super) async fn announce_level(metadata: Arc<dyn Metadata>, broker: BrokerId
     announce(&*metadata, broker, |own| own.level == Level::CURRENT, request).await;
 }
 
-/// Runs until the metadata is closed. `request` makes the announcement for a broker epoch.
+/// Repeats an announcement whenever it may be missing, until the metadata is closed. `request` builds it for
+/// a broker epoch.
 pub(crate) async fn announce(
     metadata: &dyn Metadata,
     broker: BrokerId,

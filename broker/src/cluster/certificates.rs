@@ -1,4 +1,4 @@
-//! The certificates of a running broker: what it shows, what it trusts, and what it signs for others.
+//! A running broker's certificates: those that it presents, trusts, and signs for others.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::tls::renewal::Step;
 use crate::tls::signer::{Authorities, SignError, Signer};
 use crate::tls::trust::Trust;
 
-/// What every handshake of a broker uses. Made once; each part can be replaced while the broker runs.
+/// The TLS state that all of a broker's handshakes share. Each part can be replaced while the broker runs.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
     pub(crate) certificate: Arc<BrokerCertificate>,
@@ -29,10 +29,10 @@ pub(crate) struct Tls {
     pub(crate) revoked: Arc<Revoked>,
 }
 
-/// Signs with the cluster's authorities.
+/// Holds the broker's certificates, and signs new ones with the cluster's certificate authorities.
 pub(crate) struct Certificates {
     pub(crate) tls: Tls,
-    /// With the newest certificates.
+    /// The broker's current keys and certificates.
     pub(crate) member: ArcSwap<Member>,
     pub(super) signer: Arc<Signer>,
     pub(super) metadata: Arc<dyn Metadata>,
@@ -50,7 +50,7 @@ pub(crate) struct Signed {
 /// When certificates expire.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Expiry {
-    /// The first of those that this broker shows.
+    /// The earliest expiry among the certificates that this broker presents.
     pub(crate) broker: Option<Timestamp>,
     pub(crate) authority: Option<Timestamp>,
 }
@@ -110,7 +110,7 @@ impl Certificates {
         Ok(())
     }
 
-    /// Takes a step of the authority's rotation.
+    /// Performs one step of the certificate authority's rotation.
     pub(crate) async fn rotate(&self, step: Step) -> Result<(), RequestError> {
         let (request, done) = match step {
             Step::Begin => {

@@ -1,8 +1,8 @@
-//! The data directory of a standalone broker of an earlier version becomes that of a cluster of one.
+//! Converts the data directory of a standalone 0.1.0 broker into that of a single-broker cluster.
 //!
-//! Everything that the broker needs as such is durable before its identity says so: the metadata ([`standalone`]), the epoch of its last
-//! registration, and its certificates. The authority, the client's certificate and the cluster's id stay, so that clients connect as
-//! before. If the conversion is interrupted, the next start does it again.
+//! The metadata ([`standalone`]), the last broker epoch and the certificates are durable before the identity
+//! file changes, so the next start repeats an interrupted conversion. The certificate authority, the client
+//! certificate and the cluster id stay, so clients connect as before.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::controller::raft::{self, standalone};
 use crate::identity::{BrokerIdentity, Membership};
 use crate::tls::member::{self, Before};
 
-/// What is converted.
+/// The inputs of a conversion.
 pub(super) struct Converting {
     /// The data directory.
     pub(super) dir: PathBuf,
@@ -28,7 +28,7 @@ pub(super) struct Converting {
 }
 
 impl Converting {
-    /// Its new identity, and when its metadata changed last. Blocking.
+    /// Converts the directory. Returns the new identity, and when the metadata last changed. Blocking.
     pub(super) fn convert(self) -> Result<(BrokerIdentity, Option<Timestamp>), EntryError> {
         let Converting { dir, peer_port, names, identity } = self;
         let failed = |source| ClusterError::File { path: dir.clone(), source };
@@ -60,11 +60,11 @@ mod tests {
     use crate::config::Config;
     use crate::controller::raft::offline;
 
-    /// What the released version left behind, killed and stopped.
+    /// Data directories of the released version, after a kill and after a clean stop.
     const FIXTURES: [&str; 2] = ["v3/killed", "v3/stopped"];
     const TOPICS: [&str; 4] = ["__consumer_offsets", "always", "idle", "interval"];
 
-    /// Copies the files of a fixture, each compressed by itself, to a disk.
+    /// Copies a fixture's gzipped files to a simulated disk.
     fn copy(from: &Path, disk: &SimDisk, to: &Path) {
         disk.create_dir_all(to).expect("there is room");
         for entry in fs::read_dir(from).expect("a folder") {
@@ -85,7 +85,7 @@ mod tests {
         disk.sync_dir(to).expect("it syncs");
     }
 
-    /// The broker's identity after a start that was not interrupted, or the error.
+    /// Runs the bootstrap, and returns the broker's identity.
     async fn enter(disk: &SimDisk, dir: &Path) -> Result<BrokerIdentity, EntryError> {
         let config = Config::new(dir);
         let disk = Arc::new(disk.clone());
@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test]
     async fn a_standalone_broker_becomes_a_cluster_of_one_whatever_interrupts_it() {
         for fixture in FIXTURES {
-            // Certificates are on the file system of this machine, everything else is on the simulated one.
+            // Certificates are on the real file system, everything else on the simulated one.
             let data = tempfile::tempdir().expect("a temporary folder");
             let dir = data.path();
             let original = SimDisk::new(1);

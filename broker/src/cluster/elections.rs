@@ -1,4 +1,4 @@
-//! Unclean elections by what the logs hold: asks the replicas' brokers, and drives the engine's [`election`].
+//! Runs unclean elections by log contents: surveys the replicas' logs, and drives the engine's [`election`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::Partitions;
 
-/// A broker that has not read its log by then answers that it must be asked again.
+/// A broker that has not read its log within this time responds that the survey is pending.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
@@ -33,7 +33,7 @@ const ABSENCE_WAIT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(crate) enum ReplicaSurvey {
     Read(LogContents),
-    /// Its broker is still reading the log, or has not answered.
+    /// Its broker is still reading the log, or has not responded.
     Pending,
     /// Its broker is down or cannot read the log, for this reason.
     Unknown(String),
@@ -51,7 +51,8 @@ pub(crate) struct Survey {
 
 type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
 
-/// This broker's surveys of its own logs. Each is kept while it is asked for, because reading a log outlasts a request.
+/// This broker's surveys of its own logs. Each is cached while requests for it arrive, because reading a log
+/// takes longer than one request.
 pub(super) struct LocalSurveys {
     surveys: Mutex<HashMap<(TopicPartition, LeaderEpoch), (LocalSurvey, Instant)>>,
     readers: Arc<Semaphore>,
@@ -62,7 +63,8 @@ impl Survey {
         self.replicas.iter().any(|(_, replica)| matches!(replica, ReplicaSurvey::Pending))
     }
 
-    /// The request that carries out the plan. The controller refuses it if the partition has had a leader since the survey.
+    /// Returns the request that executes the plan. The controller rejects it if the partition has had a
+    /// leader since the survey.
     pub(crate) fn request(&self) -> Option<Request> {
         let (partition, leader_epoch) = (self.partition, self.leader_epoch);
         Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })
@@ -70,7 +72,7 @@ impl Survey {
 }
 
 impl ClusterView {
-    /// Asks the brokers of a partition what its logs hold. `None` if there is no such partition.
+    /// Asks each replica's broker which records its log holds. `None` if there is no such partition.
     pub(crate) async fn survey(&self, image: &Image, id: TopicPartition) -> Option<Survey> {
         let partition = image.partition(id)?;
         let leader_epoch = partition.leader_epoch;
@@ -103,7 +105,7 @@ impl ClusterView {
                 (None, error) if error.is_empty() => ReplicaSurvey::Pending,
                 (None, error) => ReplicaSurvey::Unknown(error),
             },
-            // A broker that does not answer is fenced after a session, and counts as down from then on.
+            // A broker that does not respond is fenced after the session timeout, and then counts as down.
             Ok(_) | Err(_) => ReplicaSurvey::Pending,
         }
     }
@@ -114,7 +116,7 @@ impl LocalSurveys {
         LocalSurveys { surveys: Mutex::default(), readers: Arc::new(Semaphore::new(limits::OPENERS)) }
     }
 
-    /// Answers another broker. The first request starts the survey.
+    /// Handles another broker's survey request. The first request starts the survey.
     pub(super) async fn answer(
         &self,
         image: &Image,
@@ -172,7 +174,7 @@ impl LocalSurveys {
     }
 }
 
-/// Whether a survey with this result, which was last asked for so long ago, may answer a request.
+/// Whether a cached survey with this result, last requested `idle` ago, may be reused.
 fn is_usable(result: Option<&Result<LogContents, RequestError>>, idle: Duration) -> bool {
     result.is_none_or(|result| result.is_ok() && idle < SURVEY_IDLE_MAX)
 }
@@ -212,13 +214,13 @@ pub(super) async fn run(cluster: ClusterView) {
     }
 }
 
-/// Whether an election may rest on these results without a person's decision, when the partition has waited so long for one.
+/// Whether these results allow an automatic election, after the partition has been leaderless for `waited`.
 fn may_elect(replicas: &[(BrokerId, ReplicaSurvey)], waited: Duration) -> bool {
     let logs = Vec::from_iter(replicas.iter().filter_map(|(_, replica)| match replica {
         ReplicaSurvey::Read(log) => Some(log),
         ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => None,
     }));
-    // Only a person may decide that a partition whose logs are all lost continues empty.
+    // Only an operator may decide that a partition whose logs are all lost continues empty.
     let are_all_lost = logs.iter().all(|log| log.is_damaged && log.runs.is_empty());
     !are_all_lost && (logs.len() == replicas.len() || waited >= ABSENCE_WAIT)
 }
@@ -240,7 +242,8 @@ async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition, waited:
 mod tests {
     use super::*;
 
-    /// A dry run's survey decided an election days later, when the chosen replica had lost more records.
+    /// Regression: a dry run's survey decided an election days later, when the chosen replica had lost more
+    /// records.
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
         let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));

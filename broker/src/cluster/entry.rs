@@ -1,4 +1,5 @@
-//! The first start of a cluster's broker: everything it needs is durable before its identity is.
+//! A broker's first start: creates a cluster or joins one. Everything that the broker needs is durable before
+//! its identity file is.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,11 +28,11 @@ use crate::tls::certificates::CertificatesError;
 use crate::tls::issuers::TlsError;
 use crate::tls::member::{self, Before, Joined};
 
-/// Where a broker that joined begins to look for the others.
+/// The file with the addresses at which a newly joined broker first contacts the others.
 const SEEDS: &str = "seeds";
 const SEEDS_FORMAT: Format = Format { magic: *b"QSED", version: 1, body_len_max: limits::JOIN_BYTES_MAX };
 
-/// A broker does not get its data directory, or no identity for it.
+/// The data directory cannot be opened or initialized.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EntryError {
     #[error(transparent)]
@@ -48,7 +49,7 @@ pub(crate) enum EntryError {
     Listen { address: SocketAddr, source: std::io::Error },
 }
 
-/// Takes the directory of the broker that it is, or that it becomes now.
+/// Locks the data directory, and initializes or converts it if necessary.
 pub(crate) async fn enter(
     config: &Config,
     disk: Arc<dyn Disk>,
@@ -61,7 +62,7 @@ pub(crate) async fn enter(
         blocking(move || LockedDirectory::open(&*disk, &dir)).await?
     };
     let peer_port = PeerPort { disk: Arc::clone(&disk), dir: dir.clone() };
-    // Such a broker would keep serving a cluster of its own beside the one that the first member founds.
+    // Such a broker would keep serving its own cluster beside the one that the first member creates.
     if let (Some(identity), Some(members)) = (&locked.identity, &config.additions().members)
         && !members.is_founder()
         && is_standalone(identity, &peer_port).await?
@@ -125,8 +126,8 @@ pub(crate) async fn enter(
     Ok(directory.await?)
 }
 
-/// Makes a new authority if somebody removed the folder with the certificates of a cluster's only broker, so that clients get new ones. Where
-/// there are other brokers, their certificates would be void. Blocking.
+/// Creates a new certificate authority if a standalone broker's certificate directory was deleted. Does
+/// nothing if there are other brokers, because their certificates would become invalid. Blocking.
 pub(crate) fn renew_authority(
     disk: &dyn Disk,
     dir: &Path,
@@ -143,13 +144,14 @@ pub(crate) fn renew_authority(
     Ok(())
 }
 
-/// Whether the stored metadata name no other broker. Blocking.
+/// Whether the stored metadata names no other broker. Blocking.
 fn is_only_broker(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> bool {
     let metadata = offline::read(disk, &dir.join("metadata"));
     metadata.is_ok_and(|node| node.is_alone() && node.image.brokers().all(|known| known.id == broker))
 }
 
-/// Whether the directory is that of a broker that was started standalone, and that no other broker has joined.
+/// Whether the directory belongs to a broker that was started standalone, and that no other broker has
+/// joined.
 async fn is_standalone(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<bool, ClusterError> {
     let (PeerPort { disk, dir }, broker) = (peer_port.clone(), identity.broker);
     Ok(identity.membership == Membership::Alone
@@ -157,7 +159,8 @@ async fn is_standalone(identity: &BrokerIdentity, peer_port: &PeerPort) -> Resul
             && blocking(move || is_only_broker(&*disk, &dir, broker)).await)
 }
 
-/// Whether the directory is that of a broker that began its cluster without being told to.
+/// Whether the directory belongs to a broker that was first started standalone, without `--init` or a peer
+/// address.
 async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<bool, ClusterError> {
     if identity.membership == Membership::Alone {
         return Ok(true);
@@ -169,7 +172,8 @@ async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<b
     Ok(kept.is_some() && identity.broker == BrokerIdentity::FOUNDER)
 }
 
-/// Makes the certificates and the metadata of a new cluster. With `peer_port`, the broker also chooses its port for other brokers.
+/// Creates the certificates and the metadata of a new cluster. With `peer_port`, also picks the broker's peer
+/// port.
 async fn found(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -227,12 +231,12 @@ async fn keep_admission(
     Ok(identity)
 }
 
-/// The number of a new node of the metadata log. 0 stands for none.
+/// Returns a random Raft node id. It is never 0, which means none.
 pub(super) fn new_node() -> u64 {
     u64::from_le_bytes(random()).max(1)
 }
 
-/// A directory that was formatted before the identity was stored is this broker's all the same.
+/// Formats the metadata directory, unless an interrupted first start has already done so.
 fn format_metadata(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> {
     match raft::format(disk, &dir.join("metadata"), new_node()) {
         Ok(()) | Err(FormatError::Formatted { .. }) => Ok(()),
@@ -240,15 +244,15 @@ fn format_metadata(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> 
     }
 }
 
-/// Replaces a node of the metadata log that has lost votes with a new one, which joins the log like that of a new broker. If this is
-/// interrupted, the next start continues it: the seeds are stored first, then the old node is removed.
+/// Replaces a Raft node that has lost votes with a new one, which joins the log like a new broker. The seeds
+/// are stored before the old node is removed, so that the next start can finish an interrupted replacement.
 pub(super) fn begin_new_node(
     disk: Arc<dyn Disk>,
     dir: &Path,
     others: Vec<raft::Member>,
     remembered: &RememberedEpoch,
 ) -> Result<(), ClusterError> {
-    // Every epoch is later than 0: all logs count as older copies.
+    // Epoch 0 is older than any real one, so all replicas become suspect.
     remembered.store(0).map_err(|source| ClusterError::File { path: dir.to_owned(), source })?;
     let seed = |member: raft::Member| Seed {
         broker_id: member.broker.0,
@@ -262,7 +266,7 @@ pub(super) fn begin_new_node(
     finish_new_node(disk, dir)
 }
 
-/// Makes the metadata directory of the new node, if [`begin_new_node`] was interrupted.
+/// Formats the new node's metadata directory, unless that is done or no replacement is in progress.
 pub(super) fn finish_new_node(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> {
     if load_seeds(&*disk, dir)?.is_empty() {
         return Ok(());
@@ -282,7 +286,7 @@ fn store_seeds(disk: &dyn Disk, dir: &Path, seeds: Vec<Seed>) -> Result<(), Clus
     stored.map_err(|source| ClusterError::File { path: dir.join(SEEDS), source })
 }
 
-/// The brokers to ask for entry to the metadata log; none once this one is in it.
+/// Loads the brokers to contact for joining the metadata log; empty once this broker has joined.
 pub(super) fn load_seeds(disk: &dyn Disk, dir: &Path) -> Result<Vec<(BrokerId, HostPort)>, ClusterError> {
     let failed = |source| ClusterError::File { path: dir.join(SEEDS), source };
     let body = match small_file::load(disk, dir, SEEDS, SEEDS_FORMAT) {

@@ -1,4 +1,5 @@
-//! A broker's heartbeats to the active controller, on the control runtime, so that no load keeps them waiting.
+//! Sends a broker's heartbeats to the active controller. Runs on the control runtime, so that load cannot
+//! delay them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,19 +19,19 @@ use crate::findings::RESOLVED;
 use crate::metadata_log::Metadata;
 use crate::shard::{DiskHealth, Trouble};
 
-/// What heartbeats are sent with.
+/// The dependencies of the heartbeat task.
 pub(super) struct Heartbeats {
     pub(super) metadata: RaftMetadata,
     pub(super) peers: Peers,
     pub(super) interval: Duration,
     pub(super) session: Duration,
-    /// The registration to speak for; none while there is none.
+    /// The broker epoch to send; `None` before the broker has registered.
     pub(super) registration: watch::Receiver<Option<u64>>,
-    /// The controller compares its wall clock with the other brokers' clocks.
+    /// The controller compares this clock with those of the other brokers.
     pub(super) clock: SystemClock,
 }
 
-/// What others see of them, and can ask of them.
+/// A handle to observe and control the heartbeat task.
 #[derive(Debug, Clone)]
 pub(super) struct HeartbeatHandle {
     shared: Arc<Shared>,
@@ -40,12 +41,12 @@ pub(super) struct HeartbeatHandle {
 struct Shared {
     wants_drain: watch::Sender<bool>,
     standing: watch::Sender<Standing>,
-    /// The last registration that the controller does not know as this broker's.
+    /// The last broker epoch that the controller reported as stale.
     stale: watch::Sender<Option<u64>>,
     is_heard: watch::Sender<bool>,
-    /// Since when the session has lapsed, if it has.
+    /// When the session expired, if it has.
     lapsed_at: watch::Sender<Option<Instant>>,
-    /// The broker was removed, and that was said.
+    /// Whether the broker's removal is known and logged.
     is_removed: watch::Sender<bool>,
     /// Whether the broker can write records; set once its shards are started.
     health: OnceLock<Arc<DiskHealth>>,
@@ -66,28 +67,29 @@ impl HeartbeatHandle {
         HeartbeatHandle { shared: Arc::new(shared) }
     }
 
-    /// Heartbeats report from here on whether the broker can write records.
+    /// Makes heartbeats report whether the broker can write records.
     pub(super) fn watch(&self, health: Arc<DiskHealth>) {
         self.shared.health.set(health).expect("the shards are started once");
     }
 
-    /// Has leaderships move away; returns once the broker may stop.
+    /// Requests a controlled shutdown, and returns once the controller allows the broker to stop.
     pub(super) async fn drain(&self) {
         self.shared.wants_drain.send_replace(true);
         let _ = self.shared.standing.subscribe().wait_for(|standing| standing.may_stop).await;
     }
 
-    /// Whether the broker has begun to stop.
+    /// Whether the broker has started to shut down.
     pub(super) fn wants_drain(&self) -> bool {
         *self.shared.wants_drain.borrow()
     }
 
-    /// Whether the controller heard the broker within a session: if not, what it knows of the metadata may be old.
+    /// Watches whether the controller has accepted a heartbeat within the session timeout. If not, the local
+    /// metadata may be stale.
     pub(super) fn is_heard(&self) -> watch::Receiver<bool> {
         self.shared.is_heard.subscribe()
     }
 
-    /// For how long the session has lapsed; zero if it has not.
+    /// Returns how long ago the session expired; zero if it has not.
     pub(super) fn lapsed_for(&self) -> Duration {
         self.shared.lapsed_at.borrow().map_or(Duration::ZERO, |at| at.elapsed())
     }
@@ -109,26 +111,26 @@ impl HeartbeatHandle {
         }
     }
 
-    /// Returns once the controller takes the broker for there.
+    /// Waits until the controller reports that the broker is unfenced.
     pub(super) async fn unfenced(&self) {
         let _ = self.shared.standing.subscribe().wait_for(|standing| !standing.is_fenced).await;
     }
 
-    /// Returns when this registration turns out to be superseded, or gone.
+    /// Waits until the controller reports the current broker epoch as stale.
     pub(super) async fn stale(&self, registration: &watch::Sender<Option<u64>>) {
         let mut stale = self.shared.stale.subscribe();
-        // The sender is this handle's own.
+        // This cannot fail: the handle owns the sender.
         let _ = stale.wait_for(|stale| stale.is_some() && *stale == *registration.borrow()).await;
         self.shared.stale.send_replace(None);
     }
 
-    /// The controller does not know this registration as this broker's.
+    /// Records that the controller rejected this broker epoch as stale.
     pub(super) fn is_stale(&self, registration: u64) {
         self.shared.stale.send_replace(Some(registration));
     }
 }
 
-/// Sends heartbeats for as long as it is let run.
+/// Sends heartbeats until the task is aborted.
 pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
     let origin = Instant::now();
     let now = || Time::after_origin(origin.elapsed());
@@ -182,7 +184,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
     }
 }
 
-/// What a broker says of itself.
+/// The broker's own state, as sent in a heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct Say {
     wants_drain: bool,
@@ -199,7 +201,8 @@ fn log_trouble(trouble: Option<Trouble>) {
 }
 
 impl Heartbeats {
-    /// Takes the controller's verdict on the time that this broker's wall clock showed.
+    /// Applies the controller's verdict on this broker's wall clock, and the feature level that comes with
+    /// it.
     fn clock_judged(&self, shown: Now, answer: Option<&peer::ClockVerdict>) {
         // An older controller compares no clocks.
         let verdict = answer.map_or(ClockVerdict::Alone, |answer| match answer.state() {

@@ -1,8 +1,10 @@
-//! Whether a broker without a controller is cut off from a working cluster, or the whole cluster has lost its quorum.
+//! Determines whether a broker without a controller is cut off from a working cluster, or the whole cluster
+//! has lost its quorum.
 //!
-//! Without a quorum no leader changes, so the broker's metadata stay true. With one, other brokers may lead by now. The broker
-//! collects the brokers that certainly follow no controller: itself, those that say so, and those whose port is closed. A silent
-//! broker may be alive behind a broken link. If the remaining voters are a majority, the broker counts as cut off.
+//! Without a quorum no leader changes, so the broker's metadata stays valid. With one, other brokers may have
+//! become leaders. The broker collects the brokers that certainly have no controller: itself, those that
+//! report so, and those whose port is closed. An unresponsive broker may be alive behind a broken link. If
+//! the remaining voters are a majority, the broker counts as cut off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,17 +19,18 @@ use super::ClusterView;
 use super::status::{self, PeerStatus};
 use crate::metadata_log::Metadata;
 
-/// Between two rounds of questions, and how long a probe of a port waits.
+/// The interval between rounds of status requests, and the timeout of a port probe.
 const ROUND_TIME: Duration = Duration::from_millis(500);
-/// How long an answer counts, so that one lost answer changes nothing.
+/// How long a response stays valid, so that one lost response changes nothing.
 const ANSWER_VALID_FOR: Duration = Duration::from_secs(3);
-/// How long a closed port counts. Hosts limit such reports to about one a second, and other packets use them up.
+/// How long a closed port stays valid as evidence. Hosts limit these ICMP errors to about one per second, and
+/// other packets use them up.
 const CLOSED_PORT_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// The state of a broker that may be cut off from an active controller.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Isolation {
-    /// No controller can have made one of these brokers a leader.
+    /// The brokers that reach no controller, and so cannot have become leaders.
     without_controller: BTreeSet<BrokerId>,
 }
 
@@ -49,7 +52,7 @@ impl Isolation {
     }
 }
 
-/// Keeps [`ClusterView::isolation`] up to date. Sends nothing while the controller answers.
+/// Keeps [`ClusterView::isolation`] up to date. Sends nothing while the controller responds.
 pub(super) async fn watch(view: ClusterView) {
     let mut is_heard = view.heartbeat.is_heard();
     while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() {
@@ -62,7 +65,7 @@ pub(super) async fn watch(view: ClusterView) {
 }
 
 async fn survey(view: &ClusterView) {
-    // Until when each broker counts as following no controller.
+    // Until when each broker counts as having no controller.
     let mut valid_until = BTreeMap::new();
     while !view.is_removed() {
         let image = view.metadata.image();
@@ -80,7 +83,7 @@ async fn survey(view: &ClusterView) {
     std::future::pending().await
 }
 
-/// How long a broker counts as following no controller from now on; `None` if it is silent.
+/// Returns for how long a broker counts as having no controller; `None` if it does not respond.
 async fn evidence(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
     match tokio::join!(status::ask(view, broker), view.peers.is_port_closed(broker, ROUND_TIME)) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(ANSWER_VALID_FOR),

@@ -1,9 +1,9 @@
-//! A broker as one of a cluster's: how it gets its identity at the first start, takes part, and leaves. A standalone broker is the only
-//! one of its cluster.
+//! A broker's membership in a cluster: bootstrap, registration, heartbeats and shutdown. A standalone broker
+//! is a cluster of one.
 //!
-//! `service` is what it does for the others, `registration` how the controller knows it, `heartbeat` (with the pure `pulse`)
-//! how it shows that it is there; what the active controller makes of that is `controller/raft/active`. All of it runs on a
-//! runtime of its own, beside whatever the data plane does.
+//! `service` handles requests from other brokers, `registration` registers with the controller, and
+//! `heartbeat` keeps the session alive (its state machine is `session`). The controller's side is
+//! `controller/raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
 
 pub(crate) mod announcing;
 mod broken_links;
@@ -83,15 +83,15 @@ use service::{Book, Service};
 pub(crate) use entry::{EntryError, enter, renew_authority};
 pub(crate) use view::ClusterView;
 
-/// How long a start waits for the cluster before it says so, again and again.
+/// How long startup waits for the cluster before each warning.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How many ports a broker tries that chooses its own for other brokers.
+/// How many other ports a broker tries if its automatically chosen peer port is in use.
 const PORTS_TRIED: u32 = 10;
 
-/// A broker could not become, or be, one of a cluster's.
+/// A broker failed to create, join or take part in a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// `--join`, in the directory of a broker that has a cluster of its own.
+    /// `--join` was given for the data directory of a standalone broker.
     #[error(
         "{} holds a broker with a cluster of its own, which cannot join another: choose a new directory, or let others join this \
          broker", dir.display()
@@ -100,7 +100,8 @@ pub enum ClusterError {
         /// The directory.
         dir: PathBuf,
     },
-    /// A broker of a cluster, by its configuration, and no cluster that it is of.
+    /// The configuration is for a cluster member, but the data directory is empty and neither `--init` nor
+    /// `--join` was given.
     #[error(
         "{} holds no broker yet, and the configuration names an address for others of a cluster: found one with --init, or \
          enter one with --join and --token; if this broker had data here, its disk is not in place",
@@ -110,38 +111,38 @@ pub enum ClusterError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The cluster did not let it in.
+    /// Joining the cluster failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The certificates can not be made or read.
+    /// The certificates cannot be created or read.
     #[error(transparent)]
     Certificates(#[from] CertificatesError),
-    /// A file can not be read or written.
+    /// A file cannot be read or written.
     #[error("cannot use {}: {source}", path.display())]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The metadata directory can not be made.
+    /// The metadata directory cannot be created.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The metadata can not be opened.
+    /// The metadata log cannot be opened.
     #[error(transparent)]
     Open(#[from] RaftOpenError),
-    /// The peers' address or certificates can not be used.
+    /// The peer address or the certificates cannot be used.
     #[error(transparent)]
     Peers(#[from] PeersOpenError),
-    /// The cluster refuses the broker.
+    /// The controller rejected the broker.
     #[error("the cluster does not take this broker: {0}")]
     Refused(ProposeError),
-    /// The operating system gives no more threads.
+    /// The operating system cannot start another thread.
     #[error("cannot start the control runtime: {0}")]
     Threads(io::Error),
 }
 
-/// What a broker takes part with.
+/// The arguments of [`Cluster::start`].
 pub(crate) struct ClusterOptions<'a> {
     pub(crate) config: &'a Config,
     pub(crate) disk: Arc<dyn Disk>,
@@ -151,12 +152,12 @@ pub(crate) struct ClusterOptions<'a> {
     pub(crate) tls: Tls,
 }
 
-/// The metadata of a cluster, and the way to its other brokers.
+/// A running cluster membership: the metadata log, the peer connections and their background tasks.
 pub(crate) struct Cluster {
     pub(crate) metadata: RaftMetadata,
     pub(crate) peers: Peers,
     pub(crate) view: ClusterView,
-    /// Lets further brokers in.
+    /// Admits joining brokers.
     pub(crate) gate: Arc<Gate>,
     service: Arc<Service>,
     heartbeat: HeartbeatHandle,
@@ -166,7 +167,7 @@ pub(crate) struct Cluster {
     control: ControlRuntime,
 }
 
-/// A runtime with one thread, which ends without waiting for what it runs.
+/// A runtime with one thread, which does not wait for its tasks when dropped.
 struct ControlRuntime(Option<Runtime>);
 
 impl ControlRuntime {
@@ -193,7 +194,8 @@ impl Drop for ControlRuntime {
 }
 
 impl Cluster {
-    /// Takes part in the metadata, and answers the others. Returns once the metadata is known here.
+    /// Opens the metadata log and starts serving other brokers. Returns once this broker is a member of the
+    /// log.
     pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
         let ClusterOptions { config, disk, clock, identity, member, tls } = options;
         let control = ControlRuntime::start().map_err(ClusterError::Threads)?;
@@ -236,7 +238,8 @@ impl Cluster {
             blocking(move || entry::finish_new_node(disk, &dir)).await?;
         }
         let mut metadata = open().await?;
-        // No other node reaches this one yet, so that it cannot vote before it is known whether it has forgotten votes.
+        // The node is not reachable yet, so it cannot vote before it is known whether it has lost earlier
+        // votes.
         let standing = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
             let (broker, patience) = (identity.broker, registration::patience(config.session()));
@@ -255,7 +258,7 @@ impl Cluster {
             );
             let (seeds, _) = metadata.others();
             let closing = metadata.clone();
-            // What becomes of a log that goes does not matter.
+            // The log is about to be deleted, so an error does not matter.
             drop(joined(control.handle().spawn(async move { closing.close().await })).await);
             let (disk, dir, remembered) = (Arc::clone(&disk), config.data_dir.clone(), remembered.clone());
             blocking(move || entry::begin_new_node(disk, &dir, seeds, &remembered)).await?;
@@ -331,17 +334,17 @@ impl Cluster {
     /// Whether this broker is the whole cluster.
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
         let (image, quorum) = (self.metadata.image(), self.metadata.quorum());
-        // A founder that returns as a new node replays the time in which its old node was the only voter.
+        // A founder that returns as a new node replays the entries from when its old node was the only voter.
         let is_only_voter = quorum.voters.into_iter().eq([(self.metadata.node_id(), broker)]);
         is_only_voter && image.brokers().all(|known| known.id == broker)
     }
 
-    /// Where other brokers are told to connect.
+    /// Returns the address advertised to other brokers.
     pub(crate) fn peer_address(&self, config: &Config) -> HostPort {
         peer_address(config, self.peers.address())
     }
 
-    /// Lets others follow what this broker leads, and has carried what its shards want of others.
+    /// Starts serving followers, and forwards the shards' requests to other brokers and the controller.
     pub(crate) fn replicate(
         &self,
         broker: BrokerId,
@@ -357,21 +360,21 @@ impl Cluster {
             router: partitions.router().clone(),
             dial: Arc::new(self.peers.clone()),
         };
-        // It ends with the shards.
+        // The task ends with the shards.
         tokio::spawn(replicas.run(outgoing));
     }
 
-    /// The registration that this broker lives in, once it has one.
+    /// Watches this process's broker epoch; `None` until it has registered.
     pub(crate) fn registration(&self) -> watch::Receiver<Option<u64>> {
         self.registration.epoch.subscribe()
     }
 
-    /// Whether the controller heard this broker within a session.
+    /// Watches whether the controller has accepted a heartbeat within the session timeout.
     pub(crate) fn is_heard(&self) -> watch::Receiver<bool> {
         self.heartbeat.is_heard()
     }
 
-    /// Founds the cluster, or is let into its log, if that was not done before.
+    /// Initializes the metadata log or joins it, unless an earlier start has done so.
     async fn take_part(
         &self,
         config: &Config,
@@ -408,8 +411,8 @@ impl Cluster {
         entry::forget_seeds(&*disk, &dir)
     }
 
-    /// Registers this process with the controller, for as long as that takes, and says to everybody who asks which
-    /// registration it is; again whenever it is lost.
+    /// Registers this process with the controller, retrying until it succeeds. Registers again whenever the
+    /// registration is lost.
     pub(crate) async fn register(
         &mut self,
         mut broker: RegisterBroker,
@@ -443,7 +446,8 @@ impl Cluster {
         Ok(epoch)
     }
 
-    /// Gives the authority into the metadata, sealed, if this broker still has it alone.
+    /// Moves the certificate authority's key from the local disk into the metadata, encrypted, if this broker
+    /// still has the key.
     pub(crate) async fn hand_over_authority(
         &self,
         config: &Config,
@@ -463,7 +467,7 @@ impl Cluster {
         };
         let sealed = joined(tokio::task::spawn_blocking(sealing)).await?;
         let mut waited = Waited::new("the cluster's authority is not kept yet");
-        // The only broker may have made a new one.
+        // A standalone broker may have created a new authority.
         while self.metadata.image().authority().is_none() || self.is_only_broker(identity.broker) {
             match self.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
                 Ok(_) => break,
@@ -476,7 +480,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Renews the certificates that are due, now and from now on. `names` are the hosts in the broker's.
+    /// Renews the certificates that are due, and starts periodic renewal. `names` are the hosts in the
+    /// broker's certificate.
     pub(crate) async fn keep_certificates(&mut self, config: &Config, broker: BrokerId, names: Vec<String>) {
         let mut renewing = Renewing {
             dir: tls_dir(&config.data_dir),
@@ -499,7 +504,7 @@ impl Cluster {
         }
     }
 
-    /// Returns once the controller has unfenced this broker, or after [`PATIENCE`].
+    /// Waits until the controller has unfenced this broker, for at most [`WAIT_WARN_INTERVAL`].
     pub(crate) async fn unfenced(&self) {
         if timeout(PATIENCE, self.heartbeat.unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
@@ -507,7 +512,7 @@ impl Cluster {
     }
 }
 
-/// Takes the address for other brokers. A port that the broker chose by itself is replaced if another process has it by now.
+/// Binds the peer address. An automatically chosen port is replaced if another process now uses it.
 async fn open_peers(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -532,7 +537,7 @@ async fn open_peers(
     }
 }
 
-/// Makes a token with which one broker can join in the time given.
+/// Issues a join token that is valid for `age`.
 pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Result<JoinToken, ProposeError> {
     let fingerprint =
         metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
@@ -546,7 +551,7 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
     Ok(token)
 }
 
-/// Says that a start waits, not at each attempt.
+/// Rate-limits the log messages of a startup step that is being retried.
 struct Waited {
     what: &'static str,
     told: Option<Instant>,
@@ -571,12 +576,12 @@ impl Waited {
     }
 }
 
-/// What is told to other brokers, given the address that was bound.
+/// Returns the address to advertise to other brokers, given the bound one.
 fn peer_address(config: &Config, bound: SocketAddr) -> HostPort {
     if let Some(advertised) = &config.cluster.peer_advertise {
         return advertised.clone();
     }
-    // The host that clients are told is this machine to others too.
+    // The host advertised to clients also reaches this machine from other brokers.
     let host = match (bound.ip().is_unspecified(), &config.network.advertise) {
         (true, Some(advertised)) => advertised.host.clone(),
         _ => crate::config::reachable(bound).host,
@@ -584,7 +589,7 @@ fn peer_address(config: &Config, bound: SocketAddr) -> HostPort {
     HostPort { host, port: bound.port() }
 }
 
-/// The folder with the certificates.
+/// Returns the directory with the certificates.
 pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("tls")
 }

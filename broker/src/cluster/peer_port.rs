@@ -1,7 +1,8 @@
-//! Where a broker listens for other brokers while nobody has said so: on a port of loopback, the same at each start.
+//! The peer port of a broker without a configured peer address: a loopback port that stays the same across
+//! restarts.
 //!
-//! The others reach a broker where it was last, so the port is kept in the data directory. The file goes once an operator names an
-//! address: from then on the configuration and its default hold.
+//! Other brokers connect to the last known address, so the port is stored in the data directory. The file is
+//! deleted once an operator configures an address; from then on the configuration and its default apply.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -18,7 +19,7 @@ const PORT_LEN: usize = 2;
 const FORMAT: Format = Format { magic: *b"QPRT", version: 1, body_len_max: PORT_LEN };
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Where the port is kept.
+/// The file that stores the port.
 #[derive(Debug, Clone)]
 pub(super) struct PeerPort {
     pub(super) disk: Arc<dyn Disk>,
@@ -27,7 +28,7 @@ pub(super) struct PeerPort {
 }
 
 impl PeerPort {
-    /// The address to listen on. Blocking.
+    /// Returns the address to listen on. Blocking.
     pub(super) fn address(&self, config: &ClusterConfig) -> io::Result<SocketAddr> {
         if config.names_peer_listen() {
             small_file::remove(&*self.disk, &self.dir, PEER_PORT)?;
@@ -40,14 +41,14 @@ impl PeerPort {
         }
     }
 
-    /// A free port, kept for the next starts. Blocking.
+    /// Picks a free port, and stores it for later starts. Blocking.
     pub(super) fn draw(&self) -> io::Result<SocketAddr> {
         let free = UdpSocket::bind(SocketAddr::new(LOOPBACK, 0))?.local_addr()?;
         small_file::replace(&*self.disk, &self.dir, PEER_PORT, FORMAT, &free.port().to_le_bytes())?;
         Ok(free)
     }
 
-    /// The port that is kept. Another is drawn for one that cannot be read. Blocking.
+    /// Loads the stored port, or picks a new one if the file is damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<Option<u16>> {
         match small_file::load(&*self.disk, &self.dir, PEER_PORT, FORMAT) {
             Ok(body) => match <[u8; PORT_LEN]>::try_from(&body[..]) {

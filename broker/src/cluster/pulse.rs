@@ -1,42 +1,44 @@
-//! When a broker says that it is there, and what it knows of itself from the answers. Pure.
+//! The broker's side of its controller session: when to send heartbeats, and when the session has expired. No
+//! I/O.
 
 use std::time::Duration;
 
 use quire_engine::Time;
 
-/// A broker's heartbeat.
+/// Schedules heartbeats, and tracks their responses.
 #[derive(Debug)]
 pub(super) struct Pulse {
     interval: Duration,
     session: Duration,
-    /// When the next one is due.
+    /// When the next heartbeat is due.
     due: Time,
-    /// One is under way; there is never more than one.
+    /// Whether a heartbeat is in flight; there is at most one.
     is_under_way: bool,
-    /// When the last one that was accepted was sent: the controller's session began no earlier.
+    /// When the last accepted heartbeat was sent. The controller's session timer started no earlier.
     accepted: Option<Time>,
     standing: Standing,
 }
 
-/// How a broker stands with the controller, by the last accepted answer.
+/// The broker's state according to the last accepted heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Standing {
     pub(super) is_fenced: bool,
     pub(super) may_stop: bool,
 }
 
-/// What became of a heartbeat.
+/// The outcome of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Accepted(Standing),
-    /// Another broker is the controller, or none: the next one goes out at once, but for a breath.
+    /// The receiver is not the active controller, or none is known. The next heartbeat follows after a short
+    /// pause.
     Elsewhere,
-    /// No answer.
+    /// No response arrived.
     Lost,
 }
 
 impl Pulse {
-    /// The pause after a controller that was not one: long enough for it to learn who is.
+    /// The pause after [`Outcome::NotController`], long enough to learn the new controller.
     const BREATH: Duration = Duration::from_millis(50);
 
     pub(super) fn new(now: Time, interval: Duration, session: Duration) -> Pulse {
@@ -50,12 +52,12 @@ impl Pulse {
         }
     }
 
-    /// When to look again; `None` while a heartbeat is under way.
+    /// Returns when the next heartbeat is due; `None` while one is in flight.
     pub(super) fn deadline(&self) -> Option<Time> {
         (!self.is_under_way).then_some(self.due)
     }
 
-    /// Whether to send one now; then it is under way.
+    /// Returns whether a heartbeat is due, and if so marks it as in flight.
     pub(super) fn begin(&mut self, now: Time) -> bool {
         let is_due = !self.is_under_way && now >= self.due;
         self.is_under_way |= is_due;
@@ -65,7 +67,7 @@ impl Pulse {
         is_due
     }
 
-    /// How long to wait for an answer: no longer than the next one can wait.
+    /// Returns how long to wait for a response without endangering the session.
     pub(super) fn patience(&self) -> Duration {
         (self.session / 2).max(self.interval)
     }
@@ -82,7 +84,7 @@ impl Pulse {
         }
     }
 
-    /// Send the next one without waiting for its time: there is news.
+    /// Makes the next heartbeat due at once, because the broker's state has changed.
     pub(super) fn hurry(&mut self, now: Time) {
         self.due = self.due.min(now);
     }
@@ -91,7 +93,7 @@ impl Pulse {
         self.standing
     }
 
-    /// Whether the controller may have fenced this broker by now, for all that it knows.
+    /// Whether the controller may have fenced this broker by now.
     pub(super) fn has_lapsed(&self, now: Time) -> bool {
         self.accepted.is_none_or(|accepted| now.since(accepted) >= self.session)
     }
@@ -141,7 +143,7 @@ mod tests {
         let mut pulse = pulse();
         assert!(pulse.has_lapsed(at(0)) && pulse.standing().is_fenced, "it was never accepted");
         assert!(pulse.begin(at(0)));
-        // The answer took long: the controller may have counted from any moment since.
+        // The response was slow: the controller's timer may have started at any time since the send.
         pulse.ended(at(400), at(0), WELL);
         assert!(!pulse.standing().is_fenced);
         assert!(!pulse.has_lapsed(at(999)) && pulse.has_lapsed(at(1000)));

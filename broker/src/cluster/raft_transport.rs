@@ -1,4 +1,4 @@
-//! The log's messages over the brokers' control connections.
+//! Carries Raft messages over the brokers' control connections.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::peers::{PeerError, Peers};
 use crate::config::HostPort;
 use crate::controller::raft::{Member, Transport, TransportError};
 
-/// Calls the brokers of the log's nodes.
+/// The Raft transport over [`Peers`].
 #[derive(Debug, Clone)]
 pub(crate) struct PeerTransport {
     peers: Peers,
@@ -33,7 +33,8 @@ impl Transport for PeerTransport {
         Box::pin(async move {
             let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
             let answer = match call(request.clone()).await {
-                // The image, which has the newer address, may not know it yet: its registration comes by this log.
+                // The image may not have this broker's address yet, because its registration arrives through
+                // this log.
                 Err(PeerError::Unknown(_)) => {
                     peers.set_address(to.broker, HostPort { host: to.host.clone(), port: to.port });
                     call(request).await

@@ -1,5 +1,5 @@
-//! Drives the engine's [`rebuild`]. Every broker times the absences, so that a new controller does not start again; only the active
-//! controller acts and reports.
+//! Drives the engine's [`rebuild`]. Every broker tracks how long others have been fenced, so that a failover
+//! does not reset the timers. Only the active controller acts and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use crate::metadata_log::Metadata;
 use crate::threads::blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// After copies were started: small ones are done by then.
+/// The check interval after copies were started; small ones finish within it.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
-/// A copy has stalled once it gains nothing for the delay of a rebuild, within these bounds.
+/// A copy has stalled once it makes no progress for the rebuild delay, clamped to these bounds.
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// Most stalled copies that a finding names.
@@ -38,7 +38,7 @@ pub(super) async fn run(cluster: ClusterView, delay: Duration) {
     loop {
         let now = Time::after_origin(origin.elapsed());
         let mut absent = absences.observe(now, &cluster.metadata.image());
-        // A broker that restarts is seen once at most, and is not worth a report.
+        // A broker that merely restarts is seen fenced at most once, and needs no report.
         absent.retain(|_, time| !time.is_zero());
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
             let waits = absent.into_iter().map(|(broker, time)| (broker, delay.saturating_sub(time)));
@@ -97,7 +97,8 @@ async fn step(
     has_started
 }
 
-/// The replicas that a rebuild waits for. Planned ones count, because the controller may refuse them again and again.
+/// Returns the replicas that a rebuild waits for. Planned ones count, because the controller may keep
+/// rejecting them.
 fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
     let mut copies = Vec::new();
     for (topic, partition) in

@@ -1,9 +1,8 @@
-//! A broker's registration with the controller: asked for at the start, and again whenever it turns out not to be this
-//! process's any more.
+//! Registers the broker with the controller at startup, and again whenever its broker epoch becomes stale.
 //!
-//! Each request names the registration that it replaces, so that a late one of an earlier process is refused. Earlier versions name
-//! none: if such a request is taken late, everything that this process sends is void. It then registers again, with the replicas that
-//! are suspect by then.
+//! Each request names the epoch that it replaces, so that a late request from an earlier process is rejected.
+//! Earlier releases name none: if such a request arrives late, it invalidates this process's epoch. The
+//! process then registers again, with its current suspect replicas.
 
 use std::io;
 use std::sync::Arc;
@@ -23,33 +22,35 @@ use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
 use crate::threads::blocking;
 
-/// How long to wait before the controller is asked again.
+/// The pause before a request to the controller is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The wait before a registration that is lost again soon is asked for again: another process that takes itself for this
-/// broker does the same.
+/// The initial backoff when the registration is lost repeatedly, as when a second process competes for the
+/// same broker id.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// It doubles up to this.
+/// The backoff doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a process waits for another one of the same broker to be silent: longer than one that ended is missed.
+/// Returns how long a starting process waits for another one with its broker id to die. It exceeds the time
+/// that the controller needs to notice.
 pub(super) fn patience(session: Duration) -> Duration {
     3 * session
 }
 
-/// The way to a registration.
+/// Registers this process, and publishes its broker epoch.
 #[derive(Debug, Clone)]
 pub(super) struct Registration {
     pub(super) metadata: Arc<dyn Metadata>,
-    /// The broker epoch that this process lives in; none before it has one.
+    /// This process's broker epoch; `None` until it has registered.
     pub(super) epoch: watch::Sender<Option<u64>>,
     pub(super) remembered: RememberedEpoch,
 }
 
 impl Registration {
-    /// Registers this process, for as long as that takes, and shows which registration it is. The epoch is in the data
-    /// directory before the first heartbeat is sent in it, and so before the broker can serve in it.
+    /// Registers this process, retrying until it succeeds, and publishes the epoch. The epoch is on disk
+    /// before the first heartbeat, and so before the broker can serve in it.
     ///
-    /// While another process of the broker is alive, the controller refuses. It is asked again for at most `patience`.
+    /// The controller rejects the request while another process of this broker is alive. That error is
+    /// retried for at most `duplicate_timeout`.
     pub(super) async fn register(
         &self,
         mut broker: RegisterBroker,
@@ -60,14 +61,14 @@ impl Registration {
         broker.remembered_epoch = Some(self.load_epoch().await?);
         broker.replaces = broker.remembered_epoch;
         loop {
-            // The same process asks again with the same incarnation, and is answered the same.
+            // A retry has the same incarnation id, and so gets the same response.
             match self.metadata.propose(Request::RegisterBroker(broker.clone())).await {
                 Ok(Response::BrokerRegistered { epoch }) => {
                     if broker.remembered_epoch.is_some()
                         && let Err(error) = self.store_epoch(epoch).await
                     {
-                        // At the next start the directory would count as an older copy. A registration that says that it is
-                        // not stored prevents that.
+                        // At the next start the directory would look like an older copy. Registering without
+                        // a stored epoch prevents that.
                         tracing::warn!(%error, "cannot store the broker epoch in the data directory: the broker registers without it");
                         (broker.remembered_epoch, broker.incarnation) = (None, random());
                         continue;
@@ -78,13 +79,13 @@ impl Registration {
                     self.epoch.send_replace(Some(epoch));
                     return Ok(epoch);
                 }
-                // The last start was cut short, or the data directory is an older copy.
+                // The last start was interrupted, or the data directory is an older copy.
                 Err(ProposeError::Refused(Refusal::OtherRegistration { epoch, .. })) => {
                     broker.replaces = Some(epoch);
                     continue;
                 }
                 Ok(other) => waited.tell(&format!("answered {other:?}")),
-                // Another process of this broker is alive, which may be about to end.
+                // Another process of this broker is alive, but may be about to exit.
                 Err(ProposeError::Refused(refusal))
                     if refusal.code() == ErrorCode::NotPossible && began.elapsed() < patience =>
                 {
@@ -101,8 +102,8 @@ impl Registration {
         }
     }
 
-    /// The only broker serves from its registration on. Notes the epoch all the same: once others have joined, an older copy of this
-    /// data directory is recognized by it.
+    /// Records the epoch in which a cluster's only broker serves, although it registers unfenced. Once others
+    /// have joined, that epoch reveals an older copy of this data directory.
     async fn note_service(&self, broker: BrokerId, epoch: u64) {
         if let Err(error) = self.metadata.propose(Request::UnfenceBroker { broker, epoch }).await {
             tracing::warn!(%error, "the metadata does not show yet that this broker serves");
@@ -120,8 +121,8 @@ impl Registration {
         blocking(move || remembered.store(epoch)).await
     }
 
-    /// Registers again whenever the registration is lost, until the cluster refuses that. `suspects` are the partitions
-    /// whose log may lack records by then.
+    /// Registers again whenever the registration is lost, until the controller rejects it. `suspects` returns
+    /// the partitions whose logs may lack records at that time.
     pub(super) async fn keep(
         self,
         mut broker: RegisterBroker,
@@ -144,10 +145,10 @@ impl Registration {
             }
             let mut waited = Waited::new("the broker is not registered again yet");
             let registered = loop {
-                // As at the start: replicas that may lack records are reported with it.
+                // As at startup, report the replicas that may lack records.
                 broker.suspects = suspects().await;
                 match self.register(broker.clone(), Duration::MAX).await {
-                    // It passes, for example once there are file descriptors again.
+                    // The error may be transient, such as a lack of file descriptors.
                     Err(error @ ClusterError::File { .. }) => waited.tell(&error.to_string()),
                     registered => break registered,
                 }
@@ -187,7 +188,7 @@ mod tests {
         }
     }
 
-    /// A request of the process before, taken late, left a broker silent for good.
+    /// Regression: a late request from the previous process invalidated the registration permanently.
     #[tokio::test]
     async fn a_superseded_registration_is_made_again_with_what_is_suspect_by_then() {
         let metadata = SharedMetadata::new();
@@ -210,7 +211,7 @@ mod tests {
         for late in [7, 8] {
             metadata.register(broker(0, late));
             let lost = epochs.borrow_and_update().expect("it had one");
-            // Late word of an earlier registration is no word of this one.
+            // A late report about an earlier epoch does not affect this one.
             heartbeat.is_stale(lost - 1);
             assert!(!epochs.has_changed().expect("the sender lives"));
             heartbeat.is_stale(lost);
@@ -224,7 +225,7 @@ mod tests {
         kept.abort();
     }
 
-    /// A broker without file descriptors led and followed nothing until it was restarted.
+    /// Regression: a broker that ran out of file descriptors led and followed nothing until it was restarted.
     #[tokio::test]
     async fn a_broker_that_cannot_read_its_epoch_for_a_moment_registers_again() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
@@ -249,7 +250,8 @@ mod tests {
         kept.abort();
     }
 
-    /// A machine that came back from last night's copy led, and the others cut what was acknowledged since.
+    /// Regression: a broker restored from a backup became leader, and its followers truncated acknowledged
+    /// records.
     #[tokio::test]
     async fn an_older_copy_of_a_directory_is_recognized_by_the_epoch_in_it() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
@@ -274,7 +276,7 @@ mod tests {
         let suspects = || Metadata::image(&*metadata).partition(id).expect("it exists").suspects.clone();
         let copy = disk.fork(2);
         assert_eq!((serve(&disk, 2).await, suspects()), (2, vec![]));
-        // A start that was cut short before the epoch was kept, and one on a disk that is full, are no copies.
+        // Neither a start interrupted before the epoch was stored, nor one on a full disk, counts as a copy.
         let cut_short = RegisterBroker { remembered_epoch: Some(2), ..broker(0, 3) };
         metadata.ask(Request::RegisterBroker(cut_short)).expect("taken");
         disk.inject(Fault::WriteFails { nth: 1 });
@@ -283,7 +285,8 @@ mod tests {
         assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![broker(0, 0).broker]));
     }
 
-    /// The request of an ended process arrived after its successor had served, and made intact replicas suspect.
+    /// Regression: the request of a dead process arrived after its successor had served, and made intact
+    /// replicas suspect.
     #[tokio::test]
     async fn a_request_that_arrives_again_after_the_next_registration_is_refused() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));

@@ -1,5 +1,5 @@
-//! The broker epoch in the data directory. An older copy of the directory has an earlier one: by that the controller recognizes
-//! that its logs lack the records written since.
+//! Stores the broker epoch in the data directory. An older copy of the directory has an older epoch, from
+//! which the controller detects that its logs lack the records written since.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ const REGISTRATION: &str = "registration";
 const EPOCH_LEN: usize = 8;
 const FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH_LEN };
 
-/// Where the epoch of the last registration is kept.
+/// The file with the epoch of the last registration.
 #[derive(Debug, Clone)]
 pub(super) struct RememberedEpoch {
     pub(super) disk: Arc<dyn Disk>,
@@ -21,7 +21,7 @@ pub(super) struct RememberedEpoch {
 }
 
 impl RememberedEpoch {
-    /// The epoch that is kept; 0 if none is, or if the file can not be relied on. Blocking.
+    /// Loads the epoch; 0 if the file is missing or damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<u64> {
         match small_file::load(&*self.disk, &self.dir, REGISTRATION, FORMAT) {
             Ok(body) => Ok(<[u8; EPOCH_LEN]>::try_from(&body[..]).map_or(0, u64::from_le_bytes)),
@@ -38,7 +38,7 @@ impl RememberedEpoch {
         }
     }
 
-    /// Keeps an epoch, durably. Blocking.
+    /// Stores the epoch durably. Blocking.
     pub(super) fn store(&self, epoch: u64) -> io::Result<()> {
         small_file::replace(&*self.disk, &self.dir, REGISTRATION, FORMAT, &epoch.to_le_bytes())
     }

@@ -1,4 +1,5 @@
-//! How a broker finds out that it was removed. The metadata log no longer reaches it, so the record may never arrive.
+//! Detects that this broker was removed. The metadata log no longer reaches it, so the record may never
+//! arrive.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::metadata_log::Metadata;
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Notices a removal that no heartbeat reports, because the last controller that this broker knows is gone.
+/// Detects a removal that no heartbeat response reports, because the last controller that this broker knows
+/// is gone.
 pub(super) async fn watch(view: ClusterView) {
     let mut is_heard = view.heartbeat.is_heard();
     while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() && !view.heartbeat.is_removed() {

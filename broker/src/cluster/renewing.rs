@@ -1,7 +1,8 @@
-//! Keeps a running broker's certificates valid: follows the authorities in the metadata, renews what is due, rereads external files.
+//! Keeps a running broker's certificates valid: follows the certificate authorities in the metadata, renews
+//! certificates that are due, and reloads external files.
 //!
-//! It starts after the broker has registered. Before that the image may be older than the files, and would bring back an authority that
-//! has been replaced.
+//! It starts after the broker has registered. Before that the image may be older than the files, and would
+//! restore an authority that has been replaced.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -24,14 +25,14 @@ use crate::tls::member::{self, Member};
 use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 
-/// Between two looks at the files and the time.
+/// The interval between checks of the files and expiry dates.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long another broker may take to sign.
 const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// What certificates are renewed with.
+/// The state of the certificate renewal task.
 pub(super) struct Renewing {
     pub(super) dir: PathBuf,
     pub(super) broker: BrokerId,
@@ -39,14 +40,14 @@ pub(super) struct Renewing {
     pub(super) external: ExternalTls,
     pub(super) certificates: Arc<Certificates>,
     pub(super) peers: Peers,
-    /// What failed in the last round; it is logged once.
+    /// The errors of the last round, so that each is logged once.
     pub(super) troubles: Vec<String>,
-    /// As in the data directory.
+    /// The keys and certificates as last written to disk.
     pub(super) stored: Arc<Member>,
 }
 
 impl Renewing {
-    /// Runs until the metadata close.
+    /// Runs until the metadata is closed.
     pub(super) async fn run(mut self) {
         let (mut images, mut jumps) = (self.certificates.metadata.changes(), self.certificates.clock.jumps());
         let relevant = |image: &Image| {
@@ -68,7 +69,7 @@ impl Renewing {
         }
     }
 
-    /// Brings everything up to date. What fails stays as it was.
+    /// Runs every renewal step once. A step that fails keeps its previous state.
     pub(super) async fn round(&mut self) {
         let done = [self.renew().await, self.store().await, self.reread().await, self.check_expiry()];
         let troubles: Vec<_> =
@@ -108,7 +109,8 @@ impl Renewing {
         Ok(())
     }
 
-    /// Signed here, or by another broker if this one cannot unseal the authority.
+    /// Creates a key and its certificate. Another broker signs it if this one cannot decrypt the authority's
+    /// key.
     async fn new_identity(&self, subject: Subject) -> Result<Identity, Failure> {
         let key = authority::new_key()?;
         let public_key = PublicKey::of(&key);
@@ -133,7 +135,8 @@ impl Renewing {
         self.certificates.member.store(Arc::new(member));
     }
 
-    /// Apart from renewing, so that a full disk keeps no broker from following a rotation.
+    /// Writes renewed certificates to disk. It is a separate step, so that a full disk does not stop a broker
+    /// from following a rotation.
     async fn store(&mut self) -> Result<(), Failure> {
         let (dir, before, now) =
             (self.dir.clone(), Arc::clone(&self.stored), self.certificates.member.load_full());
@@ -172,7 +175,8 @@ impl Renewing {
         Ok(())
     }
 
-    /// Only by a trusted clock: a switch that comes years early locks clients out.
+    /// Advances the rotation if a step is due. Needs a trusted clock: a switch that comes years early locks
+    /// clients out.
     async fn rotate_if_due(&self) {
         let (metadata, now) = (&self.certificates.metadata, self.certificates.clock.now());
         if now.is_trusted
@@ -190,7 +194,7 @@ impl Renewing {
     }
 }
 
-/// Asks each broker that may be able to, until one signs.
+/// Asks each broker in turn until one signs.
 async fn renew_anywhere(
     peers: &Peers,
     brokers: impl IntoIterator<Item = BrokerId>,

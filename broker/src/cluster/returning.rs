@@ -1,9 +1,9 @@
-//! Questions of a starting broker to the others: whether another process is alive under its number, and whether its node of the
-//! metadata log had more entries than it has now.
+//! Checks at startup whether the data directory is a copy. The broker asks the controller whether another
+//! process is alive with its id, and whether its Raft node once had more entries than it has now.
 //!
-//! Either happens if the data directory was copied. The process with a copy ends while the other one is alive. A directory that was
-//! put back to an older copy has lost votes of its node: the broker joins the metadata log as a new node, and none of its replicas
-//! leads before it has caught up.
+//! A duplicate process exits while the other one is alive. A directory restored from an older copy has lost
+//! Raft votes: the broker joins the metadata log as a new node, and none of its replicas leads before it has
+//! caught up.
 
 use std::time::Duration;
 
@@ -22,16 +22,16 @@ use crate::metadata_log::ProposeError;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the active controller knows of this broker.
+/// The result of comparing the data directory with the active controller's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Nothing that contradicts its data directory.
+    /// Nothing contradicts the data directory.
     AsLeft,
-    /// Its node had more of the metadata log: the directory was put back to an older copy.
+    /// The node once had more of the metadata log: the directory was restored from an older copy.
     PutBack,
 }
 
-/// Asks until no other process of this broker is alive, for at most `patience`.
+/// Queries the controller until no other process of this broker is alive, for at most `duplicate_timeout`.
 pub(super) async fn ask(
     peers: &Peers,
     metadata: &RaftMetadata,
@@ -41,7 +41,8 @@ pub(super) async fn ask(
     let (others, entries) = metadata.others();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
     let began = Instant::now();
-    // If all brokers start at once there is no active controller, and no node asks for votes any sooner than this.
+    // If all brokers start at once there is no active controller, and no node starts an election sooner than
+    // this.
     let search_time = metadata.timing().election_min;
     let mut waited = Waited::new("another process runs with this data directory, or with a copy of it");
     while !others.is_empty() {
@@ -58,7 +59,7 @@ pub(super) async fn ask(
                 let is_put_back = is_other_node || known.entries > entries;
                 return Ok(if is_put_back { Standing::PutBack } else { Standing::AsLeft });
             }
-            // If that controller has ended as well, the others may need this node to elect another.
+            // If that controller has died too, the others may need this node to elect a new one.
             Answer::Elsewhere if began.elapsed() < 2 * search_time => {}
             Answer::None if began.elapsed() < search_time => {}
             Answer::Unsaid | Answer::Elsewhere | Answer::None => break,
@@ -68,13 +69,13 @@ pub(super) async fn ask(
     Ok(Standing::AsLeft)
 }
 
-/// What came of asking all others.
+/// The combined result of querying all other brokers.
 enum Answer {
-    /// The active controller's.
+    /// The active controller's response.
     Known(KnownBroker),
-    /// The active controller is of an earlier version, which does not answer this question, or the broker was removed.
+    /// The active controller is too old to support the query, or the broker was removed.
     Unsaid,
-    /// Another one is the active controller.
+    /// A broker names an active controller, which has not responded.
     Elsewhere,
     /// No broker names a controller.
     None,
@@ -92,7 +93,7 @@ async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Dur
         })
         .collect();
     let mut best = Answer::None;
-    // The active controller's answer is enough: a broker that is down is not waited for.
+    // The active controller's response is enough, so do not wait for brokers that are down.
     while let Some(answer) = answers.next().await {
         let Ok(response::Body::Heartbeat(answer)) = answer else { continue };
         match answer.known {

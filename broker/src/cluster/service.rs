@@ -1,4 +1,4 @@
-//! What a cluster's broker does for the others, with what it knows of the metadata.
+//! Handles requests from other brokers.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -34,14 +34,15 @@ use crate::shard::Partitions;
 use crate::tls::authority::PublicKey;
 use crate::tls::peers::broker_subject;
 
-/// How long the token of a member's attempt to join is valid: longer than the brokers' clocks differ.
+/// The lifetime of the token that is created for a join by shared secret. It exceeds any difference between
+/// the brokers' clocks.
 const ENROLLMENT_AGE_MS: i64 = 3_600_000;
 
-/// Answers other brokers.
+/// The broker's implementation of [`PeerService`].
 pub(super) struct Service {
     pub(super) metadata: RaftMetadata,
     pub(super) certificates: Arc<Certificates>,
-    /// What followers follow; set once the shards run.
+    /// The partitions that followers fetch from; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
     pub(super) data_dir: PathBuf,
     pub(super) surveys: Arc<LocalSurveys>,
@@ -172,7 +173,7 @@ fn write_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
     peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all: supported >= Level(1) }
 }
 
-/// Certifies a new key of a broker that proved who it is.
+/// Signs a new key for an authenticated broker.
 async fn renew(
     certificates: &Certificates,
     broker: BrokerId,
@@ -188,7 +189,7 @@ async fn renew(
     signed.map_err(|error| Failure::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// What joining needs, from the metadata.
+/// The metadata operations that admitting a broker needs.
 #[derive(Debug)]
 pub(super) struct Book {
     pub(super) metadata: RaftMetadata,
@@ -210,7 +211,7 @@ impl JoinBook for Book {
             match metadata.propose(Request::RedeemToken { hash, redeemer }).await {
                 Ok(Response::TokenRedeemed { broker }) => Ok(broker),
                 Ok(_) => Err(NotRedeemed::Unavailable("an unexpected response".to_owned())),
-                // The controller may be elsewhere: then only the code says so.
+                // A remote controller's rejection keeps only its code, not its variant.
                 Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotAuthorized => {
                     Err(why_invalid(&metadata, hash, now))
                 }
@@ -258,7 +259,8 @@ impl JoinBook for Book {
     }
 }
 
-/// Whoever shows the secret of a token may be told what became of it; of others it learns nothing.
+/// Explains why a token is invalid. The caller has proven that it knows this token's secret, and learns
+/// nothing about other tokens.
 fn why_invalid(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> NotRedeemed {
     let image = metadata.image();
     let known = image.tokens().find(|(known, _)| **known == hash).map(|(_, token)| token);

@@ -1,13 +1,13 @@
-//! Finds copies of replicas that do not get closer to their leaders.
+//! Detects new replicas that make no progress in catching up with their leaders.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::Time;
 
-/// Follows copies, each by the bytes that it lacks.
+/// Tracks how many bytes each new replica still lacks.
 pub(super) struct Stalls<K> {
-    /// A copy that gains nothing in this time has stalled.
+    /// A replica that makes no progress for this long has stalled.
     pub(super) patience: Duration,
     marks: BTreeMap<K, Mark>,
 }
@@ -24,11 +24,12 @@ impl<K: Ord + Copy> Stalls<K> {
         Stalls { patience, marks: BTreeMap::new() }
     }
 
-    /// Takes all copies under way, and returns those that have stalled.
+    /// Records the lag of all replicas that are catching up, and returns the stalled ones.
     pub(super) fn observe(&mut self, now: Time, copies: impl IntoIterator<Item = (K, u64)>) -> Vec<K> {
         let mark = |(key, lacking)| match self.marks.get(&key).filter(|mark| lacking >= mark.lacking) {
             Some(mark) if now.since(mark.at) < self.patience => (key, *mark),
-            // A stalled copy is measured from here, so that it need not make up all that it has lost.
+            // Measure a stalled replica from here, so that it need not first make up all the ground that it
+            // lost.
             earlier => (key, Mark { at: now, lacking, is_stalled: earlier.is_some() }),
         };
         self.marks = copies.into_iter().map(mark).collect();

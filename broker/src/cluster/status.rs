@@ -1,4 +1,4 @@
-//! Brokers ask each other for their status, because the metadata show a stop or a restart only a session later.
+//! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
 
 use futures_util::future::join_all;
 use quire_engine::controller::{Image, rolling};
@@ -10,14 +10,14 @@ use super::ClusterView;
 use super::peers::PeerError;
 use crate::metadata_log::Metadata;
 
-/// A broker that has applied this many entries fewer is behind in the metadata log.
+/// A broker that lags by more than this many entries is behind in the metadata log.
 const ENTRIES_BEHIND_MAX: u64 = 64;
 
-/// The outcome of asking a broker.
+/// The outcome of a status request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum PeerStatus {
     Reported(StatusResponse),
-    /// It runs, in a version that reports no status.
+    /// The broker runs a version that reports no status.
     Older,
     Silent,
 }

@@ -1,4 +1,5 @@
-//! A broker that stops hands over its leaderships, then the controller's role, and closes the metadata log.
+//! Controlled shutdown: hands over partition leaderships, then the controller role, and closes the metadata
+//! log.
 
 use quire_engine::controller::Request;
 use tokio::task::JoinHandle;
@@ -10,7 +11,7 @@ use crate::net::endpoint::HeldSocket;
 use crate::shutdown::StopBudget;
 
 impl Cluster {
-    /// Moves leaderships to other brokers, as far as they can take them in time.
+    /// Moves leaderships to other brokers, as far as the time budget allows.
     pub(crate) async fn drain(&self, budget: StopBudget) {
         let is_alone = self.metadata.image().brokers().filter(|broker| broker.is_active()).count() < 2;
         if is_alone || self.view.is_removed() || self.metadata.quorum().has_failed {
@@ -22,7 +23,7 @@ impl Cluster {
             () = self.controller_lost() => return tracing::warn!("leaderships stay here: no controller answers"),
         }
         let Some(epoch) = *self.registration.epoch.borrow() else { return };
-        // Leaves every in-sync set, or commits would wait for this broker until its session ends.
+        // Leave every ISR, or commits would wait for this broker until its session expires.
         let goodbye = Request::FenceBroker { broker: self.view.broker, epoch };
         match timeout(budget.farewell(), self.metadata.propose(goodbye)).await {
             Ok(Ok(_)) => {}
@@ -50,7 +51,7 @@ impl Cluster {
         (closed.is_ok(), socket)
     }
 
-    /// Returns once no controller has answered for longer than an election takes.
+    /// Returns once the session has been expired for two election timeouts.
     async fn controller_lost(&self) {
         let (election, is_heard) = (self.metadata.timing().election_max, self.is_heard());
         let mut last_seen = Instant::now();

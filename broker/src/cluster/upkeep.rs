@@ -1,4 +1,4 @@
-//! What a cluster's broker keeps up with: where the others are, and which certificates are void.
+//! Applies metadata changes to the peer connections: addresses, removed brokers and revoked certificates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::controller::raft::RaftMetadata;
 use crate::metadata_log::Metadata;
 use crate::tls::peers::Revoked;
 
-/// Follows the image: addresses, removed brokers, void certificates.
+/// Runs until the metadata is closed.
 pub(super) async fn follow(metadata: RaftMetadata, peers: Peers, revoked: Arc<Revoked>) {
     let mut images = metadata.changes();
     let mut known = BTreeSet::new();
@@ -29,7 +29,7 @@ pub(super) async fn follow(metadata: RaftMetadata, peers: Peers, revoked: Arc<Re
     }
 }
 
-/// Tells where brokers are, and forgets those that are none any more; gives those that are.
+/// Updates the peer addresses, drops removed brokers, and returns the registered ones.
 fn adopt(image: &Image, peers: &Peers, before: &BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
     let mut known = BTreeSet::new();
     for broker in image.brokers() {

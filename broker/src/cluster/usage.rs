@@ -1,4 +1,4 @@
-//! Brokers report their disk usage to the one that plans moves of replicas.
+//! Collects disk usage from the brokers, for planning replica moves.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,13 +16,13 @@ use crate::shard::Partitions;
 use crate::threads::blocking;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// No log is larger, and sums of such sizes do not overflow.
+/// An upper bound on a log's size, so that sums of reported sizes cannot overflow.
 const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
 
 /// The size of each replica (bytes).
 pub(super) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 
-/// Asks all brokers that are not fenced. Those that do not answer, or run an older version, are left out.
+/// Queries all unfenced brokers. Omits those that do not respond or run an older version.
 pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
         (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), ANSWER_TIME_MAX).await)
@@ -46,7 +46,7 @@ pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSize
     (usage, sizes)
 }
 
-/// This broker's answer.
+/// Returns this broker's disk usage.
 pub(super) async fn report(data_dir: PathBuf, partitions: Option<Partitions>) -> UsageResponse {
     blocking(move || {
         let disk = process::disk_space(&data_dir).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The cluster as this broker sees it, beyond the metadata.
+//! This broker's view of the cluster beyond the metadata: controller contact, isolation and round trips.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::metadata_log::Metadata;
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Cheap to clone.
+/// A handle to this broker's view of the cluster. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterView {
     pub(crate) findings: Findings,
@@ -35,17 +35,18 @@ impl ClusterView {
         self.metadata.quorum().is_leader() && self.metadata.has_quorum()
     }
 
-    /// Whether no controller has answered for several elections. One failover must not make all brokers unready.
+    /// Whether no controller has responded for several election timeouts. One failover must not make all
+    /// brokers unready.
     pub(crate) fn has_lost_controller(&self) -> bool {
         self.heartbeat.lapsed_for() > 7 * self.metadata.timing().election_max
     }
 
-    /// Set while this broker has lost the controller, and the other brokers may have one.
+    /// Returns `Some` while this broker has lost the controller, and the other brokers may have one.
     pub(crate) fn isolation(&self) -> Option<Arc<Isolation>> {
         self.isolation.borrow().clone()
     }
 
-    /// Returns when this broker is next found to be cut off, or cut off from other brokers than before.
+    /// Waits until this broker becomes isolated, or the set of brokers on its side changes.
     pub(crate) async fn newly_isolated(&self) {
         let mut isolation = self.isolation.subscribe();
         while isolation.changed().await.is_ok() && isolation.borrow().is_none() {}
@@ -68,12 +69,13 @@ impl ClusterView {
         })
     }
 
-    /// Whether this broker was removed. The record of that may never reach it.
+    /// Whether this broker was removed. The metadata record may never reach it.
     pub(crate) fn is_removed(&self) -> bool {
         self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
     }
 
-    /// Returns once this broker is known to be removed. Its metadata stand still, so it must not answer clients.
+    /// Waits until this broker is known to be removed. Its metadata is then frozen, so it must not serve
+    /// clients.
     pub(crate) async fn removed(&self) {
         self.heartbeat.removed().await;
     }
@@ -83,7 +85,7 @@ impl ClusterView {
         usage::collect(&self.peers, &self.metadata.image()).await.0
     }
 
-    /// To each broker that this one calls.
+    /// Returns the round-trip time to each connected broker.
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         self.peers.round_trips()
     }

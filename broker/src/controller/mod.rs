@@ -1,5 +1,4 @@
-//! Who keeps the cluster's metadata.
-//!
-//! What is decided and how is `quire_engine::controller`; here it is given a log, which [`raft`] keeps together with the other brokers.
+//! Runs the controller (`quire_engine::controller`) on a metadata log that [`raft`] replicates among the
+//! brokers.
 
 pub mod raft;

@@ -1,4 +1,4 @@
-//! Decisions about who may do what, and who may join: rights, tokens, the authority, certificates that are void.
+//! Handles requests about ACLs, join tokens, the certificate authority and revoked certificates.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use super::Refusal;
 use super::image::{Acl, Image, Operation};
 use super::records::Record;
 
-/// Decides that a right is given.
 pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     check_acl(&acl)?;
     if image.acls.contains(&acl) {
@@ -40,7 +39,7 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
         _ if acl.prefix.len() > limits::TOPIC_NAME_BYTES_MAX => {
             refuse("no topic's name is as long as this prefix")
         }
-        // It would have no effect.
+        // Such an ACL would have no effect.
         _ if is_internal_topic(&acl.prefix) => {
             refuse("this topic is the brokers' own, for administrators alone")
         }
@@ -48,7 +47,6 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
     }
 }
 
-/// Decides that a right is taken away.
 pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     if !image.acls.contains(&acl) {
         return Err(Refusal::UnknownAcl);
@@ -56,7 +54,7 @@ pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal
     Ok(vec![Record::AclRemoved(acl)])
 }
 
-/// Decides that a token can be used; forgets those that can not any more.
+/// Issues a join token, and removes expired ones.
 pub(super) fn issue_token(
     image: &Image,
     now: Timestamp,
@@ -79,14 +77,14 @@ pub(super) fn issue_token(
     Ok(records)
 }
 
-/// Decides that a token is used; also says which broker id is given for it.
+/// Redeems a join token, and returns the broker id assigned to the joiner.
 pub(super) fn redeem_token(
     image: &Image,
     now: Timestamp,
     hash: [u8; 32],
     redeemer: [u8; 32],
 ) -> Result<(BrokerId, Vec<Record>), Refusal> {
-    // One answer for everything, so that nobody learns which tokens there are.
+    // Every failure gives the same error, so that callers cannot probe for tokens.
     let token =
         image.tokens.get(&hash).filter(|token| now < token.expires_at).ok_or(Refusal::InvalidToken)?;
     match token.redeemed {
@@ -99,7 +97,7 @@ pub(super) fn redeem_token(
     }
 }
 
-/// Decides what the cluster's authority is.
+/// Stores the encrypted certificate authority.
 pub(super) fn set_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {
     if sealed.is_empty() || sealed.len() > limits::AUTHORITY_BYTES_MAX {
         return Err(Refusal::AuthorityLength { given: sealed.len() });
@@ -110,7 +108,6 @@ pub(super) fn set_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Reco
     Ok(vec![Record::AuthoritySet { sealed }])
 }
 
-/// Decides that a certificate is void.
 pub(super) fn revoke_certificate(image: &Image, serial: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {
     if serial.is_empty() || serial.len() > limits::CERTIFICATE_SERIAL_BYTES_MAX {
         return Err(Refusal::InvalidSerial);

@@ -1,4 +1,4 @@
-//! Decisions about the cluster's brokers: who is in it, who may be trusted, who is about to leave.
+//! Handles broker registration, fencing and draining, and reports of suspect replicas.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,11 @@ use super::records::Record;
 use super::{Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
 
-/// Decides a registration: the cluster is created with its first broker.
+/// Registers a broker and returns its new epoch. The first registration creates the cluster.
 ///
-/// A broker that registers has restarted. Until it is heard of and knows the metadata it is fenced: it leads nothing and
-/// is in sync with nothing, and where it can not be trusted to hold what was acknowledged it is not eligible either.
+/// A broker that registers has restarted. It stays fenced, without leaderships and outside every ISR, until
+/// it sends heartbeats and has caught up with the metadata. Replicas that may lack acknowledged records also
+/// stop being eligible leaders.
 pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, Vec<Record>), Refusal> {
     let mut records = Vec::new();
     match image.cluster_id() {
@@ -81,7 +82,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     Ok((epoch, records))
 }
 
-/// Always decides a record: another broker's image may lack what this one has.
+/// Always returns a record, because another broker's image may lack the addresses even if this one has them.
 pub(super) fn advertise_kafka(
     image: &Image,
     broker: BrokerId,
@@ -93,22 +94,22 @@ pub(super) fn advertise_kafka(
     Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }
 
-/// Whether the data directory was put back to an earlier state: the broker served in a later epoch than the last one that the
-/// directory keeps. It keeps an epoch before the broker can serve in it, so that a start that was cut short is none.
+/// Whether the data directory was restored from an older copy: the broker has served in a later epoch than
+/// the one stored on disk. A broker stores its epoch before it serves, so an interrupted start is not
+/// mistaken for a copy.
 fn is_older_copy(known: &Broker, remembered: Option<u64>) -> bool {
     remembered.is_some_and(|epoch| epoch < known.served_epoch) && !mutant::is_on(Mutant::RememberedEpoch)
 }
 
-/// Decides that a broker is not heard of.
 pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
     let state = current(image, broker, epoch)?.state;
     change_state(image, broker, epoch, (state, BrokerState::Fenced))
 }
 
-/// Decides that a broker is heard of: it leads what nobody else could.
+/// Unfences a broker, which then leads the leaderless partitions that it is eligible for.
 ///
-/// A broker that registered as the only one is unfenced since then. Its record is written all the same, once: it notes in which epoch the
-/// broker serves.
+/// A cluster's only broker registers unfenced. It still gets one record, which stores the epoch in which it
+/// serves.
 pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
     let known = current(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);
@@ -138,11 +139,11 @@ fn change_state(
     Ok(records)
 }
 
-/// Decides that a broker drains; also says how many leaderships nobody else can take yet.
+/// Moves leaderships off a broker. Also returns how many cannot move yet.
 pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32, Vec<Record>), Refusal> {
     let state = current(image, broker, epoch)?.state;
     if state == BrokerState::Fenced {
-        // It leads nothing.
+        // A fenced broker leads nothing.
         return Ok((0, Vec::new()));
     }
     let mut records = Vec::new();
@@ -160,18 +161,18 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
     Ok((left, records))
 }
 
-/// Decides that a broker cannot write records.
+/// Moves leaderships off a broker that cannot write records.
 ///
-/// An in-sync replica leads each of its partitions instead. The broker leaves the in-sync replicas of those partitions where
-/// enough others are in sync, so that no commit waits for it. A relieved broker never takes over, so that brokers with full
-/// disks do not hand a partition to each other.
+/// The broker also leaves the ISR of those partitions if enough replicas remain, so that commits do not wait
+/// for it. A relieved broker is never the new leader, so brokers with full disks do not pass a partition back
+/// and forth.
 pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
     let mut records = match current(image, broker, epoch)?.state {
         BrokerState::Unfenced => {
             vec![Record::BrokerStateChanged { broker, epoch, state: BrokerState::Relieved }]
         }
         BrokerState::Relieved => Vec::new(),
-        // Neither leads what another can.
+        // These brokers have already given up every leadership that can move.
         BrokerState::Draining | BrokerState::Fenced => return Ok(Vec::new()),
     };
     let after = image.after(&records);
@@ -185,8 +186,8 @@ pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec
     Ok(records)
 }
 
-/// The partition as it is after another in-sync replica on an unfenced broker took over from this one. `None` if this broker
-/// does not lead it, or no other can.
+/// Returns the partition with another in-sync, unfenced replica as leader. `None` if `from` is not the
+/// leader, or there is no such replica.
 fn handed_over(image: &Image, partition: &Partition, from: BrokerId) -> Option<Partition> {
     if partition.leader != Some(from) {
         return None;
@@ -195,8 +196,8 @@ fn handed_over(image: &Image, partition: &Partition, from: BrokerId) -> Option<P
     Some(Partition { leader: Some(successor), ..partition.clone() })
 }
 
-/// Decides that a replica can not be trusted: it is in sync again once it caught up. What a follower says of its leader counts
-/// in that leadership alone: the broker may have caught up since, and lead again.
+/// Marks a replica as suspect until it has caught up. A follower's report about its leader is valid only in
+/// that leader epoch, because the broker may since have caught up and been elected again.
 pub(super) fn report_suspect(
     image: &Image,
     (broker, epoch): (BrokerId, u64),
@@ -219,7 +220,7 @@ pub(super) fn report_suspect(
     Ok(leadership::changed_in(id.topic, changed.into_iter().collect()).into_iter().collect())
 }
 
-/// The broker, if it is registered with this epoch.
+/// Returns the broker if it is registered with this epoch.
 pub(super) fn current(image: &Image, broker: BrokerId, epoch: u64) -> Result<&Broker, Refusal> {
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
     if known.epoch != epoch {

@@ -1,11 +1,10 @@
-//! Which brokers' wall clocks are wrong. Only the active controller runs this, on the clocks that brokers send with their
-//! heartbeats.
+//! Detects wrong wall clocks. The active controller compares the times that brokers send in their heartbeats.
 //!
-//! No clock is right by itself, not even the controller's own. A clock is right if more than half of the brokers' clocks, itself
-//! among them, show about the same time. So one wrong clock makes no other wrong. Where no time has a majority, as with two
-//! brokers that disagree, every clock is wrong: a broker that cannot know the time deletes nothing for its age.
+//! No single clock is the reference, not even the controller's. A clock is right if a majority of the clocks,
+//! itself included, show about the same time, so one wrong clock affects no other. Without a majority (two
+//! brokers that disagree) every clock is wrong, and time-based retention pauses.
 //!
-//! The clock of a broker that is silent still counts: it decides between two that are left.
+//! The last clock of an unreachable broker still counts: it breaks the tie between two remaining brokers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,20 +14,21 @@ use quire_protocol::{BrokerId, Timestamp};
 use super::Image;
 use crate::Time;
 
-/// What is known about a broker's wall clock.
+/// The result of comparing a broker's wall clock with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockVerdict {
-    /// A verdict follows within three sessions: some brokers have not sent their clocks yet, or this clock has only just differed.
+    /// A verdict follows within three session timeouts: some brokers have not sent their clocks yet, or this
+    /// clock has only just diverged.
     Pending,
-    /// The cluster has other brokers, but none has sent its clock in the two sessions since this one did.
+    /// The cluster has other brokers, but none has sent its clock within two session timeouts of this one.
     Uncompared,
     /// The cluster has no other broker.
     Alone,
-    /// It shows the time that most clocks do.
+    /// The clock agrees with the majority.
     Right,
-    /// It does not.
+    /// The clock disagrees with the majority.
     Wrong {
-        /// How far it is ahead of the others (ms); less than 0 if it is behind them.
+        /// How far it is ahead of the others (ms); negative if it is behind.
         ahead_ms: i64,
     },
 }
@@ -38,32 +38,32 @@ pub enum ClockVerdict {
 pub struct Clocks {
     offset_max_ms: u64,
     session: Duration,
-    /// Brokers whose clocks have not arrived by then are not waited for.
+    /// After this time, verdicts no longer wait for missing clocks.
     judges_from: Time,
     brokers: BTreeMap<BrokerId, Known>,
 }
 
-/// The clock of one broker.
 #[derive(Debug, Clone, Copy)]
 struct Known {
-    /// By how much it is ahead of this controller's clock that never jumps (ms).
+    /// The offset from this controller's monotonic clock (ms).
     offset_ms: i64,
-    /// When it first arrived.
+    /// When the first sample arrived.
     since: Time,
-    /// From when on it counts as wrong, if it differs from the others.
+    /// When the clock starts to count as wrong, if it keeps differing from the others.
     wrong_from: Option<Time>,
-    /// It has not been right since its broker was last fenced, or since this controller became active.
+    /// The clock has not been right since its broker was last fenced, or since this controller became active.
     is_starting: bool,
 }
 
 impl Clocks {
-    /// Of a controller that has become active now: within a session every live broker sends its clock.
+    /// Creates the state for a newly active controller. Every live broker sends its clock within one
+    /// `session`.
     pub fn new(now: Time, session: Duration, offset_max: Duration) -> Clocks {
         let offset_max_ms = u64::try_from(offset_max.as_millis()).unwrap_or(u64::MAX);
         Clocks { offset_max_ms, session, judges_from: now + session, brokers: BTreeMap::new() }
     }
 
-    /// Compares a clock that arrives now with the others.
+    /// Records a broker's wall clock, and compares it with the others.
     pub fn compare(&mut self, now: Time, image: &Image, broker: BrokerId, wall: Timestamp) -> ClockVerdict {
         let elapsed_ms = i64::try_from(now.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX);
         self.brokers.retain(|id, _| image.broker(*id).is_some());
@@ -92,23 +92,25 @@ impl Clocks {
             known.is_starting &= verdict != ClockVerdict::Right;
             return verdict;
         }
-        // Where all machines slept, or the controller's did, every clock seems to jump, and the first one to arrive differs.
+        // After a suspend of all machines, or of the controller's, every clock appears to jump, and the first
+        // one to arrive differs.
         let wrong_from = known.wrong_from.get_or_insert(now + self.session);
-        // A broker whose clock may have been behind from its start needs the time before it appends.
+        // A broker whose clock has been behind since startup needs the correct time before it appends.
         if known.is_starting && matches!(verdict, ClockVerdict::Wrong { ahead_ms: ..0 }) {
             *wrong_from = now;
         }
         if now >= *wrong_from { verdict } else { ClockVerdict::Pending }
     }
 
-    /// A broker sends no clock: it is of an earlier version, perhaps again.
+    /// Drops the clock of a broker that sends none, for example after a rollback.
     pub fn forget(&mut self, broker: BrokerId) {
         self.brokers.remove(&broker);
     }
 
     fn judge(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockVerdict {
         if self.brokers.len() == 1 {
-            // After a loss of power the first broker that is back may have a wrong clock, and the others come later.
+            // After a power loss the first broker to return may have a wrong clock, and the others start
+            // later.
             let is_only_broker = image.brokers().count() == 1;
             return if is_only_broker { ClockVerdict::Alone } else { ClockVerdict::Uncompared };
         }
@@ -120,7 +122,8 @@ impl Clocks {
         ClockVerdict::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_beside(broker, offset_ms)) }
     }
 
-    /// The median of the other clocks; of two in the middle the one that is nearer to the broker's own.
+    /// Returns the median of the other clocks. Of two middle values, picks the one closer to the broker's
+    /// own.
     fn median_beside(&self, broker: BrokerId, offset_ms: i64) -> i64 {
         let others = self.brokers.iter().filter(|(id, _)| **id != broker);
         let mut others: Vec<i64> = others.map(|(_, known)| known.offset_ms).collect();

@@ -1,7 +1,7 @@
-//! Chooses the leader of a partition that no replica can lead without a possible loss, by what each log holds intact.
+//! Plans an unclean election from the intact records in each replica's log.
 //!
-//! A record counts unless a later leader replaced it. The replica with the most records that count leads. The plan names the records that
-//! this gives up, so that a person can decide.
+//! A record counts unless a later leader replaced it. The replica with the most such records wins. The plan
+//! lists the offsets that would be lost, so that an operator can decide.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,12 +13,12 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use super::image::{Image, Partition};
 use crate::mutant::{self, Mutant};
 
-/// The result of an unclean election, before it is made.
+/// The outcome that an unclean election would have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The replica that leads.
     pub leader: BrokerId,
-    /// Offsets that it lacks, and that another replica holds or knows to be committed.
+    /// Offsets that the new leader lacks, and that another replica holds or knows to be committed.
     pub lost: Vec<Range<Offset>>,
 }
 
@@ -33,7 +33,8 @@ impl Plan {
 pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Option<Plan> {
     let start = logs.values().map(|log| log.start).max()?;
     let epoch_starts = epoch_starts(logs.values());
-    // An earlier unclean election has given up what a replica knows to be committed, unless the replica followed since.
+    // An earlier unclean election invalidates a replica's high watermark, unless the replica has fetched
+    // since.
     let committed = |log: &LogContents| match log.runs.last() {
         Some(last) if Some(last.leader_epoch) < partition.unclean_epoch => start,
         _ => log.high_watermark,
@@ -63,8 +64,8 @@ pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Op
     Some(Plan { leader, lost: union(lost) })
 }
 
-/// The partitions without a leader whose topics allow unclean elections, and of which a replica's broker is alive. The controller
-/// has elected none because all of those replicas are suspect or new.
+/// Returns the leaderless partitions that allow unclean elections and have a live replica. The controller has
+/// not elected one because all live replicas are suspect or new.
 pub fn pending(image: &Image) -> Vec<TopicPartition> {
     let topics = image.topics().filter(|topic| topic.config.is_unclean_election_enabled);
     let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, partition)));

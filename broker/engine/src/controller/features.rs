@@ -1,8 +1,9 @@
-//! Feature levels: which stored and replicated forms a cluster may use.
+//! Feature levels: which data formats a cluster may use.
 //!
-//! Each broker registers with the highest level that it can read. A feature is *supported* once every registered broker has its level.
-//! It is *enabled* by its first use, which raises the cluster's level with a record. Until then every broker can be rolled back.
-//! Afterwards a broker with a lower level stops at that record, and cannot register.
+//! Each broker registers with the highest level that it can read. A feature is *supported* once every
+//! registered broker has its level. Its first use *enables* it, and raises the cluster's level with a record.
+//! Until then every broker can be rolled back. Afterwards a broker with a lower level stops at that record,
+//! and cannot register.
 //!
 //! Level 1 is the exception: its brokers cannot read that record, so its features are used without one.
 
@@ -15,11 +16,11 @@ use super::logins::Logins;
 use super::records::Record;
 use super::{Refusal, Request, brokers};
 
-/// The stored and replicated forms that a version can read. A higher level includes all lower ones.
+/// Numbers the data formats that a release can read. A higher level includes all lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Level(pub u32);
 
-/// A form that brokers below its level cannot read.
+/// A data format or behaviour that brokers below its level do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// Users, and rotation of the certificate authority.
@@ -56,7 +57,7 @@ impl fmt::Display for Level {
 }
 
 impl Feature {
-    /// The lowest level that can read it.
+    /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
             Feature::Users
@@ -70,7 +71,7 @@ impl Feature {
 }
 
 impl Request {
-    /// Enables a feature whose form is written outside the metadata log.
+    /// Returns the request that enables a feature whose data is written outside the metadata log.
     pub fn enable(feature: Feature) -> Request {
         Request::RaiseLevel { level: feature.level() }
     }
@@ -99,7 +100,7 @@ impl Image {
         self.supported_level() >= feature.level()
     }
 
-    /// Whether the feature's form may be written. Features of level 1 need only [`Image::supports`].
+    /// Whether the feature's data may be written. Features of level 1 need only [`Image::supports`].
     pub fn is_enabled(&self, feature: Feature) -> bool {
         self.level >= feature.level()
     }
@@ -111,7 +112,7 @@ impl Image {
     }
 }
 
-/// Decides that the cluster has at least this level. A decision that uses a feature puts these records first.
+/// Raises the cluster's level to at least `level`. A decision that uses a feature puts these records first.
 pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal> {
     match image.broker_below(level) {
         Some(older) => Err(Refusal::OlderBroker { broker: older.id, level }),
@@ -120,7 +121,8 @@ pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal>
     }
 }
 
-/// Decides to repeat a broker's level. There is always a record, because another broker's image may lack what this one has.
+/// Records a broker's level. Always returns a record, because another broker's image may lack the level even
+/// if this one has it.
 pub(super) fn announce(
     image: &Image,
     broker: BrokerId,

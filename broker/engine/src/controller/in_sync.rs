@@ -1,4 +1,4 @@
-//! Decisions about the in-sync replicas of a partition: its leader proposes, and everything it knew must still hold.
+//! Handles a leader's request to change the ISR, like Kafka's AlterPartition.
 
 use quire_protocol::BrokerId;
 
@@ -9,27 +9,27 @@ use super::records::Record;
 use super::{ChangeInSync, Refusal, topics};
 use crate::mutant::{self, Mutant};
 
-/// Decides a leader's proposal. Who asks again after its change was made is refused, since the partition epoch moved on:
-/// the image tells what became of it.
+/// Changes the ISR. A retry of a successful request is rejected because the partition epoch has advanced; the
+/// image shows the outcome.
 pub(super) fn change(image: &Image, request: ChangeInSync) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     check_proposer(before, &request)?;
     check_members(image, before, &request)?;
     let draft = Partition {
         in_sync: request.in_sync.iter().map(|(id, _)| *id).collect(),
-        // Somebody who followed it in its leadership has what it has.
+        // Recovery ends once a follower has caught up with the uncleanly elected leader.
         is_recovering: before.is_recovering && request.in_sync.len() < 2,
         ..Partition::clone(before)
     };
     let changed = settle(Rules::new(image, topic), before, draft);
-    // A leader that does not know what became of an earlier proposal asks for what holds already, to have done with it:
-    // whatever was made for the old partition epoch will never be taken.
+    // A leader that does not know the outcome of an earlier request proposes the current ISR. Bumping the
+    // partition epoch guarantees that the earlier request can no longer be applied.
     let counted = || Partition { partition_epoch: before.partition_epoch + 1, ..Partition::clone(before) };
     let changed = changed.or_else(|| Some(counted()));
     Ok(changed_in(topic.id, changed.into_iter().collect()).into_iter().collect())
 }
 
-/// Only the leader, in its leadership, and on what it knows.
+/// Checks that the request comes from the current leader, with the current leader epoch and partition epoch.
 fn check_proposer(before: &Partition, request: &ChangeInSync) -> Result<(), Refusal> {
     if before.leader != Some(request.leader) {
         let (partition, leader) = (request.partition, before.leader);
@@ -46,7 +46,8 @@ fn check_proposer(before: &Partition, request: &ChangeInSync) -> Result<(), Refu
     Ok(())
 }
 
-/// Replicas that are not fenced, in the registration under which they followed.
+/// Checks that every proposed member is an unfenced replica, and still has the broker epoch with which it
+/// fetched.
 fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> Result<(), Refusal> {
     let refuse =
         |broker: BrokerId, why| Err(Refusal::Ineligible { partition: request.partition, broker, why });

@@ -1,11 +1,12 @@
-//! Gives the brokers' own topics more replicas as brokers join. Only the active controller runs this; what it finds becomes requests to
-//! reassign.
+//! Adds replicas to internal topics as brokers join. Runs on the active controller, and proposes
+//! reassignments.
 //!
-//! A topic has as many replicas as there were brokers when it was made. Users choose that for their topics. The brokers' own topics hold
-//! every group's offsets, and nobody thinks of them: each of their partitions grows to three replicas, on brokers that are there, one
-//! partition after the other.
+//! A topic created in a small cluster has few replicas. Users manage that for their own topics, but overlook
+//! the internal ones, which hold every group's offsets. So their partitions grow to three replicas on live
+//! brokers, one partition at a time.
 //!
-//! A topic of any kind whose `min.insync.replicas` was capped by its replicas gets a higher one when it has more replicas.
+//! Also raises `min.insync.replicas` of any topic where it was capped by the replica count, once the topic
+//! has more replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,36 +20,36 @@ use super::{AlterTopic, Reassign, Request};
 use crate::Time;
 use crate::machine::Reactive;
 
-/// Everything that can happen.
+/// An event for [`InternalTopics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The image has changed. Cheap to repeat.
     Image(Arc<Image>),
-    /// The last request has come to something or to nothing.
+    /// The last proposal succeeded or failed.
     Answered,
-    /// The deadline has come.
+    /// The deadline has passed.
     TimePassed,
 }
 
-/// What is to be proposed.
+/// An output of [`InternalTopics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// To the controller, once at a time; to be told as [`Input::Answered`] whatever comes of it.
+    /// Propose this request, and report [`Input::Completed`] whatever the outcome. At most one is in flight.
     Propose(Request),
 }
 
-/// The brokers' own topics, as the active controller watches them.
+/// Grows the replica count of internal topics.
 #[derive(Debug)]
 pub struct InternalTopics {
     interval: Duration,
     image: Arc<Image>,
-    /// When to look for the next partition; `None` if nothing has changed since there was none.
+    /// When to check next; `None` if the last check found nothing and the image has not changed since.
     look_at: Option<Time>,
     is_asked: bool,
 }
 
 impl InternalTopics {
-    /// Of a controller that has become active now. It looks at most once an `interval`.
+    /// Creates the state for a newly active controller. It checks at most once per `interval`.
     pub fn new(now: Time, interval: Duration, image: Arc<Image>) -> InternalTopics {
         InternalTopics { interval, image, look_at: Some(now + interval), is_asked: false }
     }
@@ -93,7 +94,7 @@ fn next(image: &Image) -> Option<Request> {
         .or_else(|| image.topics().find_map(|topic| raise(topic)))
 }
 
-/// Requests the capped minimum again once the topic has replicas for more of it.
+/// Requests a capped `min.insync.replicas` again, once the topic has more replicas.
 fn raise(topic: &Topic) -> Option<Request> {
     if topic.notes.inert.is_empty() || topic.config.min_insync_replicas >= topic.replicas {
         return None;
@@ -108,7 +109,7 @@ fn raise(topic: &Topic) -> Option<Request> {
     })
 }
 
-/// More replicas for one of its partitions.
+/// Requests more replicas for the first partition that needs them.
 fn grow(image: &Image, topic: &Topic) -> Option<Request> {
     let is_settled = |partition: &&Arc<Partition>| partition.leader.is_some() && !partition.is_reassigning();
     topic.partitions.iter().filter(is_settled).find_map(|partition| {
@@ -124,7 +125,7 @@ fn grow(image: &Image, topic: &Topic) -> Option<Request> {
     })
 }
 
-/// Who is to hold it too: on a rack of its own if there is one, and then who holds least.
+/// Picks a broker for one more replica: on the least used rack, then with the fewest replicas.
 fn another(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
     let counts = image.replica_counts();
     let rack_of = |id: &BrokerId| image.broker(*id).map(|broker| &*broker.rack);
@@ -137,7 +138,8 @@ fn another(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
     best.map(|broker| broker.id)
 }
 
-/// With three replicas, what is committed has to outlive any one broker, as in a topic that was made with three.
+/// Sets the default `min.insync.replicas` once the topic has three replicas, so that commits survive the loss
+/// of any one broker.
 fn demand(topic: &Topic) -> Option<Request> {
     let is_due = topic.replicas >= MIN_IN_SYNC_FROM_REPLICAS
         && !topic.overrides.contains_key(MIN_IN_SYNC)

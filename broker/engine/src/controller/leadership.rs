@@ -1,9 +1,12 @@
-//! What becomes of a partition when its replicas, its in-sync replicas or the brokers around it change.
+//! Leader election and ISR maintenance after a change to a partition or its brokers.
 //!
-//! One function, [`settle`], takes a partition before and a draft of it after, and gives it as it has to be: nobody
-//! fenced or suspect is in sync, a reassignment that can complete does, the eligible leader replicas (KIP-966) are those
-//! that left while nothing could be committed without them, somebody who holds everything committed leads if anybody
-//! can, and the epochs count the change.
+//! [`reconcile`] takes a partition and a draft of the change, and restores these invariants:
+//!
+//! - No fenced or suspect replica is in the ISR.
+//! - A reassignment completes as soon as it can.
+//! - The eligible leader replicas (KIP-966) are those that left the ISR while it was too small to commit.
+//! - A replica with every committed record leads, if one is available.
+//! - The epochs reflect the change.
 
 use std::sync::Arc;
 
@@ -15,14 +18,14 @@ use super::successors::Successors;
 use super::{Feature, Refusal, reassignment, topics};
 use crate::mutant::{self, Mutant};
 
-/// What a partition is judged by: the cluster as it will be, and who may lack what was committed.
+/// The context in which a partition is reconciled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules<'a> {
-    /// The cluster after the change that the partition follows.
+    /// The image after the change that triggers the reconciliation.
     pub image: &'a Image,
-    /// The partition's topic after it.
+    /// The partition's topic after that change.
     pub topic: &'a Topic,
-    /// A broker whose replica of this partition can not be trusted.
+    /// A broker whose replica of this partition may lack committed records.
     pub suspect: Option<BrokerId>,
     /// A broker that has just restarted.
     pub restarted: Option<BrokerId>,
@@ -37,14 +40,14 @@ impl<'a> Rules<'a> {
         self.topic.config.min_insync_replicas as usize
     }
 
-    /// What the only replica lacks is lost in any case, and counted by its broker.
+    /// A sole replica is never suspect: its missing records are lost in any case, and its broker counts them.
     fn is_suspect(&self, partition: &Partition, broker: BrokerId) -> bool {
         self.suspect == Some(broker) && partition.replicas.len() > 1 && !mutant::is_on(Mutant::SuspectRule)
     }
 }
 
-/// The partition as it has to be after a change of which `draft` is the first part; `None` if it is as before.
-/// The draft keeps the epochs and the eligible leader replicas of before.
+/// Completes `draft` so that the invariants hold; `None` if the result equals `before`. The draft must still
+/// have the epochs and eligible leader replicas of `before`.
 pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition) -> Option<Partition> {
     let stays = |id: BrokerId| {
         draft.in_sync.contains(&id) && rules.image.is_active(id) && !rules.is_suspect(&draft, id)
@@ -60,7 +63,7 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
         draft.witnesses = draft.replicas.iter().copied().filter(|id| !is_new(&draft, *id)).collect();
     }
     let is_unclean = elect(rules, &mut draft);
-    // Who was elected may be all that the partition is to have.
+    // The election may have put the last missing target replica into the ISR.
     reassignment::complete(&mut draft);
     let is_enough = draft.in_sync.len() >= rules.min_in_sync();
     let Partition { replicas, eligible, suspects, in_sync, .. } = &mut draft;
@@ -71,8 +74,9 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
         return None;
     }
     draft.partition_epoch = before.partition_epoch + 1;
-    // Who is removed may drop its log and be added again before its leader hears of either: what it said before must not
-    // count for what it has then. So a leadership ends with each removal, as in Kafka's PartitionChangeBuilder.
+    // A removed replica may delete its log and be added again before the leader notices either change, and
+    // its old progress must not count then. So each removal bumps the leader epoch, as in Kafka's
+    // PartitionChangeBuilder.
     let has_lost_replicas = before.replicas.iter().any(|id| !draft.replicas.contains(id));
     if draft.leader != before.leader || has_lost_replicas {
         draft.leader_epoch.0 = before.leader_epoch.0 + 1;
@@ -83,8 +87,8 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
     Some(draft)
 }
 
-/// Who left the in-sync replicas while nothing can be committed without them: they hold everything that is. A replica
-/// that left before, when others sufficed, is not among them.
+/// Returns the replicas that left the ISR while it was too small to commit, and so have every committed
+/// record. Replicas that left while the ISR was still large enough do not qualify.
 fn eligible(rules: Rules<'_>, before: &Partition, after: &Partition) -> Vec<BrokerId> {
     if after.in_sync.len() >= rules.min_in_sync() {
         return Vec::new();
@@ -94,7 +98,7 @@ fn eligible(rules: Rules<'_>, before: &Partition, after: &Partition) -> Vec<Brok
     after.replicas.iter().copied().filter(|id| left(*id)).collect()
 }
 
-/// Leaves the leader if it is in sync, else chooses one; whether one that may lack what was committed.
+/// Keeps the leader if it is in sync, and otherwise elects one. Returns whether the election was unclean.
 fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
     if partition.leader.is_some_and(|leader| partition.in_sync.contains(&leader)) {
         return false;
@@ -112,7 +116,7 @@ fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
     false
 }
 
-/// Whether only the logs can tell which replica loses least, because every replica that is alive is suspect or new.
+/// Whether every live replica is suspect or new, so that only their logs show which one loses least.
 fn must_read_logs(image: &Image, partition: &Partition) -> bool {
     let is_intact =
         |id: &BrokerId| image.is_active(*id) && !partition.suspects.contains(id) && !is_new(partition, *id);
@@ -124,8 +128,8 @@ fn is_new(partition: &Partition, broker: BrokerId) -> bool {
     partition.adding.contains(&broker) && !partition.counts_on(broker)
 }
 
-/// Keeps the witnesses that are still needed, and whose logs are intact. None is needed where the leader commits alone, or where
-/// a loss is accepted.
+/// Drops witnesses that are suspect or no longer needed. None is needed if the leader commits alone, or
+/// unclean elections are enabled.
 fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
     let is_needed = partition.in_sync.len() < rules.min_in_sync()
         && rules.min_in_sync() > 1
@@ -135,9 +139,10 @@ fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
     witnesses.retain(|id| is_needed && replicas.contains(id) && !suspects.contains(id));
 }
 
-/// Whoever is there leads, whatever it lacks; what others hold beyond that is void. A suspect only if nobody else is there, who
-/// may be all that is left: first the one that was longest not said to be. One that is damaged says so again when it is to
-/// lead, and so the next one leads then. Whether anybody is.
+/// Elects a live replica even if it lacks committed records, and returns whether there is one.
+///
+/// Suspect replicas come last, the one with the oldest report first. A damaged replica reports itself again
+/// when elected, so the next one gets its turn.
 fn lead_uncleanly(image: &Image, partition: &mut Partition) -> bool {
     let suspects = &partition.suspects;
     let mut trusted: Vec<_> =
@@ -150,7 +155,7 @@ fn lead_uncleanly(image: &Image, partition: &mut Partition) -> bool {
     true
 }
 
-/// The log of this replica is the partition from now on.
+/// Makes this replica's log authoritative, and gives up the records that it lacks.
 fn accept_loss(partition: &mut Partition, leader: BrokerId) {
     partition.leader = Some(leader);
     partition.in_sync = vec![leader];
@@ -159,14 +164,14 @@ fn accept_loss(partition: &mut Partition, leader: BrokerId) {
     partition.is_recovering = true;
 }
 
-/// In the order of the replicas; one that drains only if nobody else is left.
+/// Returns the first live candidate. Draining and relieved brokers come last.
 fn first_of(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
     let first = |is_fit: &dyn Fn(BrokerId) -> bool| candidates.iter().copied().find(|id| is_fit(*id));
     first(&|id| image.is_unfenced(id)).or_else(|| first(&|id| image.is_active(id)))
 }
 
-/// The records of a change that affects any partition, one for each topic. New leaders are spread over the brokers.
-/// `change` is called for every partition, so it must reject most of them cheaply.
+/// Applies `change` to every partition, and returns one record per affected topic. Spreads new leaders over
+/// the brokers. `change` must reject unaffected partitions cheaply.
 pub(super) fn changes(
     image: &Image,
     change: impl Fn(&Topic, &Partition) -> Option<Partition>,
@@ -181,12 +186,12 @@ pub(super) fn changes(
     image.topics().filter_map(of_topic).collect()
 }
 
-/// The record of these changes of one topic's partitions, if there are any.
+/// Returns the record for a topic's changed partitions, if there are any.
 pub(super) fn changed_in(id: TopicId, partitions: Vec<Partition>) -> Option<Record> {
     (!partitions.is_empty()).then_some(Record::PartitionsChanged { id, partitions })
 }
 
-/// Decides that preferred leaders lead where they can; also says how many that are.
+/// Elects preferred leaders where possible. Also returns how many leaders changed.
 pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (u32, Vec<Record>) {
     let records = changes(image, |topic, partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
@@ -202,18 +207,18 @@ pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (
     (records.iter().map(count).sum(), records)
 }
 
-/// The preferred leader, if it does not lead and could.
+/// Returns the preferred leader if it could lead but does not.
 pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<BrokerId> {
     let preferred = *partition.replicas.first()?;
     let is_able = partition.in_sync.contains(&preferred) && image.is_unfenced(preferred);
     (is_able && partition.leader != Some(preferred)).then_some(preferred)
 }
 
-/// Decides that a partition without a leader gets one, whatever it lacks; or that a leader whose witnesses are all down goes on
-/// without them.
+/// Runs an unclean election for a leaderless partition, or lets a leader whose witnesses are all down
+/// continue without them.
 ///
 /// # Errors
-/// If it has any other leader, or no replica is alive.
+/// If the partition has any other leader, or no replica is alive.
 pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
     let mut draft = Partition::clone(before);
@@ -228,8 +233,8 @@ pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Rec
     Ok(changed_in(id.topic, vec![changed]).into_iter().collect())
 }
 
-/// Decides that this replica leads, whatever it lacks. A partition's only replica gets a new leader epoch, in which it gives up its
-/// damaged records.
+/// Elects this replica even if it lacks committed records. A partition's only replica gets a new leader
+/// epoch, in which it discards its damaged records.
 ///
 /// # Errors
 /// If the partition has had a leader since the logs were read, or the replica's broker is down.

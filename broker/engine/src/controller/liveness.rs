@@ -1,9 +1,9 @@
-//! Which brokers are heard of. Only the active controller runs this; what it finds becomes requests to fence and unfence.
+//! Broker sessions. The active controller tracks heartbeats, and proposes to fence, unfence, drain or relieve
+//! brokers.
 //!
-//! A session begins with a heartbeat and lasts as long as the next one comes in time. A controller that has just become
-//! active knows nothing of sessions: it gives everybody a whole one first, so that its own election fences nobody. The one
-//! exception is the controller before it, whose silence it was elected for: that one's session began when it was last heard
-//! of as such.
+//! Each heartbeat extends a session by one timeout. A newly active controller gives every broker a full
+//! session, so that a failover fences no broker. The exception is the previous controller, whose silence
+//! caused the election: its session runs from its last Raft message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,55 +17,55 @@ use crate::Time;
 use crate::machine::Reactive;
 use crate::mutant::{self, Mutant};
 
-/// What a broker says of itself.
+/// A broker's heartbeat, as evaluated by the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The broker.
     pub broker: BrokerId,
     /// Its broker epoch.
     pub epoch: u64,
-    /// Whether its metadata image has come at least as far as its registration.
+    /// Whether the broker has applied the metadata log up to its own registration.
     pub is_caught_up: bool,
-    /// Whether it wants to stop, once it leads nothing.
+    /// Whether it requests a controlled shutdown.
     pub wants_drain: bool,
     /// Whether it cannot write records, for example because its disk is full.
     pub cannot_write: bool,
-    /// What the controller found out about its wall clock.
+    /// The result of comparing its wall clock with the others.
     pub clock: ClockVerdict,
     /// The feature level that the heartbeat proves.
     pub level: Level,
 }
 
-/// Everything that can happen.
+/// An event for [`Liveness`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// A broker is heard of.
+    /// A heartbeat arrived.
     Heartbeat(Heartbeat),
     /// The image has changed. Cheap to repeat.
     Image(std::sync::Arc<Image>),
-    /// A request was refused, or its outcome is not known: it may have to be made again.
+    /// A proposal was rejected, or its outcome is unknown. It may need a retry.
     NotDone {
         /// The broker that it was about.
         broker: BrokerId,
     },
-    /// The deadline has come.
+    /// The deadline has passed.
     TimePassed,
 }
 
-/// What is to be proposed.
+/// An output of [`Liveness`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// To the controller; whatever comes of it shows in the image, or is told as [`Input::NotDone`].
+    /// Propose this request. Success shows in the image; report a failure as [`Input::Failed`].
     Propose {
         /// The broker that it is about.
         broker: BrokerId,
-        /// What to ask.
+        /// The request.
         request: Request,
     },
 }
 
-/// A request that came to nothing is made again after one of so many parts of a session: whoever refuses at once is not
-/// asked in a loop.
+/// A failed proposal is retried after the session timeout divided by this, so that immediate rejections cause
+/// no busy loop.
 const RESTS_OF_A_SESSION: u32 = 8;
 
 /// Sessions of all registered brokers.
@@ -80,15 +80,15 @@ pub struct Liveness {
 struct Session {
     epoch: u64,
     ends: Time,
-    /// The state that was asked for and does not show in the image yet.
+    /// The proposed state, until the image shows it.
     asked: Option<BrokerState>,
-    /// What came to nothing is not asked for again before this.
+    /// The earliest time to retry a failed proposal.
     rests_until: Time,
 }
 
 impl Liveness {
-    /// Of a controller that has become active now: everybody has a whole session before them, but for the controller before
-    /// it, if there was another and it was heard of here.
+    /// Creates the sessions for a newly active controller. `predecessor` is the previous controller and the
+    /// time of its last message, if known.
     pub fn new(
         now: Time,
         session: Duration,
@@ -105,7 +105,7 @@ impl Liveness {
         liveness
     }
 
-    /// Until when a broker is taken to be there.
+    /// Returns when a broker's session expires.
     pub fn session_ends(&self, broker: BrokerId) -> Option<Time> {
         self.sessions.get(&broker).map(|session| session.ends)
     }
@@ -126,7 +126,7 @@ impl Liveness {
         self.image = image;
     }
 
-    /// A heartbeat of an earlier registration, or of one that the image does not show yet, begins no session.
+    /// Ignores a heartbeat whose broker epoch differs from the one in the image.
     fn hear(&mut self, now: Time, heartbeat: Heartbeat, actions: &mut Vec<Action>) {
         let Heartbeat { broker, epoch, is_caught_up, wants_drain, level, .. } = heartbeat;
         let Some(known) = self.image.broker(broker).filter(|known| known.epoch == epoch) else { return };
@@ -144,12 +144,12 @@ impl Liveness {
             BrokerState::Unfenced | BrokerState::Relieved if wants_drain => BrokerState::Draining,
             BrokerState::Unfenced if is_unfit => BrokerState::Relieved,
             BrokerState::Relieved if !is_unfit => BrokerState::Unfenced,
-            // Leaderships that nobody could take before may be taken by now.
+            // Leaderships that could not move before may be able to move now.
             BrokerState::Draining if wants_drain => {
                 actions.push(propose(broker, epoch, BrokerState::Draining));
                 return;
             }
-            // So may those of a relieved broker, but only after the image has changed, which clears what was asked.
+            // The same holds for a relieved broker, but only after an image change, which clears `requested`.
             BrokerState::Relieved => BrokerState::Relieved,
             _ => return,
         };
@@ -159,8 +159,8 @@ impl Liveness {
         }
     }
 
-    /// The only broker is not fenced for its silence: nobody could lead in its place. It was not silent either, since it is this
-    /// controller's own.
+    /// A cluster's only broker is never fenced: no other broker could lead, and it runs in this controller's
+    /// own process.
     fn is_only_broker(&self) -> bool {
         self.sessions.len() == 1
     }
@@ -180,8 +180,8 @@ impl Liveness {
     }
 }
 
-/// Whether others are to lead in its place where they can: it cannot write records, or would stamp them with a wrong time. Until
-/// its clock is judged, it stays as it is.
+/// Whether the broker must give up its leaderships: it cannot write records, or would give them wrong
+/// timestamps. While the verdict on its clock is pending, the current state stands.
 fn is_unfit(heartbeat: &Heartbeat, state: BrokerState) -> bool {
     let is_clock_wrong = match heartbeat.clock {
         ClockVerdict::Wrong { .. } => true,

@@ -1,14 +1,17 @@
-//! The controller: the replicated machine that owns the cluster's metadata.
+//! The controller: the replicated state machine that owns the cluster's metadata.
 //!
-//! [`Controller::decide`](Replicated::decide) turns a request into records and a response, on applied and pending
-//! state; applying the committed records is the only way the [`Image`] changes. Deciding is split by what is decided:
-//! `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`, `users`; `placement` chooses who holds a partition, and
-//! `leadership` says what becomes of one when anything around it changes. [`proposals`] is the controller on a log that
-//! other nodes write to as well; [`liveness`] tells which brokers are heard of, [`presence`] as which process, [`clocks`] which
-//! wall clocks are wrong, [`preferred`] who is to lead again, [`internal_topics`] which of the brokers' own topics need
-//! more replicas; [`recovery`] makes a cluster of the one broker that is left of it.
+//! [`Controller::decide`](Replicated::decide) turns a request into records and a response, based on applied
+//! and pending state. The [`Image`] changes only by applying committed records.
 //!
-//! The cluster changes shape through [`voters`], [`removal`], [`rebalance`] and [`rebuild`]; [`rolling`] says when a broker may stop. `features` says which stored forms it may use.
+//! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
+//!   `users`, `features`. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
+//!   after any change.
+//! - [`proposals`] runs the controller on a Raft log.
+//! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
+//!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
+//!   replica count).
+//! - Operations: [`voters`], [`removal`], [`rebalance`], [`rebuild`], [`rolling`] (restarts), [`recovery`]
+//!   (from one surviving broker).
 
 mod access;
 mod brokers;
@@ -58,7 +61,8 @@ pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroke
 pub use settings::{ConfigNotes, TopicDefaults};
 pub use topics::check_name as check_topic_name;
 
-/// The machine: the applied image, and what it will be once everything decided is committed.
+/// The controller's state: the applied image, and the image that results once all pending records are
+/// committed.
 #[derive(Debug, Clone, Default)]
 pub struct Controller {
     applied: Arc<Image>,
@@ -73,12 +77,12 @@ struct Pending {
 }
 
 impl Controller {
-    /// A controller that has applied nothing yet.
+    /// Creates a controller with an empty image.
     pub fn new() -> Controller {
         Controller::default()
     }
 
-    /// A controller that has applied what led to this image.
+    /// Creates a controller from a snapshot's image.
     pub fn with_image(image: Arc<Image>) -> Controller {
         Controller { applied: image, pending: None }
     }
@@ -88,12 +92,12 @@ impl Controller {
         &self.applied
     }
 
-    /// What decisions are made on.
+    /// Returns the image including pending records, which decisions are based on.
     fn latest(&self) -> &Image {
         self.pending.as_ref().map_or(&*self.applied, |pending| &pending.image)
     }
 
-    /// Makes records pending: what is decided next takes them for granted.
+    /// Adds records to the pending image, so that later decisions see them.
     fn expect(&mut self, records: &[Record]) {
         if records.is_empty() {
             return;
@@ -231,7 +235,7 @@ impl Controller {
     }
 }
 
-/// A decision that has nothing to tell but that it was made.
+/// Returns a decision with an empty response.
 fn done(records: Vec<Record>) -> Result<Decision<Record, Response>, Refusal> {
     Ok(Decision { records, response: Response::Done })
 }

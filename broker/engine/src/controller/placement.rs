@@ -1,5 +1,5 @@
-//! Which brokers hold a new partition: the least loaded ones, on as many racks as there are. One that is fenced or drains
-//! is chosen only if there are too few others.
+//! Replica placement for new partitions: the least loaded brokers, spread over as many racks as possible.
+//! Fenced and draining brokers are chosen only if there are too few others.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{Random, SplitMix64};
 #[derive(Debug)]
 pub(super) struct Placement<'a> {
     candidates: Vec<Candidate<'a>>,
-    /// Partitions placed since the lots were drawn.
+    /// Partitions placed since the tie-breakers were last randomized.
     placed: usize,
 }
 
@@ -24,14 +24,14 @@ struct Candidate<'a> {
     replicas: u32,
     /// Partitions whose preferred leader it is. The current leader changes with each restart.
     leaderships: u32,
-    /// Those of them that were placed here, which belong to one topic.
+    /// The subset placed by this instance, which all belong to one topic.
     new_leaderships: u32,
-    /// Decides between equals, so that small topics do not all end up on the broker with the lowest number.
+    /// A random value, so that small topics do not all land on the broker with the lowest id.
     lot: u64,
 }
 
 impl<'a> Placement<'a> {
-    /// The load as `image` has it.
+    /// Starts from the load in `image`.
     pub fn new(image: &'a Image, random: &mut dyn Random) -> Placement<'a> {
         let replicas = image.replica_counts();
         let mut leaderships: BTreeMap<BrokerId, u32> = BTreeMap::new();
@@ -56,10 +56,10 @@ impl<'a> Placement<'a> {
         self.candidates.iter().map(|candidate| candidate.replicas).max().unwrap_or(0)
     }
 
-    /// Places one partition. Gives fewer replicas than asked only if there are fewer brokers.
+    /// Places one partition. Returns fewer replicas than requested only if there are too few brokers.
     pub fn place(&mut self, partition: PartitionIndex, replicas: u32) -> Option<Partition> {
-        // Each round of one partition for each broker has new lots. With the same lots the brokers would form fixed groups, and the
-        // leaderships of a broker that stops could go to its group alone.
+        // Randomize again after one partition per broker. Otherwise brokers would form fixed groups, and the
+        // leaderships of a stopped broker could move only within its group.
         if self.placed == self.candidates.len() {
             self.placed = 0;
             self.candidates.iter_mut().for_each(|it| it.lot = SplitMix64::new(it.lot).next_u64());
@@ -105,7 +105,7 @@ impl<'a> Placement<'a> {
             leader_epoch: LeaderEpoch(1),
             partition_epoch: 1,
             in_sync,
-            // Nobody holds anything yet; whoever is fenced now catches up first.
+            // No replica has records yet, and fenced brokers catch up before they may lead.
             eligible: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),

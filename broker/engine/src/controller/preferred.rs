@@ -1,9 +1,8 @@
-//! Gives leaderships back to preferred leaders, some time after these returned. Only the active controller runs this; what
-//! it finds becomes requests to elect.
+//! Moves leaderships back to preferred leaders some time after they return. Runs on the active controller.
 //!
-//! A change of leader is a short pause for its producers, so it is never hurried: a broker has to be there for a while
-//! first, only replicas in sync take over, and a few partitions move at a time. A partition whose replicas are being moved
-//! is left to that.
+//! A leader change briefly pauses producers, so it is paced: the broker must have been unfenced for a while,
+//! its replica must be in sync, and only a few partitions move at a time. Partitions that are being
+//! reassigned are skipped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,49 +15,49 @@ use super::{Request, leadership};
 use crate::Time;
 use crate::machine::Reactive;
 
-/// How slowly it goes.
+/// Limits on how fast leaderships move back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
-    /// A broker has to be unfenced for so long before it gets anything back.
+    /// How long a broker must be unfenced before it gets leaderships back.
     pub rest: Duration,
-    /// Nothing is given back for so long after the last few were, or after the cluster changed.
+    /// The pause after each batch of elections, and after a change of the image.
     pub interval: Duration,
-    /// Most partitions given back at once; at least 1.
+    /// The most partitions per batch; at least 1.
     pub partitions_max: usize,
 }
 
-/// Everything that can happen.
+/// An event for [`PreferredLeaders`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The image has changed. Cheap to repeat.
     Image(Arc<Image>),
-    /// The last request has come to something or to nothing.
+    /// The last proposal succeeded or failed.
     Answered,
-    /// The deadline has come.
+    /// The deadline has passed.
     TimePassed,
 }
 
-/// What is to be proposed.
+/// An output of [`PreferredLeaders`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// To the controller, once at a time; to be told as [`Input::Answered`] whatever comes of it.
+    /// Propose this request, and report [`Input::Completed`] whatever the outcome. At most one is in flight.
     Propose(Request),
 }
 
-/// The preferred leaders that wait.
+/// Schedules preferred leader elections.
 #[derive(Debug)]
 pub struct PreferredLeaders {
     pace: Pace,
     image: Arc<Image>,
-    /// The brokers that are unfenced, in which epoch, and since when without a break as far as this controller saw.
+    /// The epoch of each unfenced broker, and since when this controller has seen it continuously unfenced.
     there: BTreeMap<BrokerId, (u64, Time)>,
-    /// When to look for what can be given back; `None` if nothing has changed since there was nothing.
+    /// When to check next; `None` if the last check found nothing and the image has not changed since.
     look_at: Option<Time>,
     is_asked: bool,
 }
 
 impl PreferredLeaders {
-    /// Of a controller that has become active now: for it everybody has just come.
+    /// Creates the state for a newly active controller. Every broker's waiting time starts now.
     pub fn new(now: Time, pace: Pace, image: Arc<Image>) -> PreferredLeaders {
         assert!(pace.partitions_max > 0, "it would never end");
         let (there, look_at) = (BTreeMap::new(), None);
@@ -76,7 +75,7 @@ impl PreferredLeaders {
             })
             .collect();
         self.image = image;
-        // An image that changes all the time puts nothing off.
+        // Frequent image changes must not postpone the check.
         let next = now + self.pace.interval;
         self.look_at = Some(self.look_at.map_or(next, |at| at.min(next)));
     }

@@ -1,6 +1,8 @@
-//! Which process of a broker is alive: a copy of its data directory makes a second one, which is refused while the first is there.
+//! Rejects a second process with the same broker id, such as one started on a copy of the data directory,
+//! while the first is alive.
 //!
-//! The active controller notes each heartbeat. One that has just become active has received none, and refuses nobody.
+//! The active controller records each heartbeat. A newly active controller has received none, and rejects no
+//! process.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +13,8 @@ use super::{Image, Refusal, RegisterBroker};
 use crate::Time;
 use crate::mutant::{self, Mutant};
 
-/// A process that starts at the address of the registered one is most often its successor. The registered one counts as ended
-/// after this part of a session without a heartbeat, in which more than one is due.
+/// A new process at the registered address is usually a restart. The old process then counts as dead after
+/// the session timeout divided by this, which spans more than one heartbeat interval.
 const MISSED_AFTER_PART: u32 = 3;
 
 /// The last heartbeat of each broker.
@@ -25,20 +27,20 @@ pub struct Presence {
 /// A process that sent a heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct Alive {
-    /// The registration that it lives in.
+    /// Its broker epoch.
     epoch: u64,
     last: Time,
-    /// Another process asks for its place: since when, and when it last did.
+    /// The times of the first and the last attempt by another process to take its place.
     asked: Option<(Time, Time)>,
 }
 
 impl Presence {
-    /// Of a controller that has received no heartbeat yet.
+    /// Creates the state with no heartbeats.
     pub fn new(session: Duration) -> Presence {
         Presence { session, alive: BTreeMap::new() }
     }
 
-    /// A broker is alive in a registration. One that is about to stop is not counted on to be there.
+    /// Records a heartbeat. A broker that is shutting down does not count as alive.
     pub fn note(&mut self, now: Time, broker: BrokerId, epoch: u64, wants_drain: bool) {
         if wants_drain {
             self.alive.remove(&broker);
@@ -49,11 +51,11 @@ impl Presence {
         self.alive.insert(broker, Alive { epoch, last: now, asked });
     }
 
-    /// Where clients reach the registered process of a broker, if it is alive. Another process asks, which other brokers will
-    /// reach at this host and port.
+    /// Returns the client address of the broker's registered process, if it is alive. `at` is the peer
+    /// address of the new process.
     ///
-    /// A successor starts once the process before it has ended. If a heartbeat arrives while the new process asks, the other one
-    /// runs beside it: then a late heartbeat does not make the new process its successor.
+    /// In a restart the old process ends before the new one starts. If a heartbeat arrives after the new
+    /// process's first attempt, both are running, and the full session timeout applies.
     pub fn served_at(
         &mut self,
         now: Time,
@@ -72,7 +74,7 @@ impl Presence {
         (now < alive.last + missed_after).then(|| format!("{}:{}", known.host, known.port))
     }
 
-    /// Why a process is not registered: another one is alive under its number.
+    /// Rejects a registration if another process with this broker id is alive.
     pub fn refuse(&mut self, now: Time, image: &Image, request: &RegisterBroker) -> Option<Refusal> {
         let broker = request.broker;
         if image.broker(broker)?.incarnation == request.incarnation || mutant::is_on(Mutant::OneProcess) {

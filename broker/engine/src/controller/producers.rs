@@ -1,4 +1,4 @@
-//! Decisions about producer ids: brokers hand them out of blocks, so that no two producers ever share one.
+//! Allocates producer ids to brokers in blocks, so that no two producers share an id.
 
 use quire_protocol::{BrokerId, limits};
 
@@ -7,7 +7,7 @@ use super::brokers::current;
 use super::image::Image;
 use super::records::Record;
 
-/// Decides a block of ids; also says where it begins. A block whose answer is lost is lost.
+/// Allocates a block, and returns its first id. A block whose response is lost is never reused.
 pub(super) fn allocate(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u64, Record), Refusal> {
     current(image, broker, epoch)?;
     let first = image.next_producer_id();

@@ -1,20 +1,17 @@
-//! The controller on a log that others write to as well: who may decide, what an entry of the log is worth, and who is
-//! answered with what.
+//! Runs the controller on a Raft log: which node may decide, which entries count, and when requests get their responses.
 //!
-//! The log is a consensus engine's: it says who leads, takes entries from whoever leads, and gives every node the same
-//! entries in the same order. What it does not say in time is that a leadership has ended. So
+//! Raft elects a leader, appends its entries, and delivers the same entries in the same order to every node. But it reports the
+//! end of a term late. Therefore:
 //!
-//! - a node decides while it leads, once an entry of its own leadership is applied: everything of older leaderships is
-//!   applied then;
-//! - what it decided is pending until applied, and forgotten with the leadership;
-//! - each entry names the leadership it was decided in and the decision it was decided on. Where it stands in the log
-//!   tells whether both still hold; if not, every node ignores it;
-//! - an answer waits until its entry is applied, or until it can no longer be. Between the two the outcome is unknown,
-//!   and whoever can not wait has to take it as such.
+//! - A leader decides only after an entry of its own term is applied, because all older entries are applied by then.
+//! - Its decisions are pending until applied, and are discarded when the term ends.
+//! - Each entry names its term and the decision that it depends on. If its position in the log contradicts either, every node
+//!   ignores it.
+//! - A response waits until its entry is applied, or can no longer be. A caller that times out must treat the outcome as unknown.
 //!
 //! ```text
 //!             Propose           Append            the log           Committed
-//!  request ──────────► decide ─────────► (serial) ───────► (serial) ─────────► apply ──► Show, Answer
+//!  request ──────────► decide ─────────► (serial) ───────► (serial) ─────────► apply ──► Publish, Respond
 //! ```
 
 use std::collections::VecDeque;
@@ -27,69 +24,69 @@ use crate::Random;
 use crate::machine::Replicated;
 use crate::mutant::{self, Mutant};
 
-/// A leadership of the metadata log: its term. At most one node ever leads in it, and never again after it restarted.
+/// A Raft term. At most one node leads in it, and never again after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Leadership(pub u64);
 
-/// Names a request to whoever asked.
+/// Matches a response to its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// Up to which decision the log is applied.
+/// The position of a decision in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// Of the last entry applied, whatever it was.
+    /// The term of the last applied entry of any kind.
     pub leadership: Leadership,
-    /// The serial of the last decision applied in that leadership; 0 before the first.
+    /// The serial of the last decision applied in that term; 0 before the first.
     pub serial: u64,
 }
 
 /// One decision, as an entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The leadership it was decided in.
+    /// The term in which it was decided.
     pub leadership: Leadership,
-    /// Numbers the decisions of a leadership, from 1 on; never given twice.
+    /// Numbers the decisions of a term, from 1. Never reused.
     pub serial: u64,
-    /// The serial of the decision before it, which it takes for granted; 0 if it is the first of its leadership.
+    /// The serial of the preceding decision, which this one depends on; 0 for the first of a term.
     pub after: u64,
-    /// To be applied together. Never empty.
+    /// The records, applied atomically. Never empty.
     pub records: Vec<Record>,
 }
 
-/// Everything that can happen.
+/// An event for [`Proposals`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The log says that this node leads.
+    /// Raft reports that this node is the leader.
     Leads(Leadership),
-    /// The log says that this node does not lead.
+    /// Raft reports that this node is not the leader.
     Follows,
-    /// Someone asks for a change.
+    /// A request arrived.
     Propose {
-        /// Names it in the answer.
+        /// Identifies the request in the response.
         proposal: ProposalId,
         /// This node's clock.
         now: Timestamp,
-        /// What is asked for.
+        /// The request.
         request: Request,
     },
-    /// The log refused an entry before it was taken: it is in no log and never will be.
+    /// Raft rejected an entry without appending it: it is in no log and never will be.
     NotTaken {
-        /// The leadership it was decided in.
+        /// The term in which it was decided.
         leadership: Leadership,
         /// Its serial.
         serial: u64,
     },
-    /// The log can not say what became of an entry; no further one of that leadership may count on it.
+    /// The outcome of an append is unknown. No later entry of that term may depend on it.
     Lost(Leadership),
     /// The next entry of the log is committed.
     Committed {
-        /// The leadership in which the log took it.
+        /// The term in which Raft appended it.
         leadership: Leadership,
-        /// The decision in it; `None` for an entry that is the log's own.
+        /// The decision in it; `None` for Raft's own entries.
         entry: Option<Entry>,
     },
-    /// A snapshot takes the place of all entries up to it.
+    /// A snapshot replaces all entries up to its position.
     Installed {
         /// The position it was taken at.
         position: Position,
@@ -98,18 +95,18 @@ pub enum Input {
     },
 }
 
-/// Everything that can be wanted.
+/// An output of [`Proposals`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Hand this to the log, after everything handed to it before.
+    /// Append this entry to the log, after all earlier ones.
     Append(Entry),
-    /// The image has changed.
+    /// Publish the changed image.
     Show(Arc<Image>),
-    /// Answer a request.
+    /// Respond to a request.
     Answer {
-        /// Which one.
+        /// The request's id.
         proposal: ProposalId,
-        /// With what.
+        /// The outcome.
         result: Result<Response, NotDone>,
     },
 }
@@ -117,42 +114,43 @@ pub enum Action {
 /// Why a change was not made, or may not have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotDone {
-    /// The controller refused it.
+    /// The controller rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// This node does not decide (yet): nothing was done, ask who does.
+    /// This node is not the active controller. Nothing was done; retry at the active one.
     #[error("this node is not the active controller")]
     NotActive,
-    /// It was decided, and certainly never takes effect: ask again.
+    /// The decision will certainly never take effect. A retry is safe.
     #[error("the change was not made: the leadership it was decided in has ended")]
     NotMade,
-    /// It was decided, and may have been made: look before asking again.
+    /// The decision may have taken effect. Check the image before a retry.
     #[error("it is not known whether the change was made")]
     Unknown,
 }
 
-/// The controller on a shared log.
+/// The controller on a replicated log.
 #[derive(Debug, Default)]
 pub struct Proposals {
     controller: Controller,
     applied: Position,
     active: Option<Active>,
-    /// The last leadership that was this node's: what it decided in it may still be under way, so that no serial of it
-    /// is given again.
+    /// The last term in which this node led. Its entries may still be in flight, so the node must not restart
+    /// that term and reuse their serials.
     led: Leadership,
-    /// In the order of the decisions they wait for.
+    /// Responses that wait for a commit, in log order.
     waiting: VecDeque<Waiting>,
 }
 
-/// This node's leadership.
+/// This node's state while it is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Active {
     leadership: Leadership,
-    /// The serial last given.
+    /// The last serial assigned.
     given: u64,
-    /// The decision that the next one is made on.
+    /// The serial that the next decision depends on.
     latest: u64,
-    /// No decision before this one is applied: what was pending is forgotten, and some of it may yet come.
+    /// Decisions pause until this serial is applied: the pending state was discarded, but entries up to here
+    /// may still commit.
     decide_from: u64,
 }
 
@@ -165,7 +163,7 @@ struct Waiting {
 }
 
 impl Proposals {
-    /// Nothing applied yet.
+    /// Creates the state with an empty image.
     pub fn new() -> Proposals {
         Proposals::default()
     }
@@ -175,12 +173,12 @@ impl Proposals {
         self.controller.image()
     }
 
-    /// Up to where the log is applied; with the image all there is to a snapshot.
+    /// Returns the applied position. Together with the image it forms a snapshot.
     pub fn applied(&self) -> Position {
         self.applied
     }
 
-    /// The leadership in which this node decides, if it does.
+    /// Returns the term in which this node is the active controller, if it is.
     pub fn deciding(&self) -> Option<Leadership> {
         let active = self.active?;
         let is_own_term_applied =
@@ -189,15 +187,16 @@ impl Proposals {
             .then_some(active.leadership)
     }
 
-    /// Requests that wait for their decision.
+    /// Returns how many requests wait for a commit.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Takes one input and appends what follows from it to `actions`.
+    /// Handles one input, and appends the resulting actions.
     ///
     /// # Errors
-    /// If a committed entry does not fit the image: a defect, or another version's log. The node must not go on.
+    /// If a committed entry contradicts the image, which indicates a bug or another version's log. The node
+    /// must stop.
     pub fn handle(
         &mut self,
         input: Input,
@@ -222,7 +221,7 @@ impl Proposals {
         Ok(())
     }
 
-    /// The log may say so again and again, and late: an older leadership than one that was applied is over.
+    /// Raft may report leadership repeatedly and late. A term older than the applied one has ended.
     fn lead(&mut self, leadership: Leadership) {
         if leadership < self.applied.leadership || leadership <= self.led {
             return;
@@ -256,7 +255,7 @@ impl Proposals {
         }
         let active = self.active.as_mut().expect("it decides");
         if records.is_empty() && self.applied.serial == active.latest {
-            // It rests on nothing that is not applied.
+            // The response depends on no pending decision.
             return vec![Action::Answer { proposal, result: answer.map_err(NotDone::Refused) }];
         }
         let mut actions = Vec::new();
@@ -271,13 +270,13 @@ impl Proposals {
         actions
     }
 
-    /// What was decided after the refused entry was decided on it, and is ignored wherever it turns up. What was decided
-    /// before may yet be applied, and until it is there is nothing to decide on.
+    /// Fails the rejected entry and all later ones, which depend on it and will be ignored if they commit.
+    /// Earlier entries may still be applied, and decisions pause until they are.
     fn not_taken(&mut self, leadership: Leadership, serial: u64, actions: &mut Vec<Action>) {
         let at = Position { leadership, serial };
         let first = self.waiting.partition_point(|waiting| waiting.decision < at);
         if self.waiting.get(first).is_none_or(|waiting| waiting.decision != at) {
-            // Forgotten with one before it; what waits now was decided later, and not on it.
+            // It already failed with an earlier entry. The requests waiting now do not depend on it.
             return;
         }
         let behind = self.waiting.split_off(first);
@@ -320,8 +319,8 @@ impl Proposals {
         Ok(())
     }
 
-    /// The log has come to entries of this leadership. Those of older ones are all applied: what still waits for one
-    /// never takes effect.
+    /// Advances to a new term. All entries of older terms are applied by now, so requests that still wait for
+    /// one have failed.
     fn reach(&mut self, leadership: Leadership, actions: &mut Vec<Action>) {
         if leadership <= self.applied.leadership {
             assert!(leadership == self.applied.leadership, "leaderships do not decrease along the log");
@@ -336,7 +335,7 @@ impl Proposals {
         }
     }
 
-    /// A node that gets a snapshot had fallen behind: what it waits for may be in there or not.
+    /// Installs a snapshot. It may or may not contain the decisions that requests wait for.
     fn install(&mut self, position: Position, image: Arc<Image>, actions: &mut Vec<Action>) {
         if position < self.applied {
             return;

@@ -1,4 +1,4 @@
-//! Decisions about who holds a partition: it grows first, and shrinks once everybody it is to have is in sync.
+//! Partition reassignment: the replica set grows first, and shrinks once all target replicas are in sync.
 
 use quire_protocol::{BrokerId, limits};
 
@@ -7,7 +7,7 @@ use super::leadership::{Rules, changed_in, settle};
 use super::records::Record;
 use super::{Reassign, Refusal, topics};
 
-/// Decides a reassignment, or that one is given up.
+/// Starts or cancels a reassignment.
 pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     let draft = match &request.replicas {
@@ -28,7 +28,7 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, 
     Ok(changed_in(topic.id, changed.into_iter().collect()).into_iter().collect())
 }
 
-/// Completes a reassignment if everybody the partition is to have is in sync.
+/// Completes a reassignment if all target replicas are in sync.
 pub(super) fn complete(partition: &mut Partition) {
     let is_caught_up = partition.target().all(|id| partition.in_sync.contains(&id));
     if !partition.is_reassigning() || !is_caught_up {
@@ -40,12 +40,12 @@ pub(super) fn complete(partition: &mut Partition) {
     partition.in_sync.retain(|id| !removed.contains(id));
 }
 
-/// With all replicas it has and is to have. What an earlier reassignment was adding counts as added still, so that
-/// giving up takes it away.
+/// Returns the partition with both current and target replicas. Replicas that an earlier reassignment was
+/// adding still count as added, so that a cancellation removes them.
 fn grown(before: &Partition, target: &[BrokerId]) -> Partition {
     let has = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let removing: Vec<_> = before.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
-    // Once a replica is no longer listed as added, only this shows that it has not caught up.
+    // Once a replica is no longer listed as added, only `suspects` shows that it has not caught up.
     let is_partial = |id: &&BrokerId| !before.counts_on(**id) && !before.suspects.contains(id);
     let abandoned = before.adding.iter().filter(|id| !target.contains(id)).filter(is_partial);
     Partition {
@@ -57,7 +57,7 @@ fn grown(before: &Partition, target: &[BrokerId]) -> Partition {
     }
 }
 
-/// With the replicas it had.
+/// Returns the partition with the replicas that it had before the reassignment.
 fn given_up(before: &Partition) -> Partition {
     let stays = |id: &BrokerId| !before.adding.contains(id);
     Partition {

@@ -1,14 +1,14 @@
-//! A plan that evens out replicas, bytes and leaders: shown first, then carried out as reassignments.
+//! Plans reassignments that balance replicas, bytes and leaders.
 //!
 //! The goals, in this order; no step gives up an earlier goal for a later one:
 //!
 //! 1. A partition's replicas are on as many racks as possible.
-//! 2. Brokers hold equally many replicas of each topic, within one.
-//! 3. They hold equally many replicas in all, within one.
-//! 4. They hold equally many bytes, within a tenth.
+//! 2. Brokers hold the same number of replicas of each topic, within one.
+//! 3. They hold the same number of replicas in total, within one.
+//! 4. They hold the same number of bytes, within a tenth.
 //!
-//! Preferred leaders are then evened out like replicas. Every step is a strict improvement, so planning ends, and a balanced cluster
-//! has an empty plan.
+//! Preferred leaders are then balanced like replicas. Every step is a strict improvement, so planning
+//! terminates, and a balanced cluster has an empty plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,7 +22,7 @@ use super::usage::Usage;
 /// A smaller difference between two brokers is not worth a copy.
 const GAP_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// What must move, and the result.
+/// The planned moves and the resulting load.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The reassignments.
@@ -62,7 +62,8 @@ impl Move {
     }
 }
 
-/// Plans an even cluster in which the brokers in `without` hold nothing. Partitions that are being reassigned stay as they are.
+/// Plans a balanced cluster in which the brokers in `without` hold no replicas. Partitions that are being
+/// reassigned stay as they are.
 pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut draft = Draft::new(image, without, usage);
     let before = draft.loads.clone();
@@ -72,7 +73,7 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
     Plan { moves: draft.moves(), stuck: draft.stuck(without), before, after: draft.loads }
 }
 
-/// The cluster as it is after the steps so far.
+/// The assignment after the steps planned so far.
 struct Draft<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.
@@ -102,7 +103,7 @@ struct TopicDraft {
 #[derive(Default)]
 struct Tally(BTreeMap<BrokerId, u32>);
 
-/// The direction of a step.
+/// The source and destination of a move.
 #[derive(Clone, Copy)]
 struct Route {
     from: BrokerId,
@@ -205,7 +206,8 @@ impl<'a> Draft<'a> {
         has_moved
     }
 
-    /// The exchange that narrows the gap between two brokers most, if that is at least half of what it copies.
+    /// Returns the swap that narrows the gap between two brokers most, if the gain exceeds half the bytes
+    /// copied.
     fn exchange(&self, route: Route) -> Option<(usize, usize)> {
         let fuller = self.loads[&route.from].bytes;
         let gap = fuller - self.loads[&route.to].bytes;
@@ -259,7 +261,8 @@ impl<'a> Draft<'a> {
         has_changed
     }
 
-    /// The first step between two brokers whose weights differ by two or more: from the heaviest to the lightest, if there is one.
+    /// Finds the first possible step between two brokers whose weights differ by two or more, trying heaviest
+    /// to lightest first.
     fn find_route<T>(
         &self,
         weight: impl Fn(BrokerId) -> u64,
@@ -285,13 +288,13 @@ impl<'a> Draft<'a> {
         replicas.contains(&route.from) && !replicas.contains(&route.to) && self.rack_cost(at, route) <= 0
     }
 
-    /// Whether the partition's topic is at least as even after the move.
+    /// Whether the partition's topic is at least as balanced after the move.
     fn is_surplus(&self, at: usize, route: Route) -> bool {
         let replicas = &self.topics[self.partitions[at].topic].replicas;
         replicas.of(route.from) > replicas.of(route.to)
     }
 
-    /// With how many more of the partition's replicas the moved one shares a rack afterwards.
+    /// Returns the change in the number of the partition's replicas that share a rack with the moved one.
     fn rack_cost(&self, at: usize, route: Route) -> i32 {
         let rack = |id: BrokerId| self.image.broker(id).map(|broker| broker.rack.as_str());
         let others = self.partitions[at].replicas.iter().filter(|id| **id != route.from).map(|id| rack(*id));

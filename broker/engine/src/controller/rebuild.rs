@@ -42,7 +42,7 @@ pub enum Obstacle {
     NoSpace,
 }
 
-/// A broker that can take replicas.
+/// A broker that can accept replicas.
 struct Taker {
     replicas: u32,
     /// `None` if it did not report its disk.
@@ -103,7 +103,7 @@ fn copying_to<'a>(image: &'a Image, partition: &'a Partition) -> impl Iterator<I
     behind.filter(|id| partition.leader.is_some() && image.is_unfenced(*id))
 }
 
-/// The serving brokers, without the space that copies under way may still need.
+/// Returns the unfenced brokers, with their spare space reduced by the copies in progress.
 fn takers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Taker> {
     let counts = image.replica_counts();
     let taker = |broker: BrokerId| {
@@ -115,7 +115,8 @@ fn takers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Taker> {
     image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(taker).collect()
 }
 
-/// Books a replica on the emptiest broker with space, on a rack without a live replica if there is one.
+/// Reserves a replica on the broker with the fewest replicas that has space, preferring racks without a live
+/// replica.
 fn take(
     image: &Image,
     takers: &mut BTreeMap<BrokerId, Taker>,

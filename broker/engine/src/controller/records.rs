@@ -1,6 +1,7 @@
-//! The records of the metadata log, between their stored form (`metadata.proto`) and the domain's types.
+//! The records of the metadata log, and their protobuf encoding (`metadata.proto`).
 //!
-//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. `legacy` has the exceptions.
+//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. `legacy`
+//! has the exceptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ pub enum Record {
         /// The id.
         cluster_id: Arc<str>,
     },
-    /// A broker started. If it is not fenced, it is its own controller, and its leaderships begin a new epoch.
+    /// A broker started. If it registers unfenced, it is its own controller, and the partitions that it leads
+    /// get a new leader epoch.
     BrokerRegistered(Broker),
     /// A broker is fenced, unfenced, relieved, or drains.
     BrokerStateChanged {
@@ -29,15 +31,15 @@ pub enum Record {
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
-        /// What it is from here on.
+        /// The new state.
         state: BrokerState,
     },
-    /// A broker left the cluster for good.
+    /// A broker was removed permanently.
     BrokerRemoved {
         /// The broker.
         broker: BrokerId,
     },
-    /// Where Kafka's clients reach a broker.
+    /// The advertised addresses of a broker's Kafka listeners.
     KafkaAdvertised {
         /// The cluster's id.
         cluster_id: Arc<str>,
@@ -59,7 +61,7 @@ pub enum Record {
         /// Its level.
         level: Level,
     },
-    /// The cluster uses forms of this feature level from here on.
+    /// The cluster may use features of this level from here on.
     LevelRaised {
         /// The level.
         level: Level,
@@ -71,7 +73,7 @@ pub enum Record {
         /// All that are set.
         defaults: TopicDefaults,
     },
-    /// A topic exists.
+    /// A topic was created.
     TopicCreated {
         /// Its id.
         id: TopicId,
@@ -81,25 +83,25 @@ pub enum Record {
         replicas: u32,
         /// Its partitions, numbered from 0.
         partitions: Vec<Partition>,
-        /// The settings that were set.
+        /// The settings that were set explicitly.
         config: BTreeMap<String, String>,
-        /// What is kept beside them.
+        /// Settings without effect, and which overrides came from defaults.
         notes: ConfigNotes,
-        /// When.
+        /// The creation time.
         created_at: Timestamp,
     },
-    /// A topic has more partitions.
+    /// Partitions were added to a topic.
     TopicPartitionsAdded {
         /// The topic.
         id: TopicId,
-        /// The new ones, numbered on from the last.
+        /// The new partitions, with consecutive indexes.
         partitions: Vec<Partition>,
     },
-    /// Partitions of one topic are as given from here on: leader, in-sync and other replicas.
+    /// The leader, ISR or replicas of some partitions of a topic changed.
     PartitionsChanged {
         /// The topic.
         id: TopicId,
-        /// Each whole, with the partition epoch that follows on its last one.
+        /// The full new state of each, with the next partition epoch.
         partitions: Vec<Partition>,
     },
     /// A topic's settings changed.
@@ -108,74 +110,74 @@ pub enum Record {
         id: TopicId,
         /// The whole set of overrides after the change.
         config: BTreeMap<String, String>,
-        /// What is kept beside them.
+        /// Settings without effect, and which overrides came from defaults.
         notes: ConfigNotes,
     },
-    /// A topic exists no more; its holders are to remove it.
+    /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
         /// The topic.
         id: TopicId,
-        /// When.
+        /// The deletion time.
         deleted_at: Timestamp,
     },
-    /// A broker removed all it held of a deleted topic.
+    /// A broker has removed its logs of a deleted topic.
     TopicDeletionConfirmed {
         /// The topic.
         id: TopicId,
         /// The broker.
         broker: BrokerId,
     },
-    /// A broker has logs of a topic's partitions on disk: none of them may be missing from here on.
+    /// A broker has partition logs of a topic on disk. From here on, a missing one means lost data.
     TopicHeld {
         /// The topic.
         id: TopicId,
         /// The broker.
         broker: BrokerId,
-        /// Of the partitions below this number, those that the broker replicates,
+        /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
-        /// but for these that are not known to have been on disk before.
+        /// The exceptions, unless an earlier record covered them.
         missing: BTreeSet<PartitionIndex>,
     },
-    /// A broker may hand out producer ids below this number, from the last such number on.
+    /// A broker was allocated the producer ids from the previous `next` up to this one.
     ProducerIdsAllocated {
         /// The broker.
         broker: BrokerId,
-        /// The first producer id that nobody has.
+        /// The first unallocated producer id.
         next: u64,
     },
-    /// A right was given.
+    /// A permission was granted.
     AclAdded(Acl),
-    /// A right was taken away.
+    /// A permission was revoked.
     AclRemoved(Acl),
-    /// A token can be used to join.
+    /// A join token was issued.
     TokenIssued {
         /// The hash of its secret.
         hash: [u8; 32],
-        /// Until when.
+        /// When it expires.
         expires_at: Timestamp,
     },
-    /// A token was used.
+    /// A join token was redeemed.
     TokenRedeemed {
         /// The hash of its secret.
         hash: [u8; 32],
-        /// Who used it.
+        /// Identifies the joiner.
         redeemer: [u8; 32],
-        /// The broker id that was given for it.
+        /// The broker id assigned to it.
         broker: BrokerId,
     },
-    /// A token is forgotten.
+    /// An expired token was removed.
     TokenRemoved {
         /// The hash of its secret.
         hash: [u8; 32],
     },
-    /// The cluster's authority.
+    /// The cluster's certificate authority was set.
     AuthoritySet {
-        /// Sealed.
+        /// The authority, encrypted.
         sealed: Arc<[u8]>,
     },
     /// The users or the authority's rotation changed.
     Login(LoginRecord),
-    /// A certificate is not to be trusted any more.
+    /// A certificate was revoked.
     CertificateRevoked {
         /// Its serial number.
         serial: Arc<[u8]>,
@@ -191,7 +193,7 @@ pub enum DecodeError {
     /// A kind of record that a newer version added.
     #[error("it is of a kind that this version does not know; a newer broker wrote it")]
     Unknown,
-    /// The cluster uses forms that this version cannot read.
+    /// The cluster's feature level is higher than this version's.
     #[error("it raises the cluster's feature level to {0}, and this version has level {max}: upgrade this broker", max = Level::CURRENT)]
     Level(Level),
     /// A field that is missing or out of range.
@@ -200,7 +202,7 @@ pub enum DecodeError {
 }
 
 impl Record {
-    /// The record as it is stored.
+    /// Encodes the record for the metadata log.
     pub fn encode(&self) -> Vec<u8> {
         stored::MetadataRecord { body: Some(self.to_stored()), addition: self.to_addition() }.encode_to_vec()
     }
@@ -565,7 +567,7 @@ pub(super) fn fixed<const N: usize>(bytes: &[u8], field: &'static str) -> Result
     bytes.try_into().map_err(|_| DecodeError::Field(field))
 }
 
-/// Nothing stands for zeros, as in records from before there was the field.
+/// Decodes a 16-byte id. An empty field, as in records that predate it, means zeros.
 pub(super) fn fixed_or_zeros(bytes: &[u8], field: &'static str) -> Result<[u8; 16], DecodeError> {
     if bytes.is_empty() { Ok([0; 16]) } else { fixed(bytes, field) }
 }

@@ -1,7 +1,7 @@
-//! The metadata of a cluster after all brokers but one were lost.
+//! Rebuilds the metadata after all brokers but one were lost.
 //!
-//! It is made from the remaining broker's metadata, which may lack the last decisions of the lost controllers. Numbers that must
-//! never be given twice (epochs, broker numbers, producer ids) therefore skip a range that those controllers may have used.
+//! The survivor's metadata may lack the last decisions of the lost controllers. Numbers that must never be
+//! reused (epochs, broker ids, producer ids) therefore skip a range that those controllers may have used.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use quire_protocol::{BrokerId, PartitionIndex, limits};
 
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
 
-/// Epochs of brokers, leaders and partitions, and blocks of producer ids, that are skipped.
+/// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
 const SKIPPED: u32 = 1 << 16;
-/// Broker numbers that are skipped.
+/// How many broker ids are skipped.
 const SKIPPED_BROKERS: u32 = 10;
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
-/// A cluster of one broker, and what was lost.
+/// The recovered single-broker cluster, and a report of the losses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// The metadata that the cluster starts with.
     pub image: Image,
     /// The brokers that are removed.
     pub removed: Vec<Broker>,
-    /// Each topic, and what it loses, by name.
+    /// The losses of each topic, ordered by name.
     pub topics: Vec<RecoveredTopic>,
 }
 
@@ -42,7 +42,7 @@ pub struct RecoveredTopic {
     pub lost: Vec<PartitionIndex>,
     /// How many replicas it had.
     pub replicas: u32,
-    /// Its `min.insync.replicas` before, if one broker cannot meet it: it is 1 from then on.
+    /// Its previous `min.insync.replicas`, if that had to be lowered to 1.
     pub min_in_sync: Option<u32>,
 }
 

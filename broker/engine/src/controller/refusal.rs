@@ -1,4 +1,4 @@
-//! Why the controller refuses, in a sentence for users and a code for programs.
+//! The controller's errors, each with a message for users and a code for programs.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, 
 
 use super::Level;
 
-/// Why a request is refused; nothing changed. The sentences are for users.
+/// Why the controller rejected a request. The metadata is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The name is taken.
@@ -19,7 +19,7 @@ pub enum Refusal {
     /// No topic of this name.
     #[error("no topic \"{name}\"{}", nearest.as_ref().map(|n| format!("; did you mean \"{n}\"?")).unwrap_or_default())]
     UnknownTopic {
-        /// The name asked for.
+        /// The requested name.
         name: String,
         /// An existing name close to it.
         nearest: Option<Arc<str>>,
@@ -35,14 +35,14 @@ pub enum Refusal {
     /// A partition count out of range.
     #[error("{given} partitions: expected {min} to {max}{}", if *min > 1 { ", since a partition count cannot shrink" } else { "" })]
     PartitionCount {
-        /// The count asked for.
+        /// The requested count.
         given: u32,
         /// The least possible.
         min: u32,
         /// The most possible.
         max: u32,
     },
-    /// More partitions than a broker takes.
+    /// A broker would exceed its partition limit.
     #[error("a broker would hold {given} partitions, at most {max} are allowed")]
     BrokerPartitions {
         /// What the fullest broker would hold.
@@ -53,20 +53,20 @@ pub enum Refusal {
     /// A replica count that the brokers do not allow.
     #[error("{given} replicas: expected 1 to {brokers}, the number of brokers")]
     ReplicaCount {
-        /// The count asked for.
+        /// The requested count.
         given: u32,
         /// How many brokers there are.
         brokers: usize,
     },
-    /// A topic that could never be produced to.
+    /// `min.insync.replicas` exceeds the replica count, so no produce request could succeed.
     #[error("min.insync.replicas = \"{given}\": expected at most {replicas}, the topic's replica count")]
     MinInsyncReplicas {
-        /// The value asked for.
+        /// The requested value.
         given: u32,
         /// The topic's replica count.
         replicas: u32,
     },
-    /// More settings than there are.
+    /// Too many settings in one request.
     #[error("{given} settings: expected at most {max}")]
     TooManySettings {
         /// How many were given.
@@ -82,10 +82,10 @@ pub enum Refusal {
     OtherCluster {
         /// The cluster's id.
         have: String,
-        /// The broker's.
+        /// The cluster id that the broker sent.
         given: String,
     },
-    /// A broker id that was given up.
+    /// The id belongs to a removed broker.
     #[error(
         "broker {broker} was removed from the cluster, and its number is not given again; to bring its machine back, join \
          with a new data directory and a new token ('quire cluster token')"
@@ -114,7 +114,7 @@ pub enum Refusal {
         /// The feature's level.
         level: Level,
     },
-    /// A registration that can not be told from others.
+    /// A registration without an incarnation id, which cannot be distinguished from a retry.
     #[error("broker {broker} registers without an incarnation")]
     NoIncarnation {
         /// The broker.
@@ -128,7 +128,7 @@ pub enum Refusal {
     ServedElsewhere {
         /// The broker.
         broker: BrokerId,
-        /// Where clients reach it.
+        /// The client address of that process.
         address: String,
     },
     /// No broker of this id.
@@ -137,27 +137,27 @@ pub enum Refusal {
         /// The id.
         broker: BrokerId,
     },
-    /// A request of an earlier registration.
+    /// A request with an outdated broker epoch.
     #[error("broker {broker} is registered with epoch {have}, not with {given}: it has started again since")]
     StaleBrokerEpoch {
         /// The broker.
         broker: BrokerId,
-        /// The epoch it has.
+        /// The current epoch.
         have: u64,
-        /// The epoch it gave.
+        /// The epoch in the request.
         given: u64,
     },
-    /// A registration that names another one to replace than the current one. A live process asks again.
+    /// The registration would replace an epoch other than the current one. A live process retries.
     #[error(
         "broker {broker} is registered with epoch {epoch}, and the request replaces another registration"
     )]
     OtherRegistration {
         /// The broker.
         broker: BrokerId,
-        /// The epoch it has.
+        /// The current epoch.
         epoch: u64,
     },
-    /// A broker that others would miss.
+    /// The broker to remove still holds replicas.
     #[error(
         "broker {broker} still holds {replicas} replicas; move them first: quire cluster rebalance --without {broker}"
     )]
@@ -177,40 +177,40 @@ pub enum Refusal {
         topic: Arc<str>,
         /// Its last partition.
         last: u32,
-        /// The one asked for.
+        /// The requested partition.
         given: PartitionIndex,
     },
-    /// A proposal of a broker that does not lead.
+    /// The request comes from a broker that is not the leader.
     #[error("broker {given} does not lead partition {partition}{}", leader.map(|id| format!(", broker {id} does")).unwrap_or_default())]
     NotLeader {
         /// The partition.
         partition: TopicPartition,
-        /// Who proposed.
+        /// The broker that sent the request.
         given: BrokerId,
-        /// Who leads.
+        /// The current leader.
         leader: Option<BrokerId>,
     },
-    /// A proposal of another leadership.
+    /// The request has another leader epoch than the partition.
     #[error("partition {partition} is in leader epoch {have}, not in {given}")]
     LeaderEpoch {
         /// The partition.
         partition: TopicPartition,
-        /// The epoch it is in.
+        /// The current epoch.
         have: LeaderEpoch,
-        /// The epoch given.
+        /// The epoch in the request.
         given: LeaderEpoch,
     },
-    /// A proposal made on what does not hold any more.
+    /// The request has another partition epoch than the partition.
     #[error("partition {partition} is in partition epoch {have}, not in {given}: it changed meanwhile")]
     PartitionEpoch {
         /// The partition.
         partition: TopicPartition,
-        /// The epoch it is in.
+        /// The current epoch.
         have: u32,
-        /// The epoch given.
+        /// The epoch in the request.
         given: u32,
     },
-    /// A broker that can not be in sync.
+    /// A broker that may not join the ISR.
     #[error("broker {broker} cannot be in sync with partition {partition}: {why}")]
     Ineligible {
         /// The partition.
@@ -242,7 +242,7 @@ pub enum Refusal {
         /// The broker.
         broker: BrokerId,
     },
-    /// Chosen replicas that do not match the counts.
+    /// A manual assignment that does not match the partition count or the replica count.
     #[error("expected the replicas of {partitions} new partitions, {replicas} for each")]
     ChosenReplicas {
         /// How many partitions are new.
@@ -250,63 +250,63 @@ pub enum Refusal {
         /// The topic's replica count.
         replicas: u32,
     },
-    /// Chosen replicas of which none could lead.
+    /// A manual assignment in which all replicas of a partition are fenced.
     #[error("all brokers that were chosen for a partition are fenced")]
     ChosenAway,
-    /// No id is left.
+    /// No producer id is left.
     #[error("all producer ids were given")]
     ProducerIdsExhausted,
-    /// A right that makes no sense.
+    /// An invalid ACL.
     #[error("{why}")]
     InvalidAcl {
-        /// What is wrong.
+        /// The reason.
         why: &'static str,
     },
-    /// A right that nobody has.
+    /// The ACL does not exist.
     #[error("no such permission was granted; see: quire acl list")]
     UnknownAcl,
-    /// More than the metadata keeps.
+    /// A limit on the number of ACLs, tokens, users or revoked certificates is reached.
     #[error("the cluster keeps at most {max} {what}")]
     TooMany {
-        /// Of what.
+        /// The kind of item.
         what: &'static str,
         /// The limit.
         max: usize,
     },
-    /// A token that would be usable never or too long.
+    /// A token's expiry is in the past, or too far ahead.
     #[error("a token can be used for at most 30 days, and for some time")]
     TokenAge,
     /// A token that does not exist, was used, or has expired.
     #[error("the token is unknown, was used already, or has expired; make another one: quire cluster token")]
     InvalidToken,
-    /// An authority that can not be kept.
+    /// The encrypted certificate authority is empty or too large.
     #[error("an authority of {given} bytes cannot be kept")]
     AuthorityLength {
-        /// How many.
+        /// Its size in bytes.
         given: usize,
     },
-    /// What is no certificate's serial number.
+    /// A certificate serial number of invalid length.
     #[error("a certificate's serial number has 1 to 20 bytes")]
     InvalidSerial,
     /// There is no such user.
     #[error("no user {name:?}; 'quire user list' shows them")]
     UnknownUser {
-        /// The name asked for.
+        /// The requested name.
         name: String,
     },
     /// The name is taken.
     #[error("the user {name:?} exists; for another profile: quire user renew {name}")]
     UserExists {
-        /// The name asked for.
+        /// The requested name.
         name: String,
     },
-    /// A user that cannot be, or cannot be changed so.
+    /// An invalid user name, or a change that the user does not allow.
     #[error("{why}")]
     InvalidUser {
         /// The reason.
         why: &'static str,
     },
-    /// A second rotation.
+    /// A rotation of the certificate authority is already in progress.
     #[error(
         "the authority is being rotated already; the next rotation can begin a few minutes after this one has finished"
     )]
@@ -317,21 +317,21 @@ pub enum Refusal {
     /// A step of a rotation would lock a broker out.
     #[error("broker {broker} is down and would be locked out: start it or remove it first")]
     RotationNeedsBroker {
-        /// Which.
+        /// The broker that is down.
         broker: BrokerId,
     },
-    /// Another broker's controller refused, and said why.
+    /// A rejection received from the active controller on another broker.
     #[error("{sentence}")]
     Elsewhere {
-        /// What kind of refusal it is.
+        /// The error code.
         code: ErrorCode,
-        /// Its sentence.
+        /// The error message.
         sentence: String,
     },
 }
 
 impl Refusal {
-    /// The code that users see, and that tells programs what to do.
+    /// Returns the error code for this rejection.
     pub fn code(&self) -> ErrorCode {
         match self {
             Refusal::TopicExists { .. } => ErrorCode::TopicAlreadyExists,

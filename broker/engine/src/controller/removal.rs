@@ -1,7 +1,8 @@
-//! A broker leaves the cluster for good.
+//! Removes a broker from the cluster permanently.
 //!
-//! Its replicas must move first. Internal topics are the exception: they grow with the cluster, so they shrink with it. Where every
-//! other broker has an in-sync replica already, the leaving broker's replica is dropped in the same decision.
+//! Its replicas must move first. Internal topics are the exception: they grow with the cluster, so they
+//! shrink with it. If every other broker already has an in-sync replica, the leaving broker's replica is
+//! dropped in the same decision.
 
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
@@ -24,7 +25,7 @@ pub fn check(image: &Image, broker: BrokerId) -> Result<(), Refusal> {
     }
 }
 
-/// Decides the removal.
+/// Removes the broker, and its spare replicas of internal topics.
 pub(super) fn remove(
     image: &Image,
     random: &mut dyn Random,
@@ -38,7 +39,8 @@ pub(super) fn remove(
     let mut records = Vec::new();
     for topic in image.topics().filter(|topic| held(topic, broker).next().is_some()) {
         let unchanged = AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() };
-        // The minimum must fit the fewer replicas first. Afterwards it returns to its default, so that it can grow again.
+        // `min.insync.replicas` must fit the smaller replica set first. It is unset afterwards, so that it
+        // can grow again.
         if is_small {
             let lowered =
                 AlterTopic { set_config: [(MIN_IN_SYNC.into(), "1".into())].into(), ..unchanged.clone() };

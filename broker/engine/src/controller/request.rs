@@ -1,4 +1,4 @@
-//! What the controller can be asked, and what it answers.
+//! The controller's requests and responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,52 +9,53 @@ use super::Level;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 
-/// What the controller can be asked.
+/// A request to the controller.
 ///
-/// What a broker asks for itself names the epoch it is registered with, and is refused once that is not its epoch any
-/// more.
+/// A broker's requests about itself carry its broker epoch, and are rejected once that epoch is stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// A broker started.
     RegisterBroker(RegisterBroker),
-    /// A broker is not heard of any more, or says goodbye: it leaves every leadership and every set of in-sync replicas.
+    /// Fences a broker whose session expired or that is stopping. It loses every leadership and leaves every
+    /// ISR.
     FenceBroker {
         /// The broker.
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
     },
-    /// A broker is alive and knows the metadata; or a draining broker stops draining; or a relieved one can write again.
+    /// Unfences a live broker that has caught up with the metadata. Also ends draining or relief.
     UnfenceBroker {
         /// The broker.
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
     },
-    /// A broker is about to stop: whatever it leads and another in-sync replica can lead is led by that one from here on.
-    /// To be asked again while leaderships remain.
+    /// Moves a broker's leaderships to other in-sync replicas before it stops. Repeated while leaderships
+    /// remain.
     DrainBroker {
         /// The broker.
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
     },
-    /// A broker cannot write records: other in-sync replicas lead its partitions until the broker is unfenced. Asked again with
-    /// each heartbeat while it cannot, because another replica may be able to lead by then.
+    /// Moves leaderships off a broker that cannot write records, until it is unfenced. Repeated while that
+    /// lasts, because another replica may have become able to lead.
     RelieveBroker {
         /// The broker.
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
     },
-    /// A broker that holds nothing leaves the cluster for good.
+    /// Permanently removes a broker that holds no replicas.
     RemoveBroker {
         /// The broker.
         broker: BrokerId,
     },
-    /// A leader's in-sync replicas changed.
+    /// Changes a partition's ISR.
     ChangeInSync(ChangeInSync),
-    /// A replica can not be trusted: a sync of it failed, or it is damaged, or it leads and lacks what was committed.
+    /// Marks a replica as suspect: a sync to disk failed, it is damaged, or it leads and lacks committed
+    /// records.
     ReportSuspect {
         /// The broker that holds it.
         broker: BrokerId,
@@ -62,25 +63,24 @@ pub enum Request {
         epoch: u64,
         /// The partition.
         partition: TopicPartition,
-        /// The leadership in which a follower says that of its leader; `None` if the broker says it of itself.
+        /// The leader epoch if a follower reports its leader; `None` if the broker reports itself.
         leader_epoch: Option<LeaderEpoch>,
     },
-    /// A broker wants producer ids to hand out.
+    /// Allocates a block of producer ids to a broker.
     AllocateProducerIds {
         /// The broker.
         broker: BrokerId,
         /// Its broker epoch.
         epoch: u64,
     },
-    /// A partition is to have other replicas.
+    /// Reassigns a partition's replicas.
     Reassign(Reassign),
-    /// Partitions are to be led by their preferred leader where it is in sync.
+    /// Elects the preferred leaders that are in sync.
     ElectPreferred {
-        /// Which ones; none is all.
+        /// The partitions; empty means all.
         partitions: Vec<TopicPartition>,
     },
-    /// A partition that nobody can lead without loss is to be led all the same: by who is intact, or else by who may lack
-    /// something or be damaged.
+    /// Runs an unclean election. Intact replicas are preferred to suspect ones.
     ElectUnclean {
         /// The partition.
         partition: TopicPartition,
@@ -94,18 +94,18 @@ pub enum Request {
         /// The leader epoch in which the logs were read.
         leader_epoch: LeaderEpoch,
     },
-    /// Make a topic.
+    /// Create a topic.
     CreateTopic(CreateTopic),
     /// Add partitions to a topic, or change its settings.
     AlterTopic(AlterTopic),
-    /// Make a topic on chosen brokers.
+    /// Create a topic with a manual replica assignment.
     CreateTopicOn {
         /// The topic.
         topic: CreateTopic,
         /// The replicas of each partition, the preferred leader first.
         replicas: Vec<Vec<BrokerId>>,
     },
-    /// Add partitions on chosen brokers.
+    /// Add partitions with a manual replica assignment.
     AddPartitionsOn {
         /// The topic's name.
         name: String,
@@ -118,10 +118,10 @@ pub enum Request {
     ChangeTopicDefaults {
         /// Defaults to set.
         set: BTreeMap<String, String>,
-        /// Defaults to return to the built-in ones.
+        /// Defaults to reset to the built-in values.
         unset: Vec<String>,
     },
-    /// A broker repeats where Kafka's clients reach it: brokers of the first release drop that from its registration.
+    /// Repeats a broker's Kafka addresses, which brokers of level 0 drop from its registration.
     AdvertiseKafka {
         /// The broker.
         broker: BrokerId,
@@ -130,7 +130,7 @@ pub enum Request {
         /// One for each of its listeners.
         addresses: Vec<KafkaAddress>,
     },
-    /// A broker repeats its feature level: older brokers drop it from the registration.
+    /// Records a broker's feature level, which older brokers omit or drop from the registration.
     AnnounceLevel {
         /// The broker.
         broker: BrokerId,
@@ -149,50 +149,50 @@ pub enum Request {
         /// Its name.
         name: String,
     },
-    /// A broker has removed all it held of a deleted topic.
+    /// Confirms that a broker has removed its logs of a deleted topic.
     ConfirmTopicDeletion {
         /// The topic.
         id: TopicId,
         /// The broker.
         broker: BrokerId,
     },
-    /// A broker has the logs of a topic's first partitions on disk.
+    /// Reports which partition logs of a topic a broker has on disk.
     HoldTopic {
         /// The topic.
         id: TopicId,
         /// The broker.
         broker: BrokerId,
-        /// Of the partitions below this number, those that the broker replicates,
+        /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
-        /// but for these, which can not be opened for now.
+        /// The exceptions: logs that cannot be opened at present.
         missing: BTreeSet<PartitionIndex>,
     },
-    /// Give a right.
+    /// Grant a permission.
     AddAcl(Acl),
-    /// Take a right away.
+    /// Revoke a permission.
     RemoveAcl(Acl),
-    /// Keep a token with which one broker can join.
+    /// Store a token with which one broker can join.
     IssueToken {
         /// The hash of its secret.
         hash: [u8; 32],
-        /// Until when it can be used.
+        /// When it expires.
         expires_at: Timestamp,
     },
-    /// Use a token. Who asks again, with the same name for itself, is answered the same.
+    /// Redeem a join token. A retry by the same redeemer gets the same response.
     RedeemToken {
-        /// The hash of the secret that was shown.
+        /// The hash of the presented secret.
         hash: [u8; 32],
-        /// Names who shows it.
+        /// Identifies the joiner.
         redeemer: [u8; 32],
     },
-    /// Keep the cluster's authority, in place of the one before.
+    /// Store or replace the cluster's certificate authority.
     SetAuthority {
-        /// Sealed.
+        /// The authority, encrypted.
         sealed: Arc<[u8]>,
     },
     /// Changes a user or the authority's rotation.
     Login(LoginRequest),
-    /// A certificate is not to be trusted any more.
+    /// Revoke a certificate.
     RevokeCertificate {
         /// Its serial number.
         serial: Arc<[u8]>,
@@ -202,67 +202,67 @@ pub enum Request {
 /// A broker's registration, at each of its starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RegisterBroker {
-    /// The cluster it belongs to, or founds.
+    /// The cluster that the broker belongs to, or creates.
     pub cluster_id: String,
-    /// Its number.
+    /// The broker id.
     pub broker: BrokerId,
-    /// Drawn at this start, and not zeros: who asks again with the same one is answered the same.
+    /// A random, non-zero id of this process. A retry with the same one gets the same response.
     pub incarnation: [u8; 16],
-    /// Drawn when its data directory was made: in another one than before, nothing it held can be trusted.
+    /// A random id of the data directory. If it has changed, all of the broker's replicas are suspect.
     pub directory: [u8; 16],
-    /// Where clients reach it.
+    /// The host advertised to clients.
     pub host: String,
-    /// Where clients reach it.
+    /// The port advertised to clients.
     pub port: u16,
-    /// Where its peers reach it; empty if nothing but clients does.
+    /// The host advertised to other brokers; empty for a standalone broker.
     pub peer_host: String,
-    /// Where its peers reach it.
+    /// The port advertised to other brokers.
     pub peer_port: u16,
-    /// Its failure domain; empty if it was not told.
+    /// Its failure domain; empty if none is configured.
     pub rack: String,
-    /// Its node in the metadata's consensus group; 0 if it is in none.
+    /// Its Raft node id in the metadata quorum; 0 if it has none.
     pub node: u64,
-    /// Partitions whose log here may lack what was acknowledged.
+    /// Partitions whose local log may lack acknowledged records.
     pub suspects: Vec<TopicPartition>,
-    /// Whether it is the only broker: nobody could lead in its place, so that it is not fenced first.
+    /// Whether it is the only broker. It then registers unfenced, because no other broker could lead.
     pub is_alone: bool,
-    /// The epoch of the last registration that its data directory keeps, 0 before there is one; `None` if the broker keeps
-    /// none. An older copy of the directory keeps an older one, and lacks what was written since.
+    /// The last broker epoch stored in the data directory: 0 before the first, `None` if the broker stores
+    /// none. An older copy of the directory has an older epoch, and lacks the records written since.
     pub remembered_epoch: Option<u64>,
     /// The epoch of the registration that this one replaces; `None` replaces any. A request that arrives after its process has ended
     /// would otherwise replace its successor's, and look like one from an older copy of the data directory.
     pub replaces: Option<u64>,
-    /// Where Kafka's clients reach it.
+    /// The advertised addresses of its Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
     /// The highest feature level that it can read.
     pub level: Level,
 }
 
-/// A leader's in-sync replicas, as they are to be.
+/// A leader's proposed ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeInSync {
     /// The partition.
     pub partition: TopicPartition,
-    /// Its leader, which asks.
+    /// The leader that sends the request.
     pub leader: BrokerId,
-    /// The leadership in which it asks.
+    /// Its leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch that it knows: nothing changes if there is another by now.
+    /// The partition epoch that the leader knows. The request is rejected if it is stale.
     pub partition_epoch: u32,
-    /// All replicas in sync, the leader among them, each with the broker epoch under which it followed.
+    /// The new ISR, leader included, each member with the broker epoch under which it fetched.
     pub in_sync: Vec<(BrokerId, u64)>,
 }
 
-/// Other replicas for a partition.
+/// A request to reassign a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassign {
     /// The partition.
     pub partition: TopicPartition,
-    /// The replicas it is to have, the preferred leader first; `None` gives up the reassignment under way.
+    /// The target replicas, preferred leader first; `None` cancels the ongoing reassignment.
     pub replicas: Option<Vec<BrokerId>>,
 }
 
-/// A topic to be made.
+/// A request to create a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CreateTopic {
     /// Its name.
@@ -273,7 +273,7 @@ pub struct CreateTopic {
     pub replicas: Option<u32>,
     /// Settings that differ from the defaults.
     pub config: BTreeMap<String, String>,
-    /// Only say what would happen.
+    /// Validate the request without creating the topic.
     pub validate_only: bool,
 }
 
@@ -282,7 +282,7 @@ pub struct CreateTopic {
 pub struct AlterTopic {
     /// Its name.
     pub name: String,
-    /// How many partitions it is to have; `None` leaves them.
+    /// The new partition count; `None` keeps it.
     pub partitions: Option<u32>,
     /// Settings to set.
     pub set_config: BTreeMap<String, String>,
@@ -290,7 +290,7 @@ pub struct AlterTopic {
     pub unset_config: Vec<String>,
 }
 
-/// What the controller answers, once the change is applied.
+/// The controller's response, sent once the change is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
     /// The change is made, or was not needed.
@@ -300,19 +300,19 @@ pub enum Response {
         /// Its broker epoch from now on.
         epoch: u64,
     },
-    /// The broker drains.
+    /// The broker is draining.
     Draining {
-        /// Leaderships that nobody else can take yet.
+        /// How many leaderships cannot move yet.
         leaderships: u32,
     },
-    /// The partition as it is now.
+    /// The partition after the change.
     ///
-    /// It may be ahead of the image that a broker has, settings of its topic included: what it says about replicas in
-    /// sync holds together with `min.insync.replicas` of an image that has come as far.
+    /// It may be ahead of the receiver's image. Its ISR is consistent only with the `min.insync.replicas` of
+    /// an image that is at least as recent.
     Partition {
-        /// Which one.
+        /// The partition's id.
         id: TopicPartition,
-        /// How it is.
+        /// Its state.
         state: Arc<Partition>,
     },
     /// How many leaders changed.
@@ -320,27 +320,27 @@ pub enum Response {
         /// Partitions that are led by their preferred leader now and were not.
         partitions: u32,
     },
-    /// Producer ids that nobody else was or will be given.
+    /// A block of producer ids, allocated exclusively to the broker.
     ProducerIds {
         /// The first of them.
         first: u64,
         /// How many.
         count: u64,
     },
-    /// The token is used.
+    /// The token is redeemed.
     TokenRedeemed {
-        /// The broker id that is given for it.
+        /// The broker id assigned to the joiner.
         broker: BrokerId,
     },
-    /// The topic as it is now, or would be if only checked.
+    /// The topic after the change, or as it would be with `validate_only`.
     Topic(Arc<Topic>),
     /// The topic is deleted.
     TopicDeleted {
         /// The id it had.
         id: TopicId,
     },
-    /// The confirmation is kept.
+    /// The confirmation is recorded.
     DeletionConfirmed,
-    /// It is known who holds the topic, unless it is gone.
+    /// The broker's logs are recorded, unless the topic was deleted.
     TopicHeld,
 }

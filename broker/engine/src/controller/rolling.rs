@@ -1,7 +1,7 @@
-//! Whether the next broker of a rolling restart may stop, as far as the metadata show it.
+//! Checks, from the metadata alone, whether the next broker of a rolling restart may stop.
 //!
-//! An [`Obstacle`] ends when brokers return and catch up. A topic with too few replicas is never safe, so it is a warning: a restart
-//! that waited for it would never end.
+//! An [`Obstacle`] ends when brokers return and catch up. A topic with too few replicas is never safe, so it
+//! causes only a warning: waiting for it would never end.
 
 use std::collections::BTreeMap;
 
@@ -100,7 +100,8 @@ fn needed(topic: &Topic) -> usize {
     topic.config.min_insync_replicas.max(1) as usize
 }
 
-/// A broker that is due to vote: it has returned as a new node, or the voters are too few.
+/// Returns a broker that is about to become a voter: it has returned as a new Raft node, or there are too few
+/// voters.
 fn missing_voter(image: &Image, voters: &Voters) -> Option<BrokerId> {
     let is_voter = |id: BrokerId| voters.values().any(|voter| *voter == id);
     let is_due = |id, state| {

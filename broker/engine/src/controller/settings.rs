@@ -1,10 +1,11 @@
-//! The settings of topics: what is kept beside those in effect, and the cluster's defaults.
+//! Topic settings and the cluster's defaults for them.
 //!
-//! A topic gets the defaults when it is created, and keeps them as its own settings: a later change of the defaults shortens no
-//! retention, and brokers and clients that know no defaults agree about the topic.
+//! A topic copies the defaults when it is created. So a later change of the defaults shortens no retention,
+//! and brokers and clients that predate defaults agree about the topic.
 //!
-//! Overrides are always in Quire's ranges, because released brokers and clients parse them. A value that only Kafka allows is stored
-//! among the settings without effect, as `NAME.requested`, and the override has the nearest effect.
+//! Overrides are always in Quire's ranges, because released brokers and clients parse them. A value that only
+//! Kafka allows is stored among the settings without effect, as `NAME.requested`, and the override gets the
+//! closest supported value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +18,13 @@ use super::image::{Image, Topic};
 use super::records::Record;
 use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS, REPLICAS_DEFAULT};
 
-/// Most settings that a topic keeps is the number of keys there are; a request may not name more than this.
+/// The most overrides that a topic may have; more than there are keys.
 const ENTRIES_MAX: usize = 64;
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const RETENTIONS: [&str; 2] = ["retention.bytes", "retention.ms"];
 const UNLIMITED: &str = "-1";
 
-/// What a topic keeps beside the settings that are in effect.
+/// Information stored beside a topic's effective settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfigNotes {
     /// Kafka's settings that were set and have no effect, and requested values that differ from those in effect.
@@ -32,7 +33,7 @@ pub struct ConfigNotes {
     pub inherited: BTreeSet<String>,
 }
 
-/// The defaults for new topics that were set for the cluster: topic settings, and the two counts.
+/// The cluster's defaults for new topics: topic settings, partition count and replica count.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopicDefaults(pub BTreeMap<String, String>);
 
@@ -47,13 +48,13 @@ impl TopicDefaults {
         self.0.get(Self::PARTITIONS)?.parse().ok()
     }
 
-    /// The replica count in a cluster of so many brokers.
+    /// Returns the default replica count, capped at the number of brokers.
     pub fn replicas(&self, brokers: usize) -> u32 {
         let set = self.0.get(Self::REPLICAS).and_then(|count| count.parse().ok());
         set.unwrap_or(REPLICAS_DEFAULT).min(brokers) as u32
     }
 
-    /// The overrides of a new topic with so many replicas.
+    /// Returns the overrides that a new topic with this replica count starts with.
     pub fn of_new_topic(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.config(replicas);
         if replicas >= MIN_IN_SYNC_FROM_REPLICAS {
@@ -62,7 +63,7 @@ impl TopicDefaults {
         config
     }
 
-    /// The topic settings among them. A topic never inherits a minimum that its replicas cannot reach.
+    /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
     fn config(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.0.clone();
         config.retain(|key, _| !is_count(key));
@@ -97,7 +98,7 @@ impl Topic {
     }
 }
 
-/// The settings of one topic while they are decided.
+/// A topic's settings while a request modifies them.
 #[derive(Debug)]
 pub(super) struct Settings {
     config: BTreeMap<String, String>,
@@ -165,7 +166,7 @@ impl Settings {
         Ok((self.config, self.notes))
     }
 
-    /// Returns settings of a topic to the cluster's defaults, or else to the built-in ones.
+    /// Resets settings to the cluster's defaults, or else to the built-in ones.
     pub(super) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
         let defaults = defaults_for(image, &topic.name).config(topic.replicas);
         for name in names {
@@ -185,7 +186,6 @@ impl Settings {
     }
 }
 
-/// Decides a change of the defaults.
 pub(super) fn change_defaults(
     image: &Image,
     set: BTreeMap<String, String>,
@@ -216,13 +216,13 @@ pub(super) fn change_defaults(
     Ok(defaults_record(image, defaults).into_iter().collect())
 }
 
-/// Repeats the defaults for a broker that registers: it may have skipped them while it ran the first release.
+/// Repeats the defaults when a broker registers: it may have skipped that record while it ran at level 0.
 pub(super) fn repeat_defaults(image: &Image) -> Option<Record> {
     let defaults = Some(image.topic_defaults()).filter(|defaults| !defaults.0.is_empty())?;
     defaults_record(image, defaults.clone())
 }
 
-/// Checks the overrides of a topic with so many replicas.
+/// Validates the overrides of a topic with this replica count.
 fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
     if config.len() > ENTRIES_MAX {
         return Err(Refusal::TooManySettings { given: config.len(), max: ENTRIES_MAX });
@@ -243,7 +243,8 @@ fn defaults_record(image: &Image, defaults: TopicDefaults) -> Option<Record> {
     Some(Record::TopicDefaultsChanged { cluster_id: image.cluster_id.clone()?, defaults })
 }
 
-/// Internal topics get none: a default of `sync` or `replicas` must not weaken committed offsets.
+/// Returns the defaults for a topic. Internal topics get none: a default of `sync` or `replicas` must not
+/// weaken committed offsets.
 pub(super) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaults {
     static NONE: TopicDefaults = TopicDefaults(BTreeMap::new());
     if is_internal_topic(topic) { &NONE } else { image.topic_defaults() }

@@ -12,7 +12,7 @@ use super::image::{Image, Partition, Topic};
 #[derive(Debug)]
 pub(super) struct Successors<'a> {
     image: &'a Image,
-    /// Of all topics. Counted when the first leadership moves.
+    /// The counts over all topics, computed when the first leadership moves.
     leaderships: Option<Leaderships>,
 }
 

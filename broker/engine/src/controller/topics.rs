@@ -1,4 +1,4 @@
-//! Decisions about topics: create, alter, delete, confirm a deletion.
+//! Handles requests to create, alter and delete topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,14 +13,15 @@ use super::settings::{self, Settings};
 use super::{AlterTopic, CreateTopic, Refusal};
 use crate::Random;
 
-/// Replicas of a topic that does not say how many, given as many brokers.
+/// The default replication factor, if the cluster has enough brokers.
 pub(super) const REPLICAS_DEFAULT: usize = 3;
-/// A topic of so many replicas gets [`MIN_IN_SYNC_DEFAULT`], so that what is acknowledged outlives any one broker.
+/// Topics with at least this many replicas get [`MIN_IN_SYNC_DEFAULT`], so that acknowledged records survive
+/// the loss of any one broker.
 pub(super) const MIN_IN_SYNC_FROM_REPLICAS: u32 = 3;
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(super) const MIN_IN_SYNC_DEFAULT: &str = "2";
 
-/// Decides a creation. `chosen` names the replicas of each partition; without it they are placed here.
+/// Creates a topic. `chosen` is a manual replica assignment.
 pub(super) fn create(
     image: &Image,
     now: Timestamp,
@@ -44,7 +45,8 @@ pub(super) fn create(
     Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
 }
 
-/// Decides a change; no records if everything is so already. `chosen` names the replicas of each added partition.
+/// Alters a topic; returns no records if nothing changes. `chosen` is a manual replica assignment for the
+/// added partitions.
 pub(super) fn alter(
     image: &Image,
     random: &mut dyn Random,
@@ -71,20 +73,18 @@ pub(super) fn alter(
     Ok((topic.id, records))
 }
 
-/// Decides a deletion.
 pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record), Refusal> {
     let id = find(image, name)?.id;
     Ok((id, Record::TopicDeleted { id, deleted_at: now }))
 }
 
-/// Decides a confirmation; none is needed if it was given before.
+/// Records that a broker has removed a deleted topic, unless that is already known.
 pub(super) fn confirm_deletion(image: &Image, id: TopicId, broker: BrokerId) -> Option<Record> {
     let is_open = image.deleted_topic(id).is_some_and(|topic| topic.unconfirmed.contains(&broker));
     is_open.then_some(Record::TopicDeletionConfirmed { id, broker })
 }
 
-/// Decides that a broker holds a topic's first partitions but for some; nothing is to be kept of it if that is known, or the
-/// topic is gone.
+/// Records which partition logs a broker has on disk, unless that is already known or the topic was deleted.
 pub(super) fn hold(
     image: &Image,
     id: TopicId,
@@ -101,8 +101,8 @@ pub(super) fn hold(
     })
 }
 
-/// What other settings make of a topic's partitions: with fewer replicas demanded, commits go on without those that were
-/// eligible; where unclean elections are allowed, somebody leads.
+/// Reconciles a topic's partitions with its new settings. A lower `min.insync.replicas` may clear the
+/// eligible replicas, and enabling unclean elections may elect a leader.
 fn resettled(after: &Image, id: TopicId) -> Option<Record> {
     let topic = after.topic(id)?;
     let settled =
@@ -131,10 +131,10 @@ fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusal> {
     })
 }
 
-/// Kafka's rules, so that every topic can be reached by Kafka's clients too.
+/// Validates a topic name by Kafka's rules, so that Kafka's clients can use every topic.
 ///
 /// # Errors
-/// If no topic can have this name.
+/// If the name is invalid.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let refuse = |why| {
         let name = name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect();
@@ -175,7 +175,7 @@ fn check_replicas(image: &Image, replicas: u32) -> Result<u32, Refusal> {
     Ok(replicas)
 }
 
-/// Checks replicas that a client chose for so many partitions.
+/// Validates a manual replica assignment.
 fn check_chosen(
     image: &Image,
     chosen: &[Vec<BrokerId>],
@@ -227,7 +227,8 @@ fn assign(
     Ok(assignments)
 }
 
-/// An id that no topic has or had within memory, nor the broker's own logs.
+/// Returns a random id that no existing or recently deleted topic has, outside the range reserved for the
+/// broker's own logs.
 fn draw_id(image: &Image, random: &mut dyn Random) -> TopicId {
     loop {
         let id = TopicId(random.next_id());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_protocol::{BrokerId, TopicPartition};
 
-/// The reports of the brokers that answered.
+/// The reports of the brokers that responded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The disk of each broker's data directory.

@@ -1,4 +1,4 @@
-//! Decisions about users, and about the rotation of the authority.
+//! Handles requests about users and the rotation of the certificate authority.
 
 use std::sync::Arc;
 
@@ -38,7 +38,8 @@ pub(super) fn decide(image: &Image, now: Timestamp, request: LoginRequest) -> Re
     }
 }
 
-/// A broker that misses two steps of a rotation shares no authority with the others, and could not learn the new one.
+/// A broker that misses two steps of a rotation trusts no authority in common with the others, and could not
+/// fetch the new one.
 fn check_all_alive(image: &Image) -> Result<(), Refusal> {
     match image.brokers().find(|broker| !broker.is_active()) {
         Some(down) => Err(Refusal::RotationNeedsBroker { broker: down.id }),

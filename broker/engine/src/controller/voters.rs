@@ -1,7 +1,8 @@
-//! Which nodes of the metadata log vote.
+//! Chooses the voters of the metadata quorum.
 //!
-//! The active controller changes one voter at a time, and only to a set in which a majority is alive. A learner replaces a voter that
-//! stays away, so that a cluster with spare brokers survives one loss after another. Voters spread over racks for the same reason.
+//! The active controller changes one voter at a time, and only to a set in which a majority is alive. A
+//! learner replaces a voter that stays down, so that a cluster with spare brokers survives one loss after
+//! another. Voters spread over racks for the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,17 +15,17 @@ use crate::Time;
 /// A node of a registered broker, as the leader of the log sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Node {
-    /// Its number.
+    /// The Raft node id.
     pub id: u64,
     /// Its broker.
     pub broker: BrokerId,
     /// Whether it leads, votes or only follows.
     pub role: Role,
-    /// It answers the leader, and has nearly all of the log.
+    /// It responds to the leader, and has nearly all of the log.
     pub is_alive: bool,
 }
 
-/// A node's part in the log.
+/// A node's role in the quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// The voter that is the active controller.
@@ -35,7 +36,7 @@ pub enum Role {
     Learner,
 }
 
-/// Watches the voters during one leadership.
+/// Tracks the voters during one Raft term.
 #[derive(Debug)]
 pub struct Voters {
     absence_max: Duration,
@@ -82,7 +83,7 @@ pub fn without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Option<BTree
     with_majority(staying, new)
 }
 
-/// Whether a node can take on a vote, or the leadership.
+/// Whether a node can become a voter or the leader.
 pub fn is_available(image: &Image, node: &Node) -> bool {
     node.is_alive && image.broker(node.broker).is_some_and(|broker| broker.state != BrokerState::Draining)
 }

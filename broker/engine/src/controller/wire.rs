@@ -1,6 +1,6 @@
-//! Requests, answers and refusals as brokers send them to the active controller and back.
+//! The encoding of the requests that brokers forward to the active controller, and of its responses.
 //!
-//! A refusal keeps its code and its sentence; whoever is refused elsewhere has nothing else to go by.
+//! A rejection is reduced to its error code and message.
 
 use prost::Message;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as Answer};
@@ -17,7 +17,7 @@ use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
 };
 
-/// Bytes that are no request, answer or refusal this version understands.
+/// Bytes that are not a request, response or rejection that this version understands.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Longer than any control message.
@@ -26,7 +26,7 @@ pub enum WireError {
     /// Malformed, of a kind that this version does not know, or with a field out of range.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    /// A topic in it that does not fit together.
+    /// A topic in the message is inconsistent.
     #[error(transparent)]
     Topic(#[from] SnapshotError),
 }
@@ -38,15 +38,15 @@ impl From<prost::DecodeError> for WireError {
 }
 
 impl Request {
-    /// The request as it is sent.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         sent::Request { body: Some(self.to_sent()) }.encode_to_vec()
     }
 
-    /// Reads a request.
+    /// Decodes a request.
     ///
     /// # Errors
-    /// If the bytes are none.
+    /// If the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Request, WireError> {
         check_length(bytes)?;
         let body = sent::Request::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
@@ -334,7 +334,7 @@ impl ChangeInSync {
 }
 
 impl Response {
-    /// The answer as it is sent.
+    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         let body = match self {
             Response::Done => Answer::Done(sent::Done {}),
@@ -357,10 +357,10 @@ impl Response {
         sent::Response { body: Some(body) }.encode_to_vec()
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
     /// # Errors
-    /// If the bytes are none.
+    /// If the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Response, WireError> {
         check_length(bytes)?;
         let body = sent::Response::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
@@ -385,7 +385,7 @@ impl Response {
 }
 
 impl Refusal {
-    /// The refusal as it is sent.
+    /// Encodes the rejection as a code and a message.
     pub fn encode(&self) -> Vec<u8> {
         let mut sentence = self.to_string();
         if sentence.len() > limits::ERROR_TEXT_BYTES_MAX {
@@ -399,10 +399,10 @@ impl Refusal {
         sent::Refusal { code: self.code().number().into(), sentence, registered }.encode_to_vec()
     }
 
-    /// Reads a refusal. A code that this version does not know counts as a request that it does not understand.
+    /// Decodes a rejection. An unknown error code is treated as an invalid request.
     ///
     /// # Errors
-    /// If the bytes are none.
+    /// If the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Refusal, WireError> {
         check_length(bytes)?;
         let sent = sent::Refusal::decode(bytes)?;

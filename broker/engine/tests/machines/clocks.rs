@@ -1,4 +1,4 @@
-//! Wall clocks: which are wrong, and when a broker may delete records by its own.
+//! Detection of wrong wall clocks, and when a broker may trust its own for retention.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn image_with_fenced(unfenced: u32, fenced: u32) -> Image {
     Image::clone(controller.image())
 }
 
-/// The controller's verdicts on clocks that are so far ahead (ms), once each has arrived for two sessions.
+/// Returns the verdicts on clocks with these offsets (ms), after two session timeouts.
 fn verdicts(ahead_ms: &[i64]) -> Vec<ClockVerdict> {
     let image = image(ahead_ms.len() as u32);
     let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
@@ -90,13 +90,14 @@ fn no_clock_is_judged_before_every_broker_had_the_time_to_send_its_own() {
     assert_eq!(shows(1001, 2, DAY_MS), ClockVerdict::Pending, "broker 3 may show the same");
     assert_eq!(shows(2001, 2, DAY_MS), ClockVerdict::Wrong { ahead_ms: DAY_MS });
     assert_eq!(shows(2002, 3, 0), ClockVerdict::Right);
-    // The clock of a broker that is silent still counts.
+    // The last clock of an unreachable broker still counts.
     assert_eq!(shows(9000, 1, 0), ClockVerdict::Right);
     assert_eq!(shows(9001, 2, DAY_MS), ClockVerdict::Wrong { ahead_ms: DAY_MS });
     assert_eq!(shows(9002, 2, 0), ClockVerdict::Right, "it was set right");
 }
 
-/// After a loss of power the first broker that was back had a clock a day ahead, and deleted records that were not old.
+/// Regression: after a power loss, the first broker to return had a clock a day ahead, and deleted records
+/// that had not expired.
 #[test]
 fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     let image = image_with_fenced(1, 2);
@@ -113,8 +114,8 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     assert_eq!(shows(3_600_010, 2, DAY_MS), ClockVerdict::Right);
 }
 
-/// After a machine slept, the first broker whose heartbeat arrived lost its leaderships: its clock had jumped, and the others
-/// seemed to be where they were.
+/// Regression: after a suspend, the broker with the first heartbeat lost its leaderships, because only its
+/// clock appeared to have jumped.
 #[test]
 fn a_jump_of_all_clocks_makes_none_wrong() {
     let image = image(3);
@@ -138,7 +139,7 @@ fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
     assert!(!clock.is_trusted(at(0)));
     clock.judged(at(0), ClockVerdict::Right);
     assert!(clock.is_trusted(at(1)));
-    // It jumps for a moment.
+    // The clock jumps forward and back.
     assert_eq!(clock.look(at(1000), Timestamp(NOON + 1000 + DAY_MS)), Some(DAY_MS));
     assert!(!clock.is_trusted(at(1000)));
     assert_eq!(clock.look(at(2000), Timestamp(NOON + 2000)), Some(-DAY_MS));
@@ -150,8 +151,8 @@ fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
     assert!(!clock.is_trusted(at(3001)));
 }
 
-/// A leader whose clock had just jumped back gave the first records of an empty log append times of days ago, and the next leader
-/// deleted them for their age.
+/// Regression: a leader whose clock had just jumped back gave the first records of an empty log append times
+/// of days ago, and the next leader deleted them as expired.
 #[test]
 fn what_is_written_after_a_jump_back_is_not_stamped_as_old() {
     let mut clock = WallClock::new(ClockVerdict::Pending);
@@ -170,8 +171,8 @@ fn what_is_written_after_a_jump_back_is_not_stamped_as_old() {
     assert_eq!(stamp(5000, -DAY_MS, None), -DAY_MS, "the others confirm it: it was ahead before");
 }
 
-/// A broker's clock jumped back right after the start. It led before any other clock was compared with it, and the next leader
-/// deleted what it had written.
+/// Regression: a broker's clock jumped back right after startup. It led before its clock was compared, and
+/// the next leader deleted its records as expired.
 #[test]
 fn what_is_written_before_the_first_verdict_is_not_stamped_as_old_either() {
     let mut clock = WallClock::new(ClockVerdict::Pending);
@@ -218,8 +219,8 @@ fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
     assert!(!is_trusted(-DAY_MS), "the clock is behind, or was ahead");
 }
 
-/// A broker started with a clock that was eight days behind, and led until it was relieved a session later. After a restart only
-/// their append times said how old its records were, and retention deleted them.
+/// Regression: a broker started with a clock eight days behind, and led until it was relieved a session
+/// later. After a restart only the append times gave the age of its records, and retention deleted them.
 #[test]
 fn a_broker_that_starts_with_a_clock_that_is_behind_stamps_by_the_time_of_the_others() {
     let (right, behind) = (Timestamp(1_700_000_000_000), Timestamp(1_699_300_000_000));
@@ -269,8 +270,8 @@ fn records_wait_for_the_first_verdict_that_tells_the_time() {
     }
 }
 
-/// A broker with a clock behind was elected, and the controller changed before its verdict. The new one treated it as a broker whose
-/// clock had just jumped, and waited for another session.
+/// Regression: a broker with a clock behind was elected, and the controller changed before the verdict. The
+/// new controller assumed a recent jump, and waited another session.
 #[test]
 fn a_new_controller_reports_a_clock_that_is_behind_as_soon_as_it_has_the_others() {
     let image = image(3);

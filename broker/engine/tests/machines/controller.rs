@@ -1,6 +1,6 @@
-//! The controller: a readable script with its recorded output, and what must hold for any requests.
+//! Controller tests: a script with recorded output, and invariants for random requests.
 //!
-//! `testdata/controller.txt` is written again by running this test with `RECORD=1`.
+//! Run with `RECORD=1` to regenerate `testdata/controller.txt`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -22,7 +22,7 @@ fn register(broker: u32, rack: &str) -> Request {
     register_again(broker, rack, 1)
 }
 
-/// A broker that nobody fences, at its `start`-th start.
+/// Registers a broker as unfenced, with the incarnation id `start`.
 fn register_again(broker: u32, rack: &str, start: u8) -> Request {
     Request::RegisterBroker(RegisterBroker {
         cluster_id: "c-1".into(),
@@ -44,7 +44,7 @@ fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// A controller with so many brokers on so many racks.
+/// Returns a controller with this many brokers, spread over this many racks.
 fn controller(brokers: u32, racks: u32) -> (Controller, SplitMix64) {
     let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
     for broker in 0..brokers {
@@ -231,7 +231,8 @@ fn partitions_spread_over_racks_and_brokers() {
     assert_eq!(image.replica_counts().into_values().collect::<Vec<_>>(), [6; 6]);
 }
 
-/// New topics got leaders 0/3/3 while one broker led more of the older partitions than the others.
+/// Regression: new topics got leaders 0/3/3 while one broker led more of the older partitions than the
+/// others.
 #[test]
 fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
     let (mut controller, mut random) = controller(1, 1);
@@ -335,7 +336,7 @@ fn foreign_bytes_are_refused_and_records_survive_their_encoding() {
     let missing = [2, 5].map(PartitionIndex).into();
     let held = Record::TopicHeld { id: TopicId([1; 16]), broker: BrokerId(3), partitions: 7, missing };
     assert_eq!(Record::decode(&held.encode()), Ok(held));
-    // The id's length, one byte after the outer and the inner tag with theirs.
+    // Shorten the topic id by one byte, and adjust the inner and outer length fields.
     bytes.remove(4);
     bytes[3] -= 1;
     bytes[1] -= 1;
@@ -365,8 +366,7 @@ fn any_request() -> impl Strategy<Value = Request> {
 }
 
 proptest! {
-    /// Requests decided in a pipeline end as they do one by one; the stored records rebuild the same image; and no
-    /// image contradicts itself.
+    /// Pipelined requests give a consistent image, and the encoded records rebuild it.
     #[test]
     fn the_log_alone_rebuilds_the_image(
         requests in prop::collection::vec(any_request(), 1..40),

@@ -1,4 +1,4 @@
-//! The brokers' own topics grow as brokers join: one partition at a time, and users' topics not at all.
+//! Internal topics gain replicas as brokers join, one partition at a time. User topics do not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// One broker with the topic of groups' offsets, and one of a user.
+    /// Returns one broker with the offsets topic and a user topic.
     fn of_one() -> Cluster {
         let internal = InternalTopics::new(Time::ZERO, INTERVAL, Arc::default());
         let (controller, random) = (Controller::new(), SplitMix64::new(7));
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// Shows the image and commits what is proposed, until nothing is; how many requests that were.
+    /// Commits proposals until there are no more, and returns their number.
     fn settle(&mut self) -> usize {
         let mut asked = 0;
         let mut inputs = vec![Input::Image(Arc::clone(self.controller.image()))];
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// Every replica of the topic of offsets is in sync.
+    /// Puts every replica of the offsets topic into the ISR.
     fn catch_up(&mut self) {
         self.catch_up_with(OFFSETS_TOPIC);
     }
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// The replicas that each partition of a topic is to have.
+    /// Returns the target replicas of each partition of a topic.
     fn replicas(&self, name: &str) -> Vec<Vec<u32>> {
         let topic = self.controller.image().topic_named(name).expect("it exists");
         topic.partitions.iter().map(|partition| partition.target().map(|id| id.0).collect()).collect()

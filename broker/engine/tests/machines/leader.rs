@@ -1,4 +1,4 @@
-//! The leader: inputs in, the whole list of actions out; and a simple model beside it.
+//! A leader without followers: the exact actions for given inputs, and a comparison with a simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,15 +120,15 @@ fn a_log_that_shrinks_is_a_defect() {
     handle(&mut leader, &[appended(4)]);
 }
 
-/// What may happen next, relative to what happened so far so that every sequence is possible.
+/// A random step, relative to the current state so that every sequence is valid.
 #[derive(Debug, Clone)]
 enum Step {
     Append(u64),
-    /// A part of what is not durable becomes so, in thousandths.
+    /// Syncs this many thousandths of the unsynced records.
     Sync(u64),
     Fail,
     Reconfigure(Sync, u32),
-    /// A part of what is committed is deleted, in thousandths.
+    /// Deletes this many thousandths of the committed records.
     Trim(u64),
 }
 
@@ -143,7 +143,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The rule in one line each: committed is the largest end that was ever safe while enough replicas were in sync.
+/// The model: the high watermark is the largest end that was ever safe while enough replicas were in sync.
 #[derive(Debug)]
 struct Model {
     end: u64,

@@ -1,4 +1,4 @@
-//! Sessions of brokers: who is fenced and unfenced, when, and how often that is asked for.
+//! Broker sessions: when brokers are fenced and unfenced, and how often that is proposed.
 
 use std::slice;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const SESSION: Duration = Duration::from_secs(8);
 const ONE: BrokerId = BrokerId(1);
 const TWO: BrokerId = BrokerId(2);
 
-/// A controller with both brokers, and the sessions that it watches.
+/// A controller with two brokers, and their sessions.
 struct Watched {
     controller: Controller,
     random: SplitMix64,
@@ -24,7 +24,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// With sessions that began at the origin.
+    /// Starts the sessions at time zero.
     fn new() -> Watched {
         let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
         for broker in [ONE, TWO] {
@@ -58,7 +58,7 @@ impl Watched {
         }
     }
 
-    /// Commits, and shows what came of it.
+    /// Commits a request, and passes the new image to the sessions.
     fn commit(&mut self, at: Duration, request: Request) -> Vec<Request> {
         commit(&mut self.controller, &mut self.random, request);
         let image = Arc::clone(self.controller.image());
@@ -216,7 +216,7 @@ fn a_broker_that_wants_to_stop_is_drained_again_with_every_heartbeat() {
     assert_eq!(watched.give(seconds(2), Input::Heartbeat(stopping)), [drain]);
 }
 
-/// A broker with a full disk kept its leaderships and refused records, while others had space.
+/// Regression: a broker with a full disk kept its leaderships and rejected records, while others had space.
 #[test]
 fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     let mut watched = Watched::new();
@@ -237,13 +237,13 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     watched.commit(seconds(3), unfence);
     assert_eq!(watched.beat(seconds(4), ONE), []);
 
-    // What an operator asked for stays.
+    // Heartbeats do not undo an operator's drain.
     watched.commit(seconds(4), Request::DrainBroker { broker: ONE, epoch: full.epoch });
     assert_eq!(watched.give(seconds(5), Input::Heartbeat(full)), []);
     assert_eq!(watched.beat(seconds(6), ONE), []);
 }
 
-/// A controller of an earlier version treated a relieved broker as draining, and the broker never led again.
+/// A controller of level 0 treats a relieved broker as draining, so that it would never lead again.
 #[test]
 fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
     let mut watched = Watched::new();
@@ -272,7 +272,7 @@ fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
     assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), [unfence], "another broker was rolled back");
 }
 
-/// A broker whose clock was ten days ahead led, and stamped records with that time, while others could.
+/// Regression: a broker whose clock was ten days ahead stayed leader, and gave records that time.
 #[test]
 fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
     let mut watched = Watched::new();
@@ -289,7 +289,7 @@ fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
     assert_eq!(watched.beat(seconds(3), ONE), [unfence]);
 }
 
-/// Its own machine may sleep, and nobody could lead in its place.
+/// Its machine may be suspended, and no other broker could lead.
 #[test]
 fn the_only_broker_is_not_fenced_for_its_silence() {
     let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));

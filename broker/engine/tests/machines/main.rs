@@ -1,4 +1,4 @@
-//! The machines: state and input in, actions out.
+//! Tests of the state machines: state and input in, actions out.
 
 mod clocks;
 mod cluster;

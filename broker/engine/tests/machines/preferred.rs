@@ -1,4 +1,4 @@
-//! Leaderships go back to preferred leaders: when, how many at once, and to whom never.
+//! Preferred leader election: its timing, its batch size, and which brokers it skips.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Cluster {
         self.give(at, Input::Image(image))
     }
 
-    /// Broker 1 is away, and back in sync.
+    /// Fences broker 1, and brings it back into every ISR.
     fn come_back(&mut self) {
         self.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
         assert_eq!(self.led_by(ONE), 0);
@@ -87,7 +87,7 @@ impl Cluster {
         (0..6).map(id).collect()
     }
 
-    /// Those whose preferred leader is broker 1.
+    /// Returns the partitions whose preferred leader is broker 1.
     fn of_one(&self) -> Vec<TopicPartition> {
         let is_of_one =
             |id: &TopicPartition| self.image().partition(*id).is_some_and(|p| p.replicas[0] == ONE);

@@ -1,4 +1,5 @@
-//! What a partition remembers of its producers: each rule by itself, then everything beside a model that knows the log.
+//! A partition's state for idempotent producers: each rule by itself, then all together against a model of
+//! the log.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ fn frame(base_offset: u64, count: u32, append_time: i64) -> FrameHeader {
     }
 }
 
-/// A partition that appends whatever it may.
+/// A partition that appends every batch that passes the check.
 #[derive(Clone)]
 struct Partition {
     states: ProducerStates,
@@ -163,7 +164,7 @@ fn numbers_go_on_at_zero_after_the_largest() {
     assert_eq!(partition.produce(batch(1, 0, last - 20, 10)), forgotten(1, 3, last - 20));
 }
 
-/// Batches of one write are judged before any of them is in the log. If it fails, they can all be sent again.
+/// The batches of one write are checked before any is appended. If the write fails, all can be retried.
 #[test]
 fn batches_that_are_about_to_be_appended_count_and_are_withdrawn_together() {
     let mut states = ProducerStates::new(LIMITS);
@@ -195,8 +196,7 @@ fn what_is_cut_off_was_never_appended() {
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
 }
 
-/// All that is remembered may be cut off at once: a whole window of a leader that was cut off itself. What comes next is
-/// known all the same.
+/// A deposed leader may truncate a producer's whole window. The next expected sequence is still known.
 #[test]
 fn a_whole_window_can_be_cut_off() {
     let mut partition = Partition::new();
@@ -216,8 +216,8 @@ fn what_is_cut_off_beyond_the_window_asks_for_the_log() {
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1), "refused rather than guessed");
 }
 
-/// A window was cut off, and then the batch before it, of which nothing was remembered any more: the number that came next
-/// was taken for the one after a batch that was not there, and appended with a gap.
+/// Regression: a whole window was truncated, and then the batch before it, which was no longer cached. The
+/// expected sequence stayed too high, and a batch was appended after a gap.
 #[test]
 fn a_second_cut_below_the_window_asks_for_the_log() {
     let mut partition = Partition::new();
@@ -226,7 +226,7 @@ fn a_second_cut_below_the_window_asks_for_the_log() {
     assert_eq!(partition.states.truncate(Offset(0)), Truncated::Rebuild);
 }
 
-/// A zombie's batches of an epoch that was left stay out, also if the first batch of the later one was cut off.
+/// A zombie's old producer epoch stays fenced, even if the first batch of the new epoch was truncated.
 #[test]
 fn an_epoch_outlives_the_batch_that_began_it() {
     let mut partition = Partition::new();
@@ -238,8 +238,8 @@ fn an_epoch_outlives_the_batch_that_began_it() {
     assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(Verdict::Append));
 }
 
-/// KAFKA-5793: retention took the records, then the producer's state with them, and the next batch was refused. Here the
-/// log start is none of this module's business; time is.
+/// KAFKA-5793: retention deleted the records and with them the producer's state, and its next batch was
+/// rejected. Here state expires by time, regardless of the log start.
 #[test]
 fn producers_age_by_time_and_not_by_retention() {
     let mut partition = Partition::new();
@@ -265,7 +265,7 @@ fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_s
     assert_eq!(partition.produce(batch(2, 0, 0, 1)), partition.duplicate_of(1));
 }
 
-/// An idle producer of Kafka's clients was refused after ten minutes, and most of them end for good then.
+/// Regression: an idle Kafka producer was rejected after ten minutes, which is fatal for most Kafka clients.
 #[test]
 fn a_producer_of_kafkas_clients_goes_on_where_nothing_is_known_of_it() {
     let mut partition = Partition::new();
@@ -278,12 +278,12 @@ fn a_producer_of_kafkas_clients_goes_on_where_nothing_is_known_of_it() {
         "it is known from then on"
     );
     assert_eq!(produce(&mut partition, batch(1, 3, 711, 1)), out_of_order(1, 710, 711));
-    // After an error a client raises its epoch by itself.
+    // After an error a client bumps its own epoch.
     assert_eq!(produce(&mut partition, batch(1, 4, 0, 1)), Ok(Verdict::Append));
     assert!(matches!(produce(&mut partition, batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
 }
 
-/// A client that finds a gap begins a new epoch, and writes again what it does not know to be written.
+/// A client that gets a sequence error bumps its epoch, and resends every unacknowledged batch.
 #[test]
 fn batches_behind_one_that_was_refused_wait_for_it() {
     let why = ErrorCode::NotEnoughReplicas;
@@ -315,11 +315,11 @@ fn batches_behind_one_that_was_refused_wait_for_it() {
     assert_eq!(produce(&mut partition, batch(1, 1, 0, 5)), Ok(Verdict::Append), "a later epoch begins anew");
 }
 
-/// The 1,025th short-lived client stopped a partition for ten minutes.
+/// Regression: the 1,025th short-lived client blocked a partition for ten minutes.
 #[test]
 fn a_new_producer_takes_the_place_of_the_one_that_wrote_longest_ago() {
     let mut partition = Partition::new();
-    // Clocks may be wrong: the log tells who wrote when.
+    // Clocks may be wrong, so eviction goes by log order.
     for (id, now) in [(3, 900), (1, 0), (0, 10), (2, 5)] {
         partition.now = now;
         assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(Verdict::Append));
@@ -338,7 +338,7 @@ fn as_many_producers_as_may_be_remembered_fit_a_snapshot() {
     let limits = ProducerLimits::default();
     let mut states = ProducerStates::new(limits);
     let mut end = 0;
-    // Every producer has a whole window of batches, which is more than there is room for.
+    // Give every producer a full window, which exceeds the total limit of batches.
     for round in 0..limits.window as u32 {
         for id in 0..limits.producers as u64 {
             states.appended(&batch(id, 0, round, 1), &frame(end, 1, 0));
@@ -362,7 +362,7 @@ fn as_many_producers_as_may_be_remembered_fit_a_snapshot() {
     assert!(states.len() > limits.producers * 9 / 10);
 }
 
-/// A clock was ten days ahead while the producers of a partition wrote.
+/// The leader's clock was ten days ahead while the producers wrote.
 #[test]
 fn producers_of_a_clock_that_was_ahead_age_from_when_it_is_right() {
     const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -394,7 +394,7 @@ fn a_snapshot_of_the_first_version_is_read_for_ever() {
     assert_eq!(ProducerStates::decode(&frozen, LIMITS), Err(SnapshotError::Version(2)));
 }
 
-/// Without the rule, what was appended is appended again: the simulator must notice.
+/// With the rule disabled a duplicate is appended, which the simulator must detect.
 #[cfg(feature = "mutants")]
 #[test]
 fn the_rule_can_be_left_out() {
@@ -411,17 +411,17 @@ fn the_rule_can_be_left_out() {
 enum Step {
     /// The producer's next batch.
     Next { id: u64, count: u32 },
-    /// One that was made before, by how long ago.
+    /// Resends the batch that is `back` batches old.
     Again { id: u64, back: usize },
-    /// The next batch but one: the next one is lost.
+    /// Skips a batch, as if it was lost.
     Skip { id: u64 },
-    /// The producer goes on in another epoch.
+    /// Bumps the producer epoch.
     Bump { id: u64 },
-    /// So many frames are cut off.
+    /// Truncates this many frames.
     Truncate { frames: usize },
-    /// A start: from a snapshot that knows all but the last frames, and those frames.
+    /// Restarts from a snapshot that lacks the last `behind` frames, and replays them.
     Restart { behind: usize },
-    /// A start without a snapshot.
+    /// Restarts without a snapshot.
     Rebuild,
 }
 
@@ -438,7 +438,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// One client: every batch that it made in its epoch, in order, whether it arrived or not.
+/// A client, with every batch that it created in its current epoch, delivered or not.
 #[derive(Default)]
 struct Client {
     epoch: u16,
@@ -454,20 +454,20 @@ impl Client {
     }
 }
 
-/// Rebuilt as a start does: from what a snapshot knew, and every frame from there on.
+/// Rebuilds the state as a restart does: from a snapshot and the frames after it.
 fn restarted(log: &[(Numbering, FrameHeader)], behind: usize) -> ProducerStates {
     let known = log.len().saturating_sub(behind);
     let mut before = ProducerStates::new(LIMITS);
     log[..known].iter().for_each(|(batch, frame)| before.appended(batch, frame));
     let mut states = ProducerStates::decode(&before.encode(), LIMITS).expect("just encoded");
-    // Some that the snapshot knows are seen again.
+    // Replay overlaps with the snapshot.
     log[known.saturating_sub(2)..].iter().for_each(|(batch, frame)| states.appended(batch, frame));
     states
 }
 
 proptest! {
-    /// Whatever is sent again, lost, cut off or restarted: no batch is in the log twice, none without the one before it,
-    /// a duplicate is told where it really is, and what was never appended is never told to be.
+    /// Under any retries, losses, truncations and restarts, the log has no duplicate and no gap. A duplicate
+    /// gets its original offset, and a batch that was never appended is never acknowledged.
     #[test]
     fn nothing_is_appended_twice_and_nothing_out_of_order(steps in proptest::collection::vec(step(), 1..200)) {
         let mut partition = Partition::new();
@@ -528,19 +528,19 @@ proptest! {
                 Err(Refusal::OutOfOrder { .. } | Refusal::UnknownProducer { .. }) => {
                     prop_assert!(there.is_none() && !follows);
                 }
-                // Its own epoch, which a truncation may have taken out of the log.
+                // Its own epoch, which a truncation may have removed from the log.
                 Err(Refusal::Fenced { .. }) => prop_assert!(!is_next || there.is_none()),
                 Err(Refusal::Forgotten { .. }) => prop_assert!(there.is_some(), "{sent:?}"),
                 Err(Refusal::Postponed { .. }) => prop_assert!(false, "native producers do not wait"),
             }
             prop_assert!(!(follows && there.is_none()) || verdict == Ok(Verdict::Append), "{sent:?}: {verdict:?}");
-            // Whatever a client may have unanswered is remembered, unless a truncation took some of it back.
+            // The state survives a snapshot.
             let round = ProducerStates::decode(&partition.states.encode(), LIMITS);
             prop_assert_eq!(round.as_ref(), Ok(&partition.states));
         }
     }
 
-    /// A client with at most a window unanswered never meets a forgotten batch, whatever is restarted.
+    /// A client with at most one window in flight can always retry, whatever restarts.
     #[test]
     fn whatever_may_be_sent_again_is_remembered(counts in proptest::collection::vec(1u32..5, 1..40), behind in 0usize..50) {
         let mut partition = Partition::new();

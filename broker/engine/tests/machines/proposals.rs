@@ -1,5 +1,5 @@
-//! The controller on a log that does what logs do under failure: takes, refuses, loses, repeats and reorders entries,
-//! changes its leader, answers late or never.
+//! The controller on a faulty log, which rejects, loses, repeats and reorders entries, changes leaders, and
+//! responds late or never.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn create(name: &str) -> Request {
     })
 }
 
-/// One node, and what it wanted.
+/// A single node.
 struct Single {
     machine: Proposals,
     random: SplitMix64,
@@ -44,7 +44,7 @@ impl Single {
         Single { machine: Proposals::new(), random: SplitMix64::new(7), asked: 0 }
     }
 
-    /// A node that decides in leadership 1, with a broker.
+    /// Returns a node that is the active controller in term 1, with one broker.
     fn active() -> Single {
         let mut single = Single::new();
         single.give(Input::Leads(Leadership(1)));
@@ -169,8 +169,8 @@ fn a_refused_entry_takes_those_behind_it_along_and_none_before_it() {
     assert_eq!(single.names(), ["a", "b"]);
 }
 
-/// Two entries in a row were refused. Between the two answers the leader decided anew, and took the second answer for
-/// one about that: a change was made that its asker heard was not.
+/// Regression: two consecutive entries were rejected, and the leader decided a new request in between. It
+/// attributed the second rejection to that request, and reported a failure for a change that took effect.
 #[test]
 fn a_second_refusal_is_about_what_was_forgotten_with_the_first() {
     let mut single = Single::active();
@@ -198,7 +198,7 @@ fn a_snapshot_leaves_open_what_became_of_what_it_covers() {
 
 const NODES: u64 = 3;
 
-/// What can go wrong with an entry on its way into the log.
+/// How an append can fail.
 #[derive(Debug)]
 enum Answer {
     NotTaken(Entry),
@@ -207,28 +207,28 @@ enum Answer {
 
 struct Node {
     machine: Proposals,
-    /// Entries of the committed log that it has applied.
+    /// How many committed entries it has applied.
     next: usize,
     random: SplitMix64,
-    /// What the log has to say to it, and has not said yet. Leaderships are said in order, answers are not.
+    /// Undelivered leadership changes, which arrive in order. Append failures arrive in any order.
     news: VecDeque<Input>,
     answers: Vec<Answer>,
 }
 
-/// The log as its engine sees it.
+/// A model of the Raft cluster.
 struct World {
     random: SplitMix64,
     nodes: Vec<Node>,
     committed: Vec<(Leadership, Option<Entry>)>,
-    /// In the log of the node that leads, and committed one by one if it goes on to lead.
+    /// The leader's uncommitted entries, which commit one by one while it leads.
     uncommitted: VecDeque<Option<Entry>>,
     leader: usize,
     leadership: Leadership,
     asked: u64,
-    /// The decision that a request led to.
+    /// The decision that each request produced.
     decided: BTreeMap<ProposalId, Position>,
     answered: BTreeMap<ProposalId, Result<Response, NotDone>>,
-    /// Decisions that took effect, by the nodes where they did.
+    /// The decisions that took effect on any node.
     effective: BTreeSet<Position>,
 }
 
@@ -269,7 +269,7 @@ impl World {
         self.below(NODES) as usize
     }
 
-    /// What the old leader had not committed is in the new one's log up to some point, and lost from there on.
+    /// Elects a leader, which keeps a random prefix of the uncommitted entries.
     fn elect(&mut self, node: usize) {
         let kept = self.below(self.uncommitted.len() as u64 + 1) as usize;
         let kept: Vec<_> = self.uncommitted.drain(..).take(kept).collect();
@@ -281,14 +281,14 @@ impl World {
         self.nodes[node].news.push_back(Input::Leads(self.leadership));
     }
 
-    /// An entry reaches the log, which takes, refuses, repeats or loses it.
+    /// Submits an entry, which the log appends, rejects, repeats or loses.
     fn append(&mut self, node: usize, entry: Entry) {
         let is_leader = self.leader == node;
         let (fate, leadership) = (self.below(20), entry.leadership);
         match fate {
             0 => self.nodes[node].answers.push(Answer::NotTaken(entry)),
             1 => self.nodes[node].answers.push(Answer::Lost(leadership)),
-            // The engine does not look at the leadership that an entry names.
+            // Raft does not check the term inside an entry.
             _ if is_leader => {
                 self.uncommitted.push_back(Some(entry.clone()));
                 let len = self.uncommitted.len();
@@ -365,7 +365,7 @@ impl World {
         self.give(node, Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request })
     }
 
-    /// A node that is behind gets another's state for the entries it lacks.
+    /// Installs another node's snapshot on a node that is behind.
     fn install(&mut self, node: usize) -> Result<(), String> {
         let from = self.any_node();
         let next = self.nodes[from].next;
@@ -378,7 +378,7 @@ impl World {
         self.give(node, installed)
     }
 
-    /// What it waited for and what it was to be told is gone; it applies the log anew.
+    /// Restarts a node: it loses its waiting requests and undelivered events, and replays the log.
     fn restart(&mut self, node: usize) {
         let fresh = &mut self.nodes[node];
         (fresh.machine, fresh.next) = (Proposals::new(), 0);
@@ -416,7 +416,7 @@ impl World {
         }
     }
 
-    /// The faults stop: everything is committed, said and applied, and one more change is made.
+    /// Stops the faults: commits, delivers and applies everything, and makes one more change.
     fn settle(&mut self) -> Result<(), String> {
         self.elect(0);
         self.committed.extend(self.uncommitted.drain(..).map(|entry| (self.leadership, entry)));
@@ -433,7 +433,7 @@ impl World {
         }
     }
 
-    /// The answers are true, and there is one history.
+    /// Checks that all images agree, and that every response matches what took effect.
     fn check(&self) -> Result<Image, String> {
         let image = self.nodes[0].machine.image();
         if self.nodes.iter().any(|node| node.machine.image() != image) {

@@ -1,4 +1,4 @@
-//! Leader and follower: inputs in, the whole list of actions out; and both together, against what must hold of any run.
+//! Leader and follower: the exact actions for given inputs, and invariants of both together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn ends(log_end: u64, durable_end: u64) -> Progress {
     Progress { log_end: Offset(log_end), durable_end: Offset(durable_end) }
 }
 
-/// Replicas 0 to 2, of broker epochs 10 to 12, of which these are in sync.
+/// Returns replicas 0 to 2 with broker epochs 10 to 12, and this ISR.
 fn membership(partition_epoch: u32, in_sync: &[u32]) -> Membership {
     let replica = |id| (BrokerId(id), Replica { broker_epoch: 10 + u64::from(id), is_eligible: true });
     Membership {
@@ -34,7 +34,7 @@ fn membership(partition_epoch: u32, in_sync: &[u32]) -> Membership {
     }
 }
 
-/// Broker 0 leads in epoch 5, with so many records, all on disk, of which some are known to be committed.
+/// Returns broker 0 as leader in epoch 5, with `end` records on disk.
 fn leader(in_sync: &[u32], min: u32, end: u64, high_watermark: u64) -> Leader {
     let config = TopicConfig { min_insync_replicas: min, ..TopicConfig::default() };
     let start = LeaderStart {
@@ -67,7 +67,7 @@ fn follow(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, 
     })
 }
 
-/// A follower whose log is the front of the leader's, up to `end`.
+/// Connects a follower whose log is a prefix of the leader's, up to `end`.
 fn joins(leader: &mut Leader, ms: u64, follower: u32, end: u64) {
     let actions = tell(leader, ms, follow(follower, Some(4), end, Some((4, end))));
     assert_eq!(actions, [accepted(end)]);
@@ -155,7 +155,7 @@ fn a_log_that_parts_from_the_leaders_is_told_where() {
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(3));
 }
 
-/// KAFKA-7128: a new leader whose high watermark lags must not let in who only reached that.
+/// KAFKA-7128: a new leader whose high watermark lags must not add a follower that has only reached it.
 #[test]
 fn who_joins_has_everything_from_before_the_leadership() {
     let mut leader = leader(&[0, 1], 2, 8, 3);
@@ -164,9 +164,9 @@ fn who_joins_has_everything_from_before_the_leadership() {
     assert_eq!(tell(&mut leader, 3, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
-/// A broker led with an older copy of its data directory, with an empty log. A lagging follower joined the in-sync replicas as soon
-/// as it followed, and only then reported that the leader lacks records. So it was elected next, and the replica that had them all
-/// cut them.
+/// Regression: a broker led with an empty log from an older copy of its data directory. A lagging follower
+/// joined the ISR before it reported that the leader lacked records. So it was elected next, and the complete
+/// replica truncated them.
 #[test]
 fn who_joins_has_told_how_far_it_is() {
     let mut leader = leader(&[0], 2, 0, 0);
@@ -176,8 +176,8 @@ fn who_joins_has_told_how_far_it_is() {
     assert_eq!(tell(&mut leader, 3, progress(1, 0)), [propose(1, 1, &[0, 1])]);
 }
 
-/// Retention had emptied a log under `sync = interval`: a follower told to begin anew at its end was taken for one that
-/// has everything. Elected before it had begun anew, it would have given the committed offsets again.
+/// Regression: retention had emptied a log under `sync = interval`, and a follower that had to reset to its
+/// end counted as caught up. Elected before the reset, it would have reused committed offsets.
 #[test]
 fn who_is_to_begin_anew_has_nothing_until_it_has() {
     let mut leader = leader(&[0, 1], 2, 8, 8);
@@ -199,8 +199,8 @@ fn who_is_to_begin_anew_has_nothing_until_it_has() {
     assert_eq!(tell(&mut leader, 5, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
-/// A follower's log ended where its leader's began, by chance and with records that had never been committed: it took the
-/// high watermark for theirs, and showed them to readers (the simulator's seed 0xeb2).
+/// Regression: a follower's uncommitted records happened to end at the leader's log start. It applied the
+/// high watermark to them and served them to readers (simulator seed 0xeb2).
 #[test]
 fn who_ends_where_the_leaders_log_begins_believes_only_what_was_committed() {
     let begins_there = |log_start| FollowerInput::Accepted {
@@ -233,14 +233,14 @@ fn a_proposed_replica_counts_until_its_proposal_is_settled() {
         [],
         "maybe it is in sync"
     );
-    // What became of it is not known: it counts still, and it is proposed again.
+    // The outcome is unknown, so the replica still counts and is proposed again.
     assert_eq!(tell(&mut leader, 4, answered(1, ProposalOutcome::Unknown)), []);
     let retry = 4 + limits::IN_SYNC_RETRY_INTERVAL.as_millis() as u64;
     assert_eq!(leader.deadline(), Some(at(retry)));
     assert_eq!(tell(&mut leader, retry, LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
     assert_eq!(tell(&mut leader, retry + 1, answered(2, ProposalOutcome::Refused)), []);
     assert_eq!(leader.high_watermark(), Offset(8), "the first may be taken yet");
-    // The partition epoch moved on without it: it never will be.
+    // The partition epoch advanced without the change, so it can no longer be applied.
     let settled = reconfigured(membership(2, &[0]), 1);
     assert_eq!(tell(&mut leader, retry + 2, settled), [advance(10)]);
     assert_eq!(tell(&mut leader, retry + 3, answered(1, ProposalOutcome::Refused)), [], "late");
@@ -265,8 +265,8 @@ fn a_laggard_leaves_after_its_time_and_not_before() {
     assert_eq!(tell(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
 }
 
-/// While too few are in sync the high watermark stands still: one that is gone has all of what is committed, and was let
-/// in again as often as it was taken out, some hundred times a second.
+/// Regression: below min ISR the high watermark stands still, so a dead follower had every committed record.
+/// It rejoined the ISR as often as it was removed, hundreds of times per second.
 #[test]
 fn a_laggard_that_has_all_that_is_committed_does_not_come_back_before_it_keeps_up() {
     let mut leader = leader(&[0, 1, 2], 3, 8, 8);
@@ -295,7 +295,7 @@ fn too_few_in_sync_commit_nothing_and_one_of_an_older_registration_does_not_coun
     assert_eq!(tell(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
     assert_eq!(tell(&mut leader, 3, answered(1, taken)), [advance(8)]);
-    // It registered again, and has not followed since.
+    // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
     restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true });
     tell(&mut leader, 4, reconfigured(restarted, 2));
@@ -304,7 +304,7 @@ fn too_few_in_sync_commit_nothing_and_one_of_an_older_registration_does_not_coun
     assert_eq!(tell(&mut leader, 6, progress(1, 9)), [], "it says so in an earlier life");
 }
 
-/// A follower of epoch 5 with so many records.
+/// Returns a follower in epoch 5 with `end` records.
 fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
     let start = FollowerStart {
         leader_epoch: EPOCH,
@@ -362,9 +362,9 @@ fn a_follower_cuts_before_it_publishes_anything() {
     );
 }
 
-/// A follower that lost its link in the middle of a leadership asked again with the leadership that its log had ended
-/// in when it began to follow. The leader answered where that one had ended, and the follower cut off everything since,
-/// committed records among it. Found by the simulator, seed 0x12.
+/// Regression: a follower that reconnected within a leader epoch sent the epoch that its log had ended in
+/// when it first followed. The leader responded with that epoch's end, and the follower truncated committed
+/// records (simulator seed 0x12).
 #[test]
 fn a_follower_that_lost_its_link_asks_with_the_leadership_that_wrote_its_last_record() {
     let mut follower = follower(10, 10, true);
@@ -375,8 +375,8 @@ fn a_follower_that_lost_its_link_asks_with_the_leadership_that_wrote_its_last_re
     assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(5), 12)]);
 }
 
-/// Retention had emptied a partition. A new replica copied nothing, was elected, and began a new chain. The others reported
-/// diverged logs and left the in-sync replicas as suspects.
+/// Regression: retention had emptied a partition. A new replica copied nothing, was elected, and started a
+/// new hash chain. The others reported diverged logs and left the ISR as suspects.
 #[test]
 fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() {
     let accepted =
@@ -397,7 +397,7 @@ fn what_is_counted_on_is_not_dropped_before_the_controller_knows() {
     let mut follower = follower(10, 10, true);
     hear(&mut follower, FollowerInput::LinkUp);
     hear(&mut follower, is_accepted(10, 10));
-    // A leader that is not told how little it has would have it taken in again at once.
+    // It must report an empty log, or the leader would add it to the ISR again at once.
     assert_eq!(hear(&mut follower, FollowerInput::Unfitting), [FollowerAction::Distrust, asks(None, 0)]);
     assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow], "it is counted on still");
     let counted = |is_counted| FollowerInput::Reconfigured {
@@ -405,7 +405,7 @@ fn what_is_counted_on_is_not_dropped_before_the_controller_knows() {
         is_counted,
         void_before: LeaderEpoch(0),
     };
-    // It may have been taken out and in again since, which is not always seen.
+    // It may have left and rejoined the ISR since, without seeing it.
     assert_eq!(hear(&mut follower, counted(true)), [FollowerAction::Distrust, asks(None, 0)]);
     assert_eq!(hear(&mut follower, counted(true)), [], "it has asked already");
     assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow, FollowerAction::Distrust]);
@@ -429,7 +429,7 @@ fn a_follower_behind_the_leaders_log_start_begins_anew_there() {
     assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(None, 7)]);
 }
 
-/// A leader that had been put back to an older copy led, and its followers cut what had been acknowledged since.
+/// Regression: a leader was restored from an older copy, and its followers truncated acknowledged records.
 #[test]
 fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
     let lacks = |from| [FollowerAction::Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
@@ -444,7 +444,7 @@ fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
     hear(&mut follower, FollowerInput::LinkUp);
     assert_eq!(hear(&mut follower, diverging(7)), lacks(7));
     assert!(!follower.is_cutting());
-    // It may have got them since, or others may have decided to do without.
+    // It retries: the leader may have the records by now, or an unclean election may have given them up.
     let again = |follower: &mut Follower, ms| {
         let mut actions = Vec::new();
         follower.handle(at(ms), FollowerInput::TimePassed, &mut actions);
@@ -452,7 +452,7 @@ fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
     };
     assert_eq!(again(&mut follower, 499), []);
     assert_eq!(again(&mut follower, 500), [asks(Some(4), 10)]);
-    // It would begin anew elsewhere, and drop all it has.
+    // Accepting this would reset the log and discard all its records.
     assert_eq!(hear(&mut follower, is_accepted(2, 2)), lacks(2));
     hear(&mut follower, reconfigured(4));
     assert_eq!(again(&mut follower, 2000), [asks(Some(4), 10)]);
@@ -484,7 +484,8 @@ fn a_failed_disk_ends_it() {
     assert_eq!(hear(&mut follower, FollowerInput::LinkUp), []);
 }
 
-/// A damaged frame was where a log had to be cut: its replica stayed out for good, and its broker had to be started again.
+/// Regression: a damaged frame lay at the truncation point, and the replica stayed out of the ISR until its
+/// broker was restarted.
 #[test]
 fn a_log_that_can_not_be_cut_begins_anew() {
     let mut follower = follower(9, 3, true);
@@ -507,7 +508,8 @@ fn a_log_that_can_not_be_cut_begins_anew() {
     assert_eq!(hear(&mut follower, is_accepted(2, 5)), [restart]);
 }
 
-/// A damaged replica asked with nothing, and so reset its log for a leader that had come back from an older copy.
+/// Regression: a damaged replica reported an empty log, and so was reset by a leader restored from an older
+/// copy.
 #[test]
 fn a_damaged_follower_resets_its_log_only_for_a_leader_that_has_what_it_committed() {
     let diverging = |epoch, end| FollowerInput::Diverging {
@@ -534,7 +536,7 @@ fn a_damaged_follower_resets_its_log_only_for_a_leader_that_has_what_it_committe
     assert_eq!(hear(&mut follower, is_accepted(0, 8)), [restart]);
 }
 
-/// A log as far as histories are compared: the leadership of each record.
+/// A log, reduced to the leader epoch of each record.
 type History = Vec<u32>;
 
 fn epoch_starts(history: &[u32]) -> BTreeMap<u32, usize> {
@@ -545,7 +547,7 @@ fn epoch_starts(history: &[u32]) -> BTreeMap<u32, usize> {
     starts
 }
 
-/// The last leadership in a history that is not after `epoch`, and where it ended.
+/// Returns the largest leader epoch up to `epoch`, and its end offset.
 fn end_of(history: &[u32], epoch: u32) -> Option<EpochEnd> {
     let starts = epoch_starts(history);
     let (found, _) = starts.range(..=epoch).next_back()?;
@@ -553,14 +555,14 @@ fn end_of(history: &[u32], epoch: u32) -> Option<EpochEnd> {
     Some(EpochEnd { epoch: LeaderEpoch(*found), end: Offset(end as u64) })
 }
 
-/// Two histories that part somewhere, as histories can: each leadership is one leader's.
+/// Generates two logs that diverge after a common prefix.
 fn histories() -> impl Strategy<Value = (History, History)> {
     let runs = || prop::collection::vec((any::<bool>(), 1usize..4), 0..6);
     (runs(), runs(), runs()).prop_map(|(common, leader, follower)| {
         let extend = |history: &mut History, runs: &[(bool, usize)], parity: Option<u32>| {
             for (skips, count) in runs {
                 let mut epoch = history.last().map_or(0, |last| last + 1) + u32::from(*skips);
-                // After the logs parted no leadership is in both.
+                // After the divergence, no leader epoch is in both logs.
                 if parity.is_some_and(|parity| epoch % 2 != parity) {
                     epoch += 1;
                 }
@@ -577,7 +579,7 @@ fn histories() -> impl Strategy<Value = (History, History)> {
 }
 
 proptest! {
-    /// However two logs part, a few questions find the longest front that they share, and never less (invariant 4).
+    /// However two logs diverge, a few round trips find exactly their longest common prefix (invariant 4).
     #[test]
     fn a_follower_is_cut_where_it_parts_from_its_leader((ours, theirs) in histories()) {
         let shared = ours.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
@@ -632,8 +634,8 @@ proptest! {
         prop_assert_eq!(log.len(), shared, "{:?} beside {:?}", theirs, ours);
     }
 
-    /// Whatever happens, in whatever order, what is committed was safe on everyone whom the controller may count as in
-    /// sync, with at least as many of them as must be (invariant 7).
+    /// For any order of events, committed records are on every replica that the controller may count as in
+    /// sync, and on at least min ISR replicas (invariant 7).
     #[test]
     fn what_is_committed_is_safe_on_the_maximal_in_sync_replicas(
         steps in prop::collection::vec((0u8..9, 0u32..3, 0u64..4, 1u64..400), 0..80),
@@ -642,7 +644,7 @@ proptest! {
         let mut now = 0;
         let (mut end, mut followed) = (0u64, BTreeSet::new());
         let mut durable = BTreeMap::from([(0u32, 0u64), (1, 0), (2, 0)]);
-        // What the controller has, and what may still reach it.
+        // The controller's ISR, and the proposals in flight.
         let mut committed = membership(1, &[0, 1, 2]);
         let mut sent: Vec<Proposal> = Vec::new();
         for (what, who, amount, ms) in steps {
@@ -667,7 +669,7 @@ proptest! {
                     follow(who, Some(4), durable[&who], Some((5, end))).clone()
                 }
                 6 | 7 => match sent.pop() {
-                    // It reaches the controller now, and the answer is lost or not.
+                    // The proposal reaches the controller, and its response may be lost.
                     Some(proposal) => {
                         let is_taken = proposal.partition_epoch == committed.partition_epoch;
                         if is_taken {
@@ -685,7 +687,7 @@ proptest! {
                 },
                 _ => LeaderInput::TimePassed,
             };
-            // Of whom it is not known whether they are in sync: all that may yet be taken.
+            // Track every proposal, because each may still be applied.
             let actions = tell(&mut leader, now, input);
             for action in &actions {
                 if let LeaderAction::Propose(proposal) = action {

@@ -1,4 +1,4 @@
-//! What ten thousand partitions take: in a snapshot, and in the one decision that fences a broker.
+//! The size of a snapshot, and of a fencing decision, with ten thousand partitions.
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Controller, CreateTopic, Image, Record, RegisterBroker, Request};
@@ -6,7 +6,7 @@ use quire_engine::machine::Replicated;
 use quire_protocol::{BrokerId, Timestamp, limits};
 
 const PARTITIONS: u32 = 10_000;
-/// Bytes that each partition of three replicas may take in a snapshot.
+/// The allowed snapshot size per partition of three replicas (bytes).
 const SNAPSHOT_BYTES_EACH: usize = 32;
 
 fn commit(controller: &mut Controller, random: &mut SplitMix64, request: Request) -> Vec<Record> {

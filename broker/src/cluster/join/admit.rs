@@ -1,4 +1,5 @@
-//! The cluster's side of a join: few at a time, redeemed before anything is signed.
+//! The cluster's side of a join. Requests are rate-limited, and the token is redeemed before any certificate
+//! is signed.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -24,17 +25,18 @@ use crate::tls::seal;
 use crate::tls::seal::{SealKey, UnsealError};
 use crate::tls::token;
 
-/// What a join needs of the cluster's metadata.
+/// The metadata operations that admitting a broker needs.
 pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
-    /// The cluster's authority, sealed.
+    /// Returns the cluster's certificate authority, encrypted.
     fn authority(&self) -> Option<Arc<[u8]>>;
 
-    /// Redeems a secret, told by its hash, for who is told by the other. Answers the same one the same again.
+    /// Redeems the token with this secret hash, and returns the new broker id. A retry by the same `redeemer`
+    /// gets the same id.
     fn redeem(&self, hash: [u8; 32], redeemer: [u8; 32])
     -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
 
-    /// The id for a member that has proved the secret: that of the broker which is registered with `address`, or else a new one. Requests
-    /// with the same `hash` and `redeemer` get the same id.
+    /// Returns the id for a member that has proved the shared secret: that of the broker registered with
+    /// `address`, or else a new one. Requests with the same `hash` and `redeemer` get the same id.
     fn enroll(
         &self,
         hash: [u8; 32],
@@ -42,11 +44,11 @@ pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
         address: HostPort,
     ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
 
-    /// Where the cluster's brokers are reached by others.
+    /// Returns the peer addresses of the cluster's brokers.
     fn seeds(&self) -> Vec<Seed>;
 }
 
-/// A secret was not redeemed.
+/// Why a token could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotRedeemed {
     #[error("the token has expired; make a new one with 'quire cluster token'")]
@@ -66,16 +68,17 @@ pub(crate) enum NotRedeemed {
 pub(crate) struct Gate {
     cluster_id: String,
     seal_key: Option<SealKey>,
-    /// Admits members without a token.
+    /// The shared secret, which admits members without a token.
     secret: Option<JoinSecret>,
     book: Arc<dyn JoinBook>,
     budget: Mutex<Budget>,
-    /// For requests that prove the members' secret, so that other hosts cannot keep a member from rejoining.
+    /// A separate limit for requests that prove the shared secret, so that other hosts cannot keep a member
+    /// from rejoining.
     members_budget: Mutex<Budget>,
 }
 
-/// How many may ask: some at once, then one an interval. Guessing a secret is hopeless anyway; this bounds what asking
-/// costs the cluster's metadata.
+/// A token bucket for join requests. Secrets are too long to guess anyway; this bounds the load on the
+/// metadata log.
 #[derive(Debug)]
 struct Budget {
     left: u32,
@@ -118,7 +121,7 @@ impl Gate {
         if served.is_err() {
             connection.close(close_code(ErrorCode::TimedOut), b"it took too long");
         }
-        // The joiner closes once it has read the answer; it has a moment for that.
+        // Give the joiner a moment to read the response and close the connection.
         let _ = timeout(Duration::from_secs(1), connection.closed()).await;
         connection.close(close_code(ErrorCode::TimedOut), b"answered");
     }
@@ -154,7 +157,8 @@ impl Gate {
         let _ = send.finish();
     }
 
-    /// `proved` is the members' secret, if the request proves it.
+    /// Validates a request and issues the certificates. `proved` is the shared secret, if the request proves
+    /// it.
     async fn admit(
         &self,
         request: JoinRequest,
@@ -188,7 +192,7 @@ impl Gate {
         let client =
             PublicKey::from_bytes(&request.client_key).ok_or_else(|| malformed("no key to certify"))?;
         check_names(&request.names).map_err(|why| refuse(ErrorCode::InvalidRequest, why))?;
-        // Whoever can not sign must not use up the secret.
+        // Decrypt first: a broker that cannot sign must not use up the token.
         let unable =
             |error: UnsealError| refuse(ErrorCode::Unavailable, format!("{error}; join at another broker"));
         let not_founded = || refuse(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
@@ -231,13 +235,13 @@ impl Gate {
     }
 }
 
-/// Whether a broker at this address can reach one of the cluster's.
+/// Whether a broker at this address can reach any of the seeds.
 fn are_reachable(seeds: &[Seed], from: IpAddr) -> bool {
     let is_loopback = |seed: &Seed| seed.host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
     from.to_canonical().is_loopback() || seeds.is_empty() || !seeds.iter().all(is_loopback)
 }
 
-/// Refuses names that no certificate can have.
+/// Rejects names that are not valid in a certificate.
 pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
     if names.len() > limits::CERTIFICATE_NAMES_MAX {
         return Err(format!(
@@ -254,7 +258,7 @@ pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
     }
 }
 
-/// The refusal of a proof.
+/// Returns the rejection for an invalid proof of the shared secret.
 pub(super) fn wrong_secret() -> Refusal {
     refuse(
         ErrorCode::NotAuthorized,
@@ -268,11 +272,11 @@ fn refuse(code: ErrorCode, message: impl Into<String>) -> Refusal {
 
 async fn read(recv: &mut RecvStream) -> Result<JoinRequest, String> {
     let bytes = read_frame(recv).await?;
-    // Every name costs the sender two bytes, and this side a whole string: there are few in so many bytes.
+    // A name of two bytes decodes to a whole `String`, but the frame limit keeps their number small.
     JoinRequest::decode(&bytes[..]).map_err(|error| format!("the request is malformed: {error}"))
 }
 
-/// Reads a message behind its length.
+/// Reads a length-prefixed message.
 pub(super) async fn read_frame(recv: &mut RecvStream) -> Result<Vec<u8>, String> {
     let mut length = [0; 4];
     recv.read_exact(&mut length).await.map_err(|error| error.to_string())?;
@@ -285,7 +289,7 @@ pub(super) async fn read_frame(recv: &mut RecvStream) -> Result<Vec<u8>, String>
     Ok(bytes)
 }
 
-/// A message behind its length.
+/// Encodes a message with a length prefix.
 pub(super) fn frame(message: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + message.encoded_len());
     bytes.extend_from_slice(&(message.encoded_len() as u32).to_le_bytes());

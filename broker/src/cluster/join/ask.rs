@@ -1,4 +1,4 @@
-//! The joiner's side: it says its secret to nobody but the cluster that its token is for.
+//! The joining broker's side. It sends its token's secret only to the cluster that the token was issued by.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,58 +32,58 @@ use crate::tls::issuers;
 use crate::tls::peers::PeerIdentity;
 use crate::tls::token::{Fingerprint, JoinToken};
 
-/// A broker that does not answer is given up after so long.
+/// The connection timeout.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Why a broker could not join.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// Nobody answers there.
+    /// The address cannot be reached.
     #[error(
         "{at} cannot be reached: {why}; give the address that clients of a broker of the cluster connect to, \
          and check that firewalls allow UDP to that port"
     )]
     Unreachable {
-        /// Where.
+        /// The address.
         at: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// Another cluster answers there. It was told nothing.
+    /// The address belongs to another cluster. The secret was not sent.
     #[error(
         "the broker at {at} belongs to another cluster: its authority's fingerprint is {found}, the token's is \
          {expected}; check the address, or make a token there with 'quire cluster token'"
     )]
     OtherCluster {
-        /// Where.
+        /// The address.
         at: String,
-        /// The authority that answers.
+        /// The fingerprint of that cluster's certificate authority.
         found: Fingerprint,
-        /// The one that the token is for.
+        /// The fingerprint in the token.
         expected: Fingerprint,
     },
-    /// What answers there shows no broker's certificate. It was told nothing.
+    /// The server did not present a broker certificate. The secret was not sent.
     #[error("the broker at {at} cannot be joined: {why}")]
     NoCluster {
-        /// Where.
+        /// The address.
         at: String,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
-    /// The cluster said no.
+    /// The cluster rejected the request.
     #[error("the cluster does not let this broker in: {message}")]
     Refused {
-        /// The error's code.
+        /// The error code.
         code: ErrorCode,
-        /// Why, and what to do.
+        /// The reason, and what to do.
         message: String,
     },
-    /// The answer makes no sense.
+    /// The response is invalid.
     #[error("the cluster's answer cannot be used: {0}")]
     Answer(String),
 }
 
-/// What is asked.
+/// The arguments of [`join_with_token`].
 #[derive(Debug)]
 pub(crate) struct Ask {
     pub(crate) at: HostPort,
@@ -95,7 +95,7 @@ pub(crate) struct Ask {
     pub(crate) sockets: Sockets,
 }
 
-/// Asks to join; the answer is checked.
+/// Sends a join request, and validates the response.
 pub(crate) async fn ask(ask: Ask) -> Result<Admission, JoinError> {
     let mut last = JoinError::Unreachable { at: ask.at.to_string(), why: "it has no address".to_owned() };
     for address in resolve(&ask.at).await? {
@@ -107,7 +107,7 @@ pub(crate) async fn ask(ask: Ask) -> Result<Admission, JoinError> {
     Err(last)
 }
 
-/// The first few addresses of a broker.
+/// Resolves a broker's host name to at most four addresses.
 pub(super) async fn resolve(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError> {
     match lookup_host((at.host.as_str(), at.port)).await {
         Ok(found) => Ok(found.take(4).collect()),
@@ -183,7 +183,7 @@ async fn exchange(request: JoinRequest, connection: &Connection) -> Result<JoinR
     JoinResponse::decode(&bytes[..]).map_err(|error| error.to_string())
 }
 
-/// The cluster proved who it is; this is against its mistakes.
+/// Checks the admission for mistakes. The cluster itself is already authenticated.
 fn check(ask: &Ask, admission: Admission) -> Result<Admission, String> {
     if Fingerprint::of_pem(&admission.authority_pem) != Some(ask.token.fingerprint) {
         return Err("the authority is not the one that the token names".to_owned());
@@ -191,7 +191,7 @@ fn check(ask: &Ask, admission: Admission) -> Result<Admission, String> {
     check_certificate(admission)
 }
 
-/// Refuses an admission whose certificate is that of another broker.
+/// Rejects an admission whose certificate names another broker.
 pub(super) fn check_certificate(admission: Admission) -> Result<Admission, String> {
     let der = CertificateDer::from_pem_slice(admission.broker_certificate_pem.as_bytes());
     let identity = der.ok().and_then(|der| PeerIdentity::of(&der));
@@ -217,18 +217,18 @@ fn client_config(pinned: &Arc<Pinned>, address: SocketAddr) -> Result<ClientConf
     Ok(config)
 }
 
-/// Trusts the authority of this fingerprint alone, and below it only brokers.
+/// Accepts only broker certificates signed by the certificate authority with this fingerprint.
 #[derive(Debug)]
 struct Pinned {
     provider: Arc<CryptoProvider>,
     /// `None` accepts every certificate: see [`call`].
     expected: Option<Fingerprint>,
-    /// The authority that was shown in place of the expected one.
+    /// The authority that the server presented instead of the expected one.
     found: Mutex<Option<Fingerprint>>,
 }
 
 impl Pinned {
-    /// Why a handshake failed.
+    /// Converts a failed handshake into a [`JoinError`].
     fn explain(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
         let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((found, expected)) = found.zip(self.expected) {

@@ -1,8 +1,9 @@
-//! The first start of a broker that has a list of members: it joins their cluster, or founds it.
+//! The first start of a broker with a list of members: it joins their cluster, or creates it.
 //!
-//! An empty data directory does not show whether the cluster is new or the disk was lost. So the broker asks all other members, in rounds,
-//! and meanwhile answers their requests with "my directory is empty". Only the first member founds, and only if every other member gives
-//! that answer in one round. A member that is silent may hold the cluster, however long it stays silent.
+//! An empty data directory does not show whether the cluster is new or the disk was lost. So the broker
+//! queries all other members in rounds, and meanwhile responds to their queries that its directory is empty.
+//! Only the first member creates the cluster, and only if every other member reports an empty directory in
+//! the same round. An unresponsive member may hold the cluster, so the wait has no limit.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,19 +35,19 @@ use crate::tls::peers::broker_subject;
 use crate::tls::trust::Trust;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the port may take to be free for the broker itself.
+/// How long to wait for the client port to be released.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Most requests that a waiting broker answers at once.
+/// The most requests that a waiting broker handles at once.
 const REQUESTS_MAX: usize = 64;
 
-/// How a broker enters its cluster.
+/// Whether the broker creates the cluster or joins it.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Entry {
     Found,
     Join(Admission),
 }
 
-/// One member's part in a round.
+/// One member's response in a round.
 #[derive(Debug, Clone, PartialEq)]
 enum Answer {
     Admitted(Admission),
@@ -56,7 +57,7 @@ enum Answer {
     Failed(String),
 }
 
-/// The requests of one broker.
+/// Sends this broker's join requests to the other members.
 struct Asking<'a> {
     members: &'a Members,
     keys: &'a JoiningKeys,
@@ -64,7 +65,8 @@ struct Asking<'a> {
     sockets: &'a Sockets,
 }
 
-/// Waits until this broker is admitted or may found the cluster. The port for clients is free again when this returns.
+/// Waits until this broker is admitted or may create the cluster. The client port is free again when this
+/// returns.
 pub(crate) async fn wait(
     config: &Config,
     members: &Members,
@@ -82,12 +84,12 @@ pub(crate) async fn wait(
     };
     listening.close(VarInt::from_u32(0), b"the broker starts");
     drop(listening);
-    // If the port is still taken, listening on it reports that.
+    // If the port is still in use, the later bind reports it.
     let _ = timeout(CLOSE_TIME_MAX, socket.released()).await;
     Ok(entry)
 }
 
-/// Decides on the answers of one round so far. The error is the reason to wait.
+/// Decides from the responses of the round so far. The error is the reason to keep waiting.
 fn decide(members: &Members, answers: &[(&HostPort, Answer)]) -> Result<Entry, String> {
     for (_, answer) in answers {
         if let Answer::Admitted(admission) = answer {
@@ -99,7 +101,7 @@ fn decide(members: &Members, answers: &[(&HostPort, Answer)]) -> Result<Entry, S
         Some((_, Answer::Empty(Empty { address, .. }))) if *address != member.to_string() => {
             Some(format!("{address} answers in place of {member}"))
         }
-        // Otherwise each of two brokers could be first in its own list, and both would found a cluster.
+        // Otherwise two brokers could each be first in their own list, and both would create a cluster.
         Some((_, Answer::Empty(Empty { founder, .. }))) if *founder != members.founder.to_string() => {
             Some(format!(
                 "the list of {member} starts with {founder}; give all members the same list, in the same order"
@@ -130,7 +132,8 @@ impl Asking<'_> {
         }
     }
 
-    /// All requests of a round have one nonce, so that members which admit this broker at the same time give it the same id.
+    /// Queries all members once. The requests share a nonce, so that members that admit this broker
+    /// concurrently assign the same id.
     async fn round(&self) -> Result<Entry, String> {
         let nonce = &random::<16>();
         let ask = |member| async move { (member, self.ask(member, nonce).await) };
@@ -203,7 +206,8 @@ fn failed(member: &HostPort, error: JoinError) -> Answer {
     })
 }
 
-/// TLS needs a certificate, although the members recognize each other by the secret. This one is never stored.
+/// Creates a throwaway certificate, because TLS needs one. Members authenticate each other by the shared
+/// secret.
 fn server_config() -> Result<ServerConfig, EntryError> {
     let certify = || -> Result<_, CertificatesError> {
         let (authority, key) = (Authority::create()?, new_key()?);
@@ -233,7 +237,7 @@ async fn answer_all(
     }
 }
 
-/// `None` if the connection fails: the other member asks again.
+/// Responds that this broker's directory is empty. `None` if the connection fails; the other member retries.
 async fn answer(incoming: Incoming, server: &ServerConfig, members: &Members) -> Option<()> {
     let transport = endpoint::transport(incoming.remote_address());
     let connection = endpoint::accept(incoming, server, transport)?.await.ok().filter(clients::is_joining)?;
@@ -307,7 +311,7 @@ mod tests {
         assert_eq!(decided, Ok(Entry::Join(admission)));
     }
 
-    /// Asks a server on loopback, which `serve` runs, as a member with the secret `s`.
+    /// Sends a join request with the secret `s` to a loopback server, which `serve` runs.
     async fn ask(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> Answer {
         let (server, sockets) = (server_config().expect("made"), Sockets::default());
         let address = "127.0.0.1:0".parse().expect("an address");

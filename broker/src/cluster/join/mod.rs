@@ -1,16 +1,15 @@
-//! Becoming one of a cluster's brokers, on the port that clients use: [`ask`] and [`admit`].
+//! Joining a cluster, through the client port: [`client`] is the joiner's side, and [`admit`] the cluster's.
 //!
 //! ```text
 //! joiner                                                broker of the cluster
-//!   │  TLS, the joiner without a certificate; it holds the      │
+//!   │  TLS, the joiner without a certificate; it checks the     │
 //!   │  authority at the end of the chain against its token      │
 //!   │──────────── secret, public keys, names ──────────────────►│  redeems the secret: a broker id
-//!   │◄─── id, authority, certificates, where the others are ────│  signs
+//!   │◄─── id, authority, certificates, peer addresses ──────────│  signs
 //! ```
-//! A secret is worth one broker id. Whoever asks again with the same key gets the same answer, so that a lost answer, or a
-//! crash before it is kept, costs nothing.
+//! A token yields one broker id. A retry with the same key gets the same response, so a lost response or a crash is harmless.
 //!
-//! Brokers that have a list of [`members`] need no token: both ends prove a secret that they share.
+//! Brokers with a list of [`members`] need no token: both sides prove a shared secret.
 
 pub(crate) mod admit;
 pub(crate) mod ask;

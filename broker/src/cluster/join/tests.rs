@@ -1,4 +1,4 @@
-//! Joining over loopback: what a broker gets, and what each refusal says.
+//! Tests of joining over loopback: the admission, and each error message.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,14 +25,14 @@ use crate::tls::trust::Trust;
 
 const CLUSTER: &str = "c1";
 
-/// The metadata of a cluster that never changes otherwise.
+/// An in-memory token store.
 #[derive(Debug)]
 struct Book {
     sealed: Arc<[u8]>,
     redeemed: Mutex<BTreeMap<[u8; 32], Option<Redeemed>>>,
 }
 
-/// By whom, and for which broker id.
+/// The redeemer and its broker id.
 type Redeemed = ([u8; 32], u32);
 
 impl JoinBook for Book {
@@ -81,7 +81,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// A broker of a cluster, which seals its authority under one key and holds another, or the same.
+    /// Starts a broker whose certificate authority is encrypted with `sealed_under`, and that holds the key
+    /// `held`.
     fn start(sealed_under: &SealKey, held: SealKey) -> Cluster {
         let authority = Authority::create().expect("made");
         let sealed = seal::seal(&authority, sealed_under, CLUSTER).into();

@@ -1,4 +1,4 @@
-//! Connections that other brokers made: admits them, settles the version, and hands on what they ask.
+//! Accepts connections from other brokers, negotiates the version, and dispatches their requests.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +18,13 @@ use super::{PeerService, Shared, message};
 use crate::net::endpoint::close_code;
 use crate::tls::peers::PeerIdentity;
 
-/// The connections that were accepted and have not ended.
+/// The open incoming connections.
 pub(super) struct Accepted {
     connections: Mutex<BTreeMap<u64, (PeerIdentity, Connection)>>,
     next: AtomicU64,
 }
 
-/// One of them; leaves the list when dropped.
+/// A guard that removes a connection from [`Accepted`] when dropped.
 struct Entry<'a> {
     accepted: &'a Accepted,
     number: u64,
@@ -35,7 +35,7 @@ impl Accepted {
         Accepted { connections: Mutex::default(), next: AtomicU64::new(0) }
     }
 
-    /// `None` if there are too many, of this broker or at all.
+    /// Registers a connection; `None` if the limit per broker or the total limit is reached.
     fn enter(&self, identity: &PeerIdentity, connection: &Connection) -> Option<Entry<'_>> {
         let mut connections = self.lock();
         let of_one = connections.values().filter(|(other, _)| other.broker == identity.broker).count();
@@ -79,7 +79,7 @@ pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService
             incoming.ignore();
             continue;
         };
-        // Under pressure only addresses that answer get further: a forged one costs no more than this packet.
+        // Under load, validate the address with a QUIC retry, so that a spoofed one costs only this packet.
         if handshakes.available_permits() < limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
             let _ = incoming.retry();
             continue;
@@ -105,7 +105,7 @@ async fn shake_hands(
     lane: Lane,
 ) -> Option<Connection> {
     let address = incoming.remote_address();
-    // One stream at first, for hello.
+    // Allow one stream at first, for the hello exchange.
     let connecting = super::endpoint::accept(incoming, server, lane.transport(address, 1))?;
     let why = match timeout(limits::PEER_MESSAGE_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
@@ -157,7 +157,7 @@ async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, 
     tracing::debug!(%address, broker = from.0, ?lane, "a broker disconnected");
 }
 
-/// Settles the version. The caller is told why not, and has a moment to read it.
+/// Runs the hello exchange. A rejected caller gets the reason, and time to read it.
 async fn greet(shared: &Shared, lane: Lane, connection: &Connection) -> Result<(), String> {
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| error.to_string())?;
     expect_kind(&mut recv, StreamKind::Rpc).await?;
@@ -229,7 +229,7 @@ async fn serve_request(
     let body = match received.unwrap_or_else(|_| Err("the request did not come in time".to_owned())) {
         Ok(request) => tokio::select! {
             body = service.serve(from, request) => body,
-            // Nobody waits for the answer any more.
+            // The caller has cancelled the request.
             _ = send.stopped() => return,
         },
         Err(why) => response::Body::Failure(Failure::new(ErrorCode::InvalidRequest, why)),
@@ -237,7 +237,7 @@ async fn serve_request(
     let bytes = message::encode_response(&bounded(body));
     match timeout(limits::PEER_MESSAGE_TIME_MAX, send.write_all(&bytes)).await {
         Ok(Ok(())) => drop(send.finish()),
-        // A part of an answer must not pass for one.
+        // Reset the stream, so that a partial response is not mistaken for a complete one.
         _ => drop(send.reset(close_code(ErrorCode::TimedOut))),
     }
 }
@@ -255,7 +255,7 @@ async fn receive(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::B
     }
 }
 
-/// An error in place of an answer that no broker would take.
+/// Replaces a response that exceeds the size limit with an error.
 fn bounded(body: response::Body) -> peer::Response {
     let response = peer::Response { body: Some(body) };
     match response.encoded_len() {

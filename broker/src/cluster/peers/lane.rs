@@ -1,8 +1,8 @@
-//! What a connection between brokers is for, and how each kind is carried.
+//! The two kinds of connection between brokers: control and data.
 //!
-//! Control connections are driven by a runtime of their own, so that no amount of bulk keeps a heartbeat waiting. The
-//! listening side must know before the handshake where it is to be driven: the caller says so in the first byte of the
-//! connection id it draws. Whoever lies there gains nothing, and is told off by the hello exchange.
+//! Control connections have their own runtime, so that replication cannot delay a heartbeat. The listener
+//! must pick the runtime before the handshake, so the caller puts the lane into the first byte of its
+//! connection id. The hello exchange rejects a caller that lied.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use quire_protocol::limits;
 use crate::net::endpoint;
 use crate::random::random;
 
-/// What a connection is for.
+/// The kind of traffic on a connection between brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Lane {
-    /// Requests: the metadata log's, heartbeats.
+    /// Requests, such as Raft messages and heartbeats.
     Control = 0,
-    /// Frames.
+    /// Replication streams.
     Data = 1,
 }
 
-/// QUIC's longest; all but the first byte are random.
+/// QUIC's maximum. All but the first byte are random.
 const CONNECTION_ID_LEN: usize = 20;
 
 impl Lane {
@@ -32,7 +32,7 @@ impl Lane {
         self as u32
     }
 
-    /// The lane that a caller drew this id for. Anything that is not control is carried as data.
+    /// Reads the lane from a caller's connection id. Any value other than control means data.
     pub(super) fn of(first_id: &ConnectionId) -> Lane {
         match first_id.first() {
             Some(first) if *first == Lane::Control as u8 => Lane::Control,
@@ -46,7 +46,7 @@ impl Lane {
         ConnectionId::new(&id)
     }
 
-    /// How a connection is carried, with this many streams for the other side to open.
+    /// Returns the lane's transport settings. The peer may open `streams` streams.
     pub(super) fn transport(self, peer: SocketAddr, streams: u32) -> TransportConfig {
         let mut transport = endpoint::transport(peer);
         let idle_time = match self {
@@ -56,7 +56,7 @@ impl Lane {
         transport
             .max_concurrent_bidi_streams(VarInt::from_u32(streams))
             .max_idle_timeout(Some(IdleTimeout::try_from(idle_time).expect("a few seconds fit")))
-            // Three pings may be lost before a silence is taken for the end.
+            // Three pings may be lost before the connection times out.
             .keep_alive_interval(Some(idle_time / 4));
         transport
     }
@@ -68,7 +68,6 @@ impl Lane {
         }
     }
 
-    /// How a connection is made.
     pub(super) fn client_config(self, peer: SocketAddr, tls: Arc<QuicClientConfig>) -> ClientConfig {
         let mut config = ClientConfig::new(tls);
         config.transport_config(Arc::new(self.transport(peer, 0)));

@@ -1,4 +1,5 @@
-//! Calling one broker in one lane: connects when it is used, one attempt at a time, and pauses after failures.
+//! The outgoing connection to one broker in one lane: connects on demand, one attempt at a time, with backoff
+//! after failures.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::config::HostPort;
 use crate::random::random;
 use crate::tls::peers::{PeerIdentity, Revoked, broker_name};
 
-/// Calling one broker in one lane.
+/// A connection that is reestablished on demand.
 pub(super) struct Link {
     broker: BrokerId,
     lane: Lane,
@@ -29,13 +30,13 @@ pub(super) struct Link {
 
 #[derive(Debug, Clone)]
 enum Phase {
-    /// Not used yet, or to be tried at once.
+    /// Not used yet, or ready for an immediate retry.
     Idle { failures: u32 },
-    /// One attempt is under way.
+    /// An attempt is in progress.
     Connecting,
     /// Usable, unless it was closed since.
     Connected(Connection),
-    /// Tried again not before `until`.
+    /// Backing off until `until`.
     Pausing { failures: u32, until: Instant, why: Arc<str> },
 }
 
@@ -49,10 +50,10 @@ impl Link {
         }
     }
 
-    /// A connection that worked a moment ago, made now if there is none.
+    /// Returns the open connection, and connects first if there is none.
     ///
     /// # Errors
-    /// If it can not be made, or could not be and it is too early to try again.
+    /// If connecting fails, or the link is backing off.
     pub(super) async fn connection(self: &Arc<Link>, shared: &Arc<Shared>) -> Result<Connection, PeerError> {
         let mut phases = self.phase.subscribe();
         loop {
@@ -70,7 +71,7 @@ impl Link {
         }
     }
 
-    /// Decides whether to connect now; the failures so far, if so.
+    /// Decides whether to connect now. If so, returns the number of failures so far.
     fn begin(&self, now: Instant) -> Option<u32> {
         let mut begun = None;
         self.phase.send_if_modified(|phase| {
@@ -88,7 +89,7 @@ impl Link {
         begun
     }
 
-    /// The attempt outlives whoever asked for it first, and is driven by its lane's runtime.
+    /// Spawns the attempt on the lane's runtime, so that it outlives the caller that triggered it.
     fn spawn_attempt(self: &Arc<Link>, shared: &Arc<Shared>, failures: u32) {
         let (link, shared) = (Arc::clone(self), Arc::clone(shared));
         let runtime = match self.lane {
@@ -104,7 +105,7 @@ impl Link {
                     Phase::Connected(connection)
                 }
                 Err(why) => {
-                    // Told once, not at each of the attempts that follow.
+                    // Log only the first of consecutive failures.
                     if failures == 0 {
                         tracing::info!(broker = link.broker.0, lane = ?link.lane, why, "cannot connect to a broker");
                     }
@@ -117,7 +118,7 @@ impl Link {
         });
     }
 
-    /// Tries all addresses side by side. The certificate shows which of them is this broker's.
+    /// Tries all addresses concurrently. The certificate shows which one belongs to the broker.
     async fn connect(&self, shared: &Shared, has_failed: bool) -> Result<Connection, String> {
         let known = shared.address_of(self.broker).ok_or("its address is not known")?;
         let mut names = if has_failed { shared.links().candidates.clone() } else { Vec::new() };
@@ -194,7 +195,7 @@ impl Link {
         (at.elapsed() < limits::PEER_FAILURE_AGE_MAX).then_some(why)
     }
 
-    /// Forgets a pause: something changed that may have been the reason.
+    /// Cancels the backoff, because the cause of the failures may be gone.
     pub(super) fn retry_now(&self) {
         self.phase.send_if_modified(|phase| match phase {
             Phase::Pausing { .. } => {
@@ -220,8 +221,8 @@ impl Link {
     }
 }
 
-/// How long to wait after so many failures: doubling, and anywhere between half and the whole, so that brokers that lost
-/// the same one do not all come back at once.
+/// Returns the exponential backoff. It has up to 50 % jitter, so that brokers that lost the same peer do not
+/// all reconnect at once.
 fn pause(failures: u32, dice: u64) -> Duration {
     let longest = limits::PEER_RETRY_PAUSE_MAX;
     let whole =

@@ -1,4 +1,5 @@
-//! One request and one response on a stream of a control connection: what the stream is, a length, the message.
+//! The framing of a request and its response on a control stream: stream kind (request only), length,
+//! protobuf message.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,7 +10,7 @@ use quire_protocol::stream::{PREFIX_LEN, StreamKind};
 
 use super::PeerError;
 
-/// A message as it is sent, behind the stream's prefix.
+/// Encodes a request with the stream prefix and its length.
 pub(super) fn encode(request: &peer::Request) -> Result<Vec<u8>, PeerError> {
     let length = request.encoded_len();
     if length > limits::PEER_MESSAGE_BYTES_MAX {
@@ -29,7 +30,7 @@ pub(super) fn encode_response(response: &peer::Response) -> Vec<u8> {
     bytes
 }
 
-/// Sends a request and reads its response; says in words why that failed.
+/// Sends a request and reads its response.
 pub(super) async fn exchange(
     send: &mut SendStream,
     recv: &mut RecvStream,
@@ -42,7 +43,7 @@ pub(super) async fn exchange(
     response.body.ok_or_else(|| "this version does not support its response".to_owned())
 }
 
-/// Reads the length that stands before a message, held against `bytes_max`.
+/// Reads a message's length prefix, and checks it against `bytes_max`.
 pub(super) async fn read_length(recv: &mut RecvStream, bytes_max: usize) -> Result<usize, String> {
     let mut length = [0; 4];
     recv.read_exact(&mut length).await.map_err(|error| error.to_string())?;

@@ -1,16 +1,15 @@
-//! Brokers among themselves: who is called by its number, over connections that both sides' certificates vouch for.
+//! Connections between brokers, addressed by broker id and authenticated by mutual TLS.
 //!
 //! ```text
 //!            ┌ control link ─► its own socket and runtime ─┐
 //! Peers ─────┤                                             ├─► the other broker's peer address ─► PeerService
 //!            └ data links ───► a socket for bulk ──────────┘
 //! ```
-//! Each broker calls on connections that it made, and answers on those that were made to it. A *link* is all that is
-//! known about calling one broker in one lane: it connects when it is first used and again when its connection is lost,
-//! one attempt at a time, with a pause that doubles. While it pauses, calls fail at once.
+//! A broker sends requests on the connections that it opened, and serves those that it accepted. A *link* is the outgoing connection
+//! to one broker in one lane. It connects on demand, one attempt at a time, with exponential backoff. During a backoff, calls fail
+//! at once.
 //!
-//! Everything another broker can hold has a limit or a deadline here too: a certificate proves who it is, not that it
-//! is well.
+//! Every resource that a peer can hold has a limit or a deadline: a certificate proves its identity, not its health.
 
 mod accept;
 mod lane;
@@ -52,13 +51,14 @@ use accept::Accepted;
 use lane::Lane;
 use link::Link;
 
-/// What this broker does for others. Who they are is proven; what they send is not.
+/// Handles requests from other brokers. The sender is authenticated, but its input is untrusted.
 pub(crate) trait PeerService: Send + Sync + 'static {
-    /// Answers one request of a control connection. Runs on the control runtime: what takes long goes elsewhere.
+    /// Handles one request on a control connection. Runs on the control runtime, so slow work must move
+    /// elsewhere.
     fn serve(&self, from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body>;
 
-    /// Serves one stream of a data connection, whose first bytes said that it is of this kind. It is over when the future
-    /// is.
+    /// Serves one stream of a data connection, whose prefix has already been read. The stream ends with the
+    /// future.
     fn stream(
         &self,
         from: BrokerId,
@@ -68,31 +68,31 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// What [`Peers`] is opened with.
+/// The arguments of [`Peers::open`].
 pub(crate) struct PeersOptions {
     pub(crate) broker: BrokerId,
     pub(crate) cluster_id: String,
     /// The UDP address that other brokers connect to.
     pub(crate) listen: SocketAddr,
     pub(crate) trust: Arc<Trust>,
-    /// This broker's; may be renewed meanwhile.
+    /// This broker's certificate, which may be renewed at any time.
     pub(crate) certificate: Arc<BrokerCertificate>,
     pub(crate) revoked: Arc<Revoked>,
     pub(crate) reset_key: ResetKey,
     pub(crate) sockets: Sockets,
-    /// Where control connections are driven.
+    /// The runtime that drives control connections.
     pub(crate) control: Handle,
 }
 
-/// Peers could not be opened.
+/// The peer endpoints could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum PeersOpenError {
-    /// A socket could not be had.
+    /// A socket could not be bound.
     #[error("cannot listen for other brokers on {address}: {source}")]
     Listen {
-        /// Where.
+        /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The certificates cannot be used.
@@ -100,45 +100,38 @@ pub enum PeersOpenError {
     Tls(#[from] TlsError),
 }
 
-/// Why another broker gave no answer.
+/// Why a request to another broker failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// Nobody said where it is.
+    /// The broker's address is unknown.
     #[error("broker {0} is not known")]
     Unknown(BrokerId),
-    /// It can not be connected to; it has not seen the request.
+    /// Connecting failed, so the broker has not seen the request.
     #[error("broker {broker} cannot be reached: {why}")]
     Unreachable {
-        /// Which.
         broker: BrokerId,
-        /// Why.
         why: String,
     },
-    /// The answer did not come; whether the request was taken is not known.
+    /// No response arrived. The broker may have processed the request.
     #[error("no answer from broker {broker}: {why}")]
     Lost {
-        /// Which.
         broker: BrokerId,
-        /// Why.
         why: String,
     },
-    /// It answered that it can not.
+    /// The broker responded with an error.
     #[error("broker {broker} answered {code}: {message}")]
     Failed {
-        /// Which.
         broker: BrokerId,
-        /// Its code.
         code: ErrorCode,
-        /// Its sentence.
         message: String,
     },
-    /// A request that no broker takes.
+    /// The request exceeds the size limit.
     #[error("a request of {0} bytes exceeds the limit of {max}", max = limits::PEER_MESSAGE_BYTES_MAX)]
     TooLong(usize),
 }
 
 impl PeerError {
-    /// Whether the request may have been taken all the same.
+    /// Whether the broker may have processed the request despite the error.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         match self {
             PeerError::Lost { .. } => true,
@@ -148,7 +141,7 @@ impl PeerError {
     }
 }
 
-/// The other brokers of the cluster. Cheap to clone.
+/// The connections to the other brokers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peers {
     shared: Arc<Shared>,
@@ -158,7 +151,7 @@ struct Shared {
     broker: BrokerId,
     cluster_id: Arc<str>,
     address: SocketAddr,
-    /// Addresses of a test's network mean nothing to the operating system.
+    /// False on a simulated network, whose addresses the operating system cannot probe.
     has_system_sockets: bool,
     control: Handle,
     data: Handle,
@@ -170,33 +163,33 @@ struct Shared {
     links: Mutex<Links>,
     accepted: Accepted,
     handshake_log: LogThrottle,
-    /// Until it is closed: whoever serves may have a handle of this.
+    /// Cleared on close, to break a reference cycle: the service may hold a [`Peers`].
     service: Mutex<Option<Arc<dyn PeerService>>>,
 }
 
 #[derive(Default)]
 struct Links {
     addresses: BTreeMap<BrokerId, HostPort>,
-    /// Addresses that hold, whatever the metadata says, until it says the same.
+    /// Configured addresses that override the metadata until it agrees with them.
     moved: BTreeMap<BrokerId, HostPort>,
-    /// Any broker may be at any of these.
+    /// Addresses to try for any broker that fails at its known address.
     candidates: Vec<HostPort>,
     links: BTreeMap<(BrokerId, Lane, usize), Arc<Link>>,
 }
 
 impl Peers {
-    /// Takes the addresses. Nobody is answered before [`Peers::serve`]. Must be called on the runtime that data
-    /// connections are to be driven by.
+    /// Binds the sockets. No connection is accepted before [`Peers::serve`]. Call it on the runtime that must
+    /// drive data connections.
     ///
     /// # Errors
-    /// If an address or the certificates can not be used.
+    /// If an address or the certificates cannot be used.
     pub(crate) fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
         let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
-        // An endpoint is driven by the runtime it is made on.
+        // An endpoint is driven by the runtime on which it is created.
         let (endpoint, held, control_calls) = {
             let _on_control = options.control.enter();
-            // What is accepted gets the transport of its lane then.
+            // Each connection gets its lane's transport settings when it is accepted.
             let server = endpoint::server_config(Arc::clone(&tls.server));
             let (endpoint, held) =
                 endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
@@ -227,7 +220,7 @@ impl Peers {
         Ok(Peers { shared: Arc::new(shared) })
     }
 
-    /// Answers other brokers from now on.
+    /// Starts accepting connections from other brokers.
     pub(crate) fn serve(&self, service: Arc<dyn PeerService>) {
         let before = self.shared.service().replace(Arc::clone(&service));
         assert!(before.is_none(), "peers are served by one service");
@@ -240,14 +233,14 @@ impl Peers {
         self.shared.address
     }
 
-    /// Says where brokers are whose addresses in the metadata are out of date.
+    /// Overrides addresses that are out of date in the metadata.
     pub(crate) fn set_moved(&self, moved: &[(BrokerId, HostPort)]) {
         let mut links = self.shared.links();
         links.addresses.extend(moved.iter().cloned());
         links.moved.extend(moved.iter().cloned());
     }
 
-    /// Sets where brokers are looked for after they failed to answer at their known addresses.
+    /// Sets the addresses to try for a broker that fails at its known address.
     pub(crate) fn set_candidates(&self, candidates: &[HostPort]) {
         self.shared.links().candidates = candidates.to_vec();
     }
@@ -269,7 +262,7 @@ impl Peers {
             .collect()
     }
 
-    /// Says where a broker is. A connection that works is kept.
+    /// Sets a broker's address. A working connection is kept.
     pub(crate) fn set_address(&self, broker: BrokerId, address: HostPort) {
         let mut links = self.shared.links();
         if links.moved.get(&broker).is_some_and(|moved| *moved != address) {
@@ -280,7 +273,7 @@ impl Peers {
             return;
         }
         links.addresses.insert(broker, address);
-        // What is known to fail, failed elsewhere.
+        // Earlier failures were at the old address.
         links.of(broker).for_each(|link| link.retry_now());
     }
 
@@ -294,7 +287,7 @@ impl Peers {
         self.shared.accepted.close_where(|identity| identity.broker == broker);
     }
 
-    /// Ends connections that were made with certificates revoked since.
+    /// Closes the connections whose certificates have been revoked.
     pub(crate) fn close_revoked(&self, revoked: &Revoked) {
         self.shared.accepted.close_where(|identity| revoked.contains(&identity.serial));
         for link in self.shared.links().links.values() {
@@ -302,10 +295,11 @@ impl Peers {
         }
     }
 
-    /// Asks another broker, or this one, and waits for its answer so long.
+    /// Sends a request to a broker, which may be this one, and waits for the response for at most
+    /// `time_limit`.
     ///
     /// # Errors
-    /// If there is no answer; [`PeerError::is_outcome_unknown`] says whether the request may have been taken.
+    /// If the request fails; [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
     pub(crate) async fn call(
         &self,
         to: BrokerId,
@@ -335,7 +329,7 @@ impl Peers {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(why)) => Err(lost(why)),
             Err(_) => {
-                // Nobody waits for it: it need not be sent, nor answered.
+                // Cancel the request, since the caller has given up.
                 let _ = send.reset(close_code(ErrorCode::TimedOut));
                 Err(lost(format!("timed out after {patience:?}")))
             }
@@ -359,8 +353,8 @@ impl Peers {
         }
     }
 
-    /// Opens a stream of this kind for bulk. Streams that should not share a core are given different numbers to spread
-    /// by: a shard's, a partition's.
+    /// Opens a data stream. `spread`, such as a shard index, selects the connection, so that streams can run
+    /// on different cores.
     ///
     /// # Errors
     /// If there is no connection.
@@ -384,7 +378,7 @@ impl Peers {
             .unwrap_or_else(|_| Err(unreachable("it takes no more streams".to_owned())))
     }
 
-    /// Ends every connection, and gives the addresses back. Nobody is called or answered any more.
+    /// Closes every connection and endpoint.
     pub(crate) async fn close(&self) {
         self.shared.service().take();
         let endpoints = [&self.shared.listening, &self.shared.control_calls, &self.shared.data_calls];
@@ -396,11 +390,11 @@ impl Peers {
                 endpoint.wait_idle().await;
             }
         };
-        // Bounded: a broker that is gone acknowledges nothing.
+        // Bounded, because a dead broker never acknowledges the close.
         let _ = timeout(limits::PEER_CONNECT_TIME_MAX, idle).await;
     }
 
-    /// Gives the parts that know when the address is free, once.
+    /// Takes the handle with which to wait until the address is free. Returns it only once.
     pub(crate) fn take_socket(&self) -> Option<HeldSocket> {
         self.shared.held.lock().unwrap_or_else(PoisonError::into_inner).take()
     }

@@ -1,4 +1,5 @@
-//! Distinguishes a broker that has stopped from one that cannot be reached. QUIC ignores a host's report that a port is closed.
+//! Distinguishes a stopped broker from an unreachable one, with a plain UDP probe. QUIC ignores ICMP errors
+//! for closed ports.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Brokers that call each other on loopback, and those that must not.
+//! Tests of peer connections and their authentication, on loopback.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ use crate::tls::trust::Trust;
 const PATIENCE: Duration = Duration::from_secs(10);
 const CLUSTER: &str = "c1";
 
-/// Answers heartbeats with the caller's number, and sends back what comes on a stream.
+/// Responds to heartbeats with the caller's id, and echoes streams.
 #[derive(Default)]
 struct Echo {
     served: AtomicUsize,
@@ -92,7 +92,7 @@ impl Cluster {
         Peers::open(self.options(broker, &identity)).expect("it opens")
     }
 
-    /// A broker that serves, and another that knows where it is.
+    /// Returns a serving broker, and a caller that knows its address.
     fn pair(&self) -> (Peers, Peers, Arc<Echo>) {
         let (called, caller, echo) = (self.broker(1), self.broker(2), Arc::new(Echo::default()));
         called.serve(Arc::clone(&echo) as _);
@@ -161,7 +161,7 @@ async fn what_no_broker_of_the_cluster_shows_is_refused() {
 
 #[tokio::test]
 async fn a_broker_with_anothers_certificate_is_not_that_broker() {
-    // A host name may read like another broker: it makes its holder nobody else.
+    // A host name that looks like another broker's name must not grant that identity.
     let cluster = Cluster::new();
     let named = broker_subject(BrokerId(2), &["broker-1".to_owned(), "localhost".to_owned()]);
     let impostor = Peers::open(cluster.options(1, &cluster.identity(&named))).expect("it opens");
@@ -212,7 +212,7 @@ async fn a_revoked_certificate_ends_what_it_had_and_gets_nothing_new() {
     let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes()).expect("PEM");
     let serial = PeerIdentity::of(&der).expect("a broker's").serial;
-    // The caller does not know the list yet.
+    // The caller does not have the revocation list yet.
     let options = PeersOptions { revoked: Arc::default(), ..cluster.options(2, &identity) };
     let caller = Peers::open(options).expect("it opens");
     introduce(&caller, &called, 1);
@@ -220,7 +220,7 @@ async fn a_revoked_certificate_ends_what_it_had_and_gets_nothing_new() {
 
     assert!(cluster.revoked.replace(BTreeSet::from([serial])));
     called.close_revoked(&cluster.revoked);
-    // What was under way may be lost; what comes after is refused.
+    // A request in flight may be lost; later ones are rejected.
     let mut error = called_as(&caller).await.expect_err("revoked");
     while matches!(error, PeerError::Lost { .. }) {
         error = called_as(&caller).await.expect_err("revoked");
@@ -304,7 +304,7 @@ async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
 #[tokio::test]
 #[ignore = "needs IPv6"]
 async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
-    // The wildcard of the loopback device alone.
+    // Bind the wildcard address on the loopback device only.
     let sockets = crate::net::sockets::Sockets::new(|address| {
         let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::DGRAM, None)?;
         socket.bind_device(Some(b"lo"))?;

@@ -1,5 +1,5 @@
-//! What the active controller does of its own accord: it listens to the brokers, fences those it does not hear, has those that came back
-//! lead again, and gives the brokers' own topics more replicas.
+//! The active controller's background work: it handles heartbeats, fences brokers whose sessions expire,
+//! elects preferred leaders, and adds replicas to internal topics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,53 +22,53 @@ use tokio::time::Instant;
 
 use super::{Attempt, Node, RaftMetadata};
 
-/// A broker says that it is alive.
+/// A broker's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Which, as its certificate says.
+    /// The sender, according to its certificate.
     pub broker: BrokerId,
-    /// The registration it lives in.
+    /// Its broker epoch.
     pub epoch: u64,
     /// Entries of the metadata log that it has applied.
     pub applied: u64,
-    /// It wants to stop, and its leaderships to move away first.
+    /// It requests a controlled shutdown.
     pub wants_drain: bool,
     /// It cannot write records: its leaderships must move away until it can.
     pub cannot_write: bool,
-    /// What its wall clock showed; `None` if it is of a version that does not say.
+    /// Its wall clock; `None` from a broker of feature level 0.
     pub wall: Option<Timestamp>,
 }
 
 /// A heartbeat and the verdict on its wall clock.
 pub(super) type Judged = (Heartbeat, ClockVerdict);
 
-/// What it is told.
+/// The controller's response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeartbeatAnswer {
-    /// The active controller heard it.
+    /// The active controller accepted the heartbeat.
     Heard {
-        /// It leads nothing, and is in no in-sync set that grows.
+        /// The broker leads nothing, and cannot join an ISR.
         is_fenced: bool,
-        /// It leads nothing any more, and may stop.
+        /// The broker has handed over every leadership that can move, and may stop.
         may_stop: bool,
-        /// What is known of its wall clock.
+        /// The verdict on its wall clock.
         clock: ClockVerdict,
     },
-    /// The registration is not the broker's any more: it has to register anew.
+    /// The broker epoch is stale, so the broker must register again.
     Stale,
-    /// Another node is the active controller; its broker, if it is known.
+    /// This node is not the active controller. Names the controller's broker, if known.
     Elsewhere(Option<BrokerId>),
 }
 
-/// In which entry of the log each broker registered, so that one can be told that has not come that far yet.
+/// The log position of each broker's registration, to check whether a broker has caught up with it.
 #[derive(Debug, Default)]
 pub(super) struct Registrations {
-    /// By broker: its epoch, and the entries that have to be applied to know of it.
+    /// For each broker: its epoch, and how many entries must be applied to see that registration.
     seen: BTreeMap<BrokerId, (u64, u64)>,
 }
 
 impl Registrations {
-    /// Records were applied, as the log's entry before `applied`.
+    /// Records the registrations in the entry with index `applied - 1`.
     pub(super) fn note(&mut self, records: &[Record], applied: u64) {
         for record in records {
             if let Record::BrokerRegistered(broker) = record {
@@ -77,7 +77,7 @@ impl Registrations {
         }
     }
 
-    /// Everything up to `applied` came at once.
+    /// Resets the positions after a snapshot that covers `applied` entries.
     pub(super) fn replace(&mut self, image: &Image, applied: u64) {
         self.seen = image.brokers().map(|broker| (broker.id, (broker.epoch, applied))).collect();
     }
@@ -89,10 +89,10 @@ impl Registrations {
 }
 
 impl RaftMetadata {
-    /// Takes a broker's heartbeat. Only the active controller hears it.
+    /// Handles a broker's heartbeat. Only the active controller accepts it.
     pub async fn heartbeat(&self, heartbeat: Heartbeat) -> HeartbeatAnswer {
         let node = &self.node;
-        // One that is cut off from the others decides nothing, and must not take itself for heard either.
+        // A leader that is cut off from its quorum must accept no heartbeat, not even its own broker's.
         if node.driver().deciding().is_none() || !self.has_quorum() {
             let elsewhere = node.leader().filter(|(leader, _)| *leader != node.id);
             return HeartbeatAnswer::Elsewhere(elsewhere.map(|(_, member)| member.broker));
@@ -110,7 +110,7 @@ impl RaftMetadata {
             epoch,
             wants_drain,
         );
-        // If the queue is full there is no lack of heartbeats: the next one is as good.
+        // A full queue means that heartbeats are plentiful, and the next one serves as well.
         let _ = node.heartbeats.try_send((heartbeat, clock));
         HeartbeatAnswer::Heard {
             is_fenced: known.state == BrokerState::Fenced,
@@ -122,25 +122,25 @@ impl RaftMetadata {
     }
 }
 
-/// Whether it leads partitions that a serving broker could lead, now or once it has caught up. When a whole cluster stops there is
-/// no such broker, and none of them waits.
+/// Whether the broker leads partitions that an unfenced broker could lead, now or once it has caught up. When
+/// a whole cluster stops there is no such broker, so no broker waits.
 fn leads_for_others(image: &Image, broker: BrokerId) -> bool {
     let led = image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader == Some(broker));
     led.flat_map(|partition| &partition.replicas).any(|other| *other != broker && image.is_unfenced(*other))
 }
 
-/// How patient the active controller is with brokers.
+/// The active controller's timeouts and tolerances for brokers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Patience {
-    /// How long one is taken to be there that is not heard of.
+    /// How long a broker may miss heartbeats before it is fenced.
     pub(super) session: Duration,
-    /// After how long one that came back leads again what it is preferred for; `None` is never.
+    /// How long after its return a preferred leader gets its leaderships back; `None` means never.
     pub(super) leader_return: Option<Duration>,
-    /// By how much the wall clocks of two brokers may differ that are both right.
+    /// The largest tolerated difference between two brokers' wall clocks.
     pub(super) clock_offset_max: Duration,
 }
 
-/// Watches the brokers whenever this node is the active controller, each time anew.
+/// Runs the background work whenever this node is the active controller, with fresh state in each term.
 pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receiver<Judged>) {
     let patience = node.patience;
     let mut deciding = node.driver().watch_deciding();
@@ -152,21 +152,21 @@ pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receive
                 if deciding.changed().await.is_err() {
                     return;
                 }
-                // What was said to an earlier controller.
+                // Drop the heartbeats from an earlier term.
                 while heartbeats.try_recv().is_ok() {}
             }
         }
     }
 }
 
-/// The machines that an active controller runs, and when they next have something to do.
+/// The state machines that run on the active controller.
 struct Watch {
     liveness: Liveness,
     preferred: Option<PreferredLeaders>,
     internal: InternalTopics,
 }
 
-/// What a proposal was about.
+/// The state machine that a proposal came from.
 #[derive(Debug, Clone, Copy)]
 enum About {
     Broker(BrokerId),
@@ -174,11 +174,11 @@ enum About {
     InternalTopics,
 }
 
-/// What happened.
+/// An input for [`ActiveMachines`].
 enum Happened {
     Heard(liveness::Heartbeat),
     Image(Arc<Image>),
-    /// A proposal is answered; whether it came to something.
+    /// A proposal has completed; the flag is whether it succeeded.
     Answered(About, bool),
     TimePassed,
 }
@@ -208,7 +208,7 @@ impl Watch {
         [self.liveness.deadline(), preferred, self.internal.deadline()].into_iter().flatten().min()
     }
 
-    /// What is to be proposed.
+    /// Passes an event to all machines, and returns their proposals.
     fn handle(&mut self, now: Time, happened: Happened) -> Vec<(About, Request)> {
         let of_internal = match &happened {
             Happened::Image(image) => internal_topics::Input::Image(Arc::clone(image)),
@@ -240,7 +240,7 @@ impl Watch {
     }
 }
 
-/// Until the leadership ends.
+/// Runs the state machines until the term ends.
 async fn watch_as_active(
     node: &Arc<Node>,
     leadership: Leadership,
@@ -249,7 +249,7 @@ async fn watch_as_active(
 ) {
     let mut deciding = node.driver().watch_deciding();
     let mut image = node.image.clone();
-    // Used up: this node may lead again without another between.
+    // Take the value, because this node may lead again with no other leader in between.
     let predecessor = node.led_by.lock().expect("nobody panics while holding it").take();
     let mut watch = Watch::new(node.now(), patience, &image.borrow_and_update().clone(), predecessor);
     let mut asked = FuturesUnordered::new();
@@ -280,7 +280,7 @@ async fn watch_as_active(
     }
 }
 
-/// Answers whether something came of it.
+/// Proposes a request, and returns whether it succeeded.
 async fn ask(node: Arc<Node>, about: About, request: Request) -> (About, bool) {
     let fenced = match &request {
         Request::FenceBroker { broker, .. } => Some(*broker),
@@ -298,7 +298,7 @@ async fn ask(node: Arc<Node>, about: About, request: Request) -> (About, bool) {
     let deadline = Instant::now() + node.timing.propose;
     let attempt = node.propose_here(request, deadline).await;
     let is_made = matches!(attempt, Attempt::Made(..));
-    // Without a majority it is tried again many times a second.
+    // Log only on success: without a majority this is retried many times per second.
     if let Some(broker) = fenced.filter(|_| is_made) {
         tracing::warn!(broker = broker.0, "a broker sends no heartbeats and is fenced");
     }
@@ -317,8 +317,8 @@ impl Node {
         self.clock.now().time
     }
 
-    /// Compares a broker's wall clock with those that arrived in this leadership. A broker of a version that sends none is
-    /// treated as right.
+    /// Compares a broker's wall clock with those received in this term. A broker that sends none is treated
+    /// as right.
     fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
         let (leadership, now) = (self.driver().deciding(), self.now());
         let mut heard = self.clocks.lock().expect("nobody panics while holding it");

@@ -1,9 +1,9 @@
-//! Makes a quorum of one node from the files of a node whose quorum is lost.
+//! Forces a new single-node quorum from the files of a node whose quorum is lost.
 //!
-//! The node gets a new number, so that messages from nodes of the old quorum never reach it. The new log starts with a snapshot
-//! whose position is after every entry that the old log has here. Writing that snapshot is the point of no return: before it
-//! nothing has changed; after it only the node's vote and number are missing. A node in that state refuses to start, and asks for
-//! the recovery to be finished.
+//! The node gets a new id, so that messages from the old quorum never reach it. The new log starts with a
+//! snapshot positioned after every local entry of the old log. Writing that snapshot is the point of no
+//! return: before it nothing has changed, and after it only the vote and node id are missing. A node in that
+//! state refuses to start until the recovery is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,7 +24,7 @@ use super::offline::Offline;
 use super::types::{Member, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of};
 use super::wire::{self as convert, Captured};
 
-/// The quorum could not be founded.
+/// The new quorum could not be written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AnewError {
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(crate) enum AnewError {
     Journal(#[from] JournalError),
 }
 
-/// The number of the node whose quorum of one is unfinished, if it is.
+/// Returns the new node id if a forced quorum was interrupted after its snapshot.
 pub(super) fn unfinished(membership: &Membership, node: Option<u64>, broker: BrokerId) -> Option<u64> {
     let mut voters = membership.voter_ids();
     let voter = voters.next().filter(|_| voters.next().is_none())?;
@@ -58,7 +58,7 @@ impl Offline {
         voted.max(self.last.as_ref().map_or(0, term_of))
     }
 
-    /// Founds a quorum of `member` alone, as the node `node`, with the metadata `image`. Blocks on the disk.
+    /// Writes a quorum with `member` as its only node, with the id `node` and the metadata `image`. Blocking.
     pub(crate) fn found_anew(
         &self,
         disk: Arc<dyn Disk>,
@@ -85,13 +85,13 @@ impl Offline {
         finish(&files, self.is_whole, term, node)
     }
 
-    /// Finishes a quorum of one that was interrupted.
+    /// Finishes a forced quorum that was interrupted.
     pub(crate) fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), AnewError> {
         finish(&Files::new(disk, dir.to_owned()), self.is_whole, self.term(), node)
     }
 }
 
-/// The steps after the snapshot.
+/// Performs the steps after the snapshot.
 fn finish(files: &Files, is_whole: bool, term: u64, node: u64) -> Result<(), AnewError> {
     if !is_whole {
         // The snapshot holds every entry that could be read.

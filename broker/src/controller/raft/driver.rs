@@ -1,5 +1,5 @@
-//! Carries out what the machine around the controller wants: entries go to the log, answers to those who wait, the image
-//! to those who follow it.
+//! Executes the actions of the engine's `Proposals`: submits entries to Raft, responds to callers, and
+//! publishes the image.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -16,14 +16,14 @@ use super::active::Registrations;
 use super::types::{LogId, StoredMembership};
 use crate::clock::Clock;
 
-/// The machine and everyone it talks to, shared between the log's engine, which applies, and whoever asks.
+/// The driver, shared between openraft's state machine and the callers that propose.
 pub(super) type SharedDriver = Arc<Mutex<Driver>>;
 
-/// An answer, and how much of the log has to be applied before an image shows it.
+/// The result of a proposal.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) result: Result<Response, NotDone>,
-    /// Entries of the log.
+    /// How many entries an image must have applied to show the change.
     pub(super) applied: u64,
 }
 
@@ -34,14 +34,14 @@ pub(super) struct Driver {
     clock: Arc<dyn Clock>,
     answers: BTreeMap<ProposalId, oneshot::Sender<Answer>>,
     asked: u64,
-    /// Decisions on their way to the log.
+    /// Decisions to submit to Raft.
     appends: mpsc::Sender<Entry>,
     image: watch::Sender<Arc<Image>>,
-    /// Answers that wait until the image that shows their change is published.
+    /// Responses that wait until the image with their change is published.
     unpublished: Vec<(oneshot::Sender<Answer>, Answer)>,
-    /// Entries applied.
+    /// The number of entries applied.
     applied: watch::Sender<u64>,
-    /// The leadership in which this node decides, if it does.
+    /// The term in which this node is the active controller, if it is.
     deciding: watch::Sender<Option<Leadership>>,
     registrations: Registrations,
     last_applied: Option<LogId>,
@@ -76,18 +76,18 @@ impl Driver {
         self.applied.subscribe()
     }
 
-    /// Up to where the log is applied, as the engine counts and as the machine does, with the membership there.
+    /// Returns the contents of a snapshot: last log id, membership, position and image.
     pub(super) fn state(&self) -> (Option<LogId>, StoredMembership, Position, Arc<Image>) {
         let proposals = &self.proposals;
         (self.last_applied, self.membership.clone(), proposals.applied(), proposals.image().clone())
     }
 
-    /// The leadership in which this node decides, if it does.
+    /// Returns the term in which this node is the active controller, if it is.
     pub(super) fn deciding(&self) -> Option<Leadership> {
         self.proposals.deciding()
     }
 
-    /// Follows that.
+    /// Watches [`Driver::deciding`].
     pub(super) fn watch_deciding(&self) -> watch::Receiver<Option<Leadership>> {
         self.deciding.subscribe()
     }
@@ -96,7 +96,7 @@ impl Driver {
         &self.registrations
     }
 
-    /// Asks the controller, if it is this node; `None` if too many wait already.
+    /// Proposes a request on this node; `None` if too many are already waiting.
     pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<Answer>> {
         if self.proposals.waiting() >= limits::METADATA_QUEUE_REQUESTS {
             return None;
@@ -110,8 +110,9 @@ impl Driver {
         Some(is_answered)
     }
 
-    /// Takes the next entry of the log. The caller calls [`Driver::publish`] before it releases the lock: the first change after
-    /// each publication copies the image, so entries that are committed together are published together.
+    /// Applies the next committed entry. The caller must call [`Driver::publish`] before it releases the
+    /// lock. The first change after each publication copies the image, so entries that are committed together
+    /// are published together.
     pub(super) fn commit(
         &mut self,
         id: LogId,
@@ -130,7 +131,7 @@ impl Driver {
         self.membership = membership;
     }
 
-    /// Takes a snapshot in the place of the entries that it covers.
+    /// Installs a snapshot.
     pub(super) fn install(
         &mut self,
         last: Option<LogId>,
@@ -145,13 +146,15 @@ impl Driver {
         self.give(Input::Installed { position, image }).expect("a snapshot takes the place of everything");
     }
 
-    /// Nothing more comes from the log: nobody is left to wait for it.
+    /// Fails all waiting proposals, because the log has stopped.
     pub(super) fn end(&mut self) {
         self.answers.clear();
     }
 
+    /// Handles an input and publishes the result.
+    ///
     /// # Errors
-    /// If a committed entry does not fit: this node must not go on.
+    /// If a committed entry contradicts the image. The node must stop.
     pub(super) fn give(&mut self, input: Input) -> Result<(), Conflict> {
         self.take(input)?;
         self.publish();
@@ -167,7 +170,7 @@ impl Driver {
         let applied = self.last_applied.map_or(0, |last| last.index + 1);
         self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
         for (sender, answer) in self.unpublished.drain(..) {
-            // The caller may have gone; the change is made all the same.
+            // The caller may have given up; the change stands.
             let _ = sender.send(answer);
         }
     }
@@ -184,7 +187,7 @@ impl Driver {
         Ok(())
     }
 
-    /// What follows at once, if anything does.
+    /// Executes an action, and returns the input that results immediately, if any.
     fn carry_out(&mut self, action: Action) -> Option<Input> {
         match action {
             Action::Append(entry) => {

@@ -1,14 +1,14 @@
-//! The small files beside the log: whose directory it is, the vote, the newest snapshot.
+//! The small files beside the journal: the node id, the vote and the latest snapshot.
 //!
 //! ```text
-//! <data>/metadata/  node       drawn when the directory was formatted; written last, so that it means all is there
-//!                   vote       this node's word in the last election; replaced before it is given
-//!                   snapshot   what the log begins with
+//! <data>/metadata/  node       the random node id; written last, so that it marks the directory as complete
+//!                   vote       this node's last vote; stored before it is sent
+//!                   snapshot   the state that the log continues from
 //!                   journal/   the log
-//!                   reserve    space for all of them where the disk is full
+//!                   reserve    space for all of them on a full disk
 //! ```
-//! The node's word and its log belong together: without one of them it could vote twice in a term, or deny entries that
-//! it had acknowledged. So a directory that lacks either is refused, and never begun anew under the same node id.
+//! A node that lost its vote could vote twice in a term, and one that lost its log could deny entries that it had acknowledged. So a
+//! directory that lacks either is rejected, and never reused under the same node id.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use quire_storage::small_file::{self, Format, LoadError};
 use super::types::Vote;
 use super::wire as convert;
 
-/// The folder with the log.
+/// The directory of the journal.
 pub(super) const JOURNAL: &str = "journal";
 const NODE: &str = "node";
 const NODE_FORMAT: Format = Format { magic: *b"QRND", version: 1, body_len_max: 1024 };
@@ -35,12 +35,12 @@ const SNAPSHOT: &str = "snapshot";
 const SNAPSHOT_FORMAT: Format =
     Format { magic: *b"QRSN", version: 1, body_len_max: limits::METADATA_SNAPSHOT_BYTES_MAX };
 
-/// Removes what says whose directory it is, durably.
+/// Removes the node id file, durably.
 pub(super) fn remove_node(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     small_file::remove(disk, dir, NODE).map(drop)
 }
 
-/// Removes everything else.
+/// Removes the vote, the snapshot and the journal.
 pub(super) fn remove_rest(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for name in [VOTE, SNAPSHOT] {
         small_file::remove(disk, dir, name)?;
@@ -48,7 +48,7 @@ pub(super) fn remove_rest(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove_log(disk, &dir.join(JOURNAL))
 }
 
-/// What the small files say, read and never written.
+/// Read-only access to the node, vote and snapshot files.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stored<'a> {
     pub(super) disk: &'a dyn Disk,
@@ -62,13 +62,13 @@ pub(super) struct Files {
     dir: PathBuf,
 }
 
-/// A small file that must be there gave nothing.
+/// A required file is missing or cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
 pub struct FileError {
-    /// Which one.
+    /// The file.
     pub path: PathBuf,
-    /// Why.
+    /// The cause.
     pub source: LoadError,
 }
 
@@ -108,7 +108,7 @@ impl Files {
         self.stored().vote()
     }
 
-    /// Durable when it returns.
+    /// Stores the vote durably.
     pub(super) fn store_vote(&self, vote: Option<&Vote>) -> io::Result<()> {
         let body = vote.map(|vote| convert::from_vote(vote).encode_to_vec()).unwrap_or_default();
         small_file::replace(&*self.disk, &self.dir, VOTE, VOTE_FORMAT, &body)
@@ -119,7 +119,7 @@ impl Files {
         self.stored().snapshot()
     }
 
-    /// Durable when it returns.
+    /// Stores the snapshot durably.
     pub(super) fn store_snapshot(&self, body: &[u8]) -> io::Result<()> {
         if body.len() > limits::METADATA_SNAPSHOT_BYTES_MAX {
             let what = format!("a snapshot of {} bytes exceeds the limit", body.len());
@@ -130,7 +130,7 @@ impl Files {
 }
 
 impl Stored<'_> {
-    /// The node whose directory it is; `None` if it never was made one, or not completely.
+    /// Loads the node id; `None` if the directory was never completely formatted.
     pub(super) fn node(self) -> Result<Option<u64>, FileError> {
         match small_file::load(self.disk, self.dir, NODE, NODE_FORMAT) {
             Ok(body) => self.decode::<wire::Node>(NODE, &Bytes::from(body)).map(|node| Some(node.id)),
@@ -139,7 +139,7 @@ impl Stored<'_> {
         }
     }
 
-    /// This node's vote; `None` if it gave none yet.
+    /// Loads the vote; `None` if the node has not voted yet.
     pub(super) fn vote(self) -> Result<Option<Vote>, FileError> {
         let body = small_file::load(self.disk, self.dir, VOTE, VOTE_FORMAT)
             .map_err(|source| self.error(VOTE, source))?;
@@ -149,7 +149,7 @@ impl Stored<'_> {
         self.decode(VOTE, &Bytes::from(body)).map(|vote| Some(convert::to_vote(vote)))
     }
 
-    /// The newest snapshot, if there ever was one.
+    /// Loads the latest snapshot, if there is one.
     pub(super) fn snapshot(self) -> Result<Option<Bytes>, FileError> {
         match small_file::load(self.disk, self.dir, SNAPSHOT, SNAPSHOT_FORMAT) {
             Ok(body) => Ok(Some(Bytes::from(body))),

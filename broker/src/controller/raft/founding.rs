@@ -1,4 +1,4 @@
-//! A node that is its whole quorum, and decides at once.
+//! Initializes a single-node quorum, and elects its node without delay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use super::{Node, RaftMetadata};
 use crate::metadata_log::ProposeError;
 
 impl RaftMetadata {
-    /// Makes a cluster of this node alone. A node that is in a cluster stays as it is.
+    /// Initializes the log with this node as its only voter. Does nothing if it is already initialized.
     ///
     /// # Errors
-    /// If the log failed.
+    /// If the log has failed.
     pub async fn found(&self) -> Result<(), ProposeError> {
         let members = BTreeMap::from([(self.node.id, self.node.member.clone())]);
         match self.node.raft.initialize(members).await {
@@ -22,11 +22,12 @@ impl RaftMetadata {
         }
     }
 
-    /// Has this node decide at once if no other votes, rather than after the next tick. Returns once it does, or `time` is up.
+    /// Triggers an election at once if this node is the only voter. Waits until it is the active controller,
+    /// for at most `time`.
     pub async fn lead_if_only_voter(&self, time: Duration) {
         let leading = async {
             let mut metrics = self.node.raft.metrics();
-            // A log that was just founded shows its voters in a moment.
+            // A newly initialized log reports its voters after a short delay.
             while metrics.borrow_watched().membership_config.voter_ids().next().is_none() {
                 if metrics.changed().await.is_err() {
                     return;

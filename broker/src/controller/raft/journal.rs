@@ -1,11 +1,12 @@
-//! One node's log on our storage: what happened to it, in order.
+//! Stores a node's Raft log in a Quire log.
 //!
-//! The engine's log is cut at both ends, and ours only grows. So our log is a journal: entries that were appended, and
-//! that everything behind or before some entry is gone. Replayed, it gives the engine's log, which is short (a snapshot
-//! takes the place of what is old) and held in memory. A record of the journal carries along how far the log was known
-//! to be committed, so that a restarted node need not wait for a leader to show what it showed before.
+//! Raft truncates its log at both ends, but a Quire log is append-only. So it is used as a journal of
+//! appends, truncations and purges. Replaying it gives the Raft log, which snapshots keep short and which is
+//! held in memory. Each appended entry carries the commit index, so that a restarted node can restore its
+//! image without waiting for a leader.
 //!
-//! One thread owns it. It takes everything that is ready, writes it with one call and one sync, and says so in order.
+//! One thread owns the journal. It writes all queued commands with one append and one sync, and completes
+//! them in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,21 +36,21 @@ use crate::findings::RESOLVED;
 use crate::threads;
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
-/// Between two attempts to find room on a full disk.
+/// The pause between retries on a full disk.
 const ROOM_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The engine's log, as the journal tells it.
+/// The Raft log, as replayed from the journal.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// By index; with the length it has when sent (bytes).
+    /// The entries by index, each with its encoded length in bytes.
     pub(super) entries: BTreeMap<u64, (Entry, usize)>,
-    /// Everything up to here is gone.
+    /// The last purged entry.
     pub(super) purged: Option<LogId>,
-    /// Committed as far as this node knew when something was written last.
+    /// The last entry known to be committed at the time of the last write.
     pub(super) committed: Option<LogId>,
 }
 
-/// The journal can not be read, and this node must not take part without it.
+/// The journal cannot be read, so this node must stay out of the quorum.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// It cannot be opened.
@@ -58,28 +59,28 @@ pub enum JournalError {
     /// It is damaged.
     #[error("the metadata log is damaged: {0}")]
     Damaged(String),
-    /// The operating system gave no thread.
+    /// The journal's thread cannot be started.
     #[error("the metadata log's thread cannot be started: {0}")]
     Thread(io::Error),
 }
 
-/// What the thread is asked to do. Everything is durable, in this order, before it is said to be.
+/// A command for the journal's thread. Commands complete in order, and only once they are durable.
 pub(super) enum Command {
-    /// Write records down.
+    /// Append records.
     Write { records: Vec<wire::JournalRecord>, done: Done },
     /// Replace the vote.
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// Take no more, and end.
+    /// Close the log and exit.
     Close { done: oneshot::Sender<Result<(), CloseError>> },
 }
 
-/// Who waits for a write.
+/// The completion callback of a write.
 pub(super) enum Done {
     Engine(IOFlushed<Types>),
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
-/// Hands commands to the thread, in order.
+/// Sends commands to the journal's thread, in order.
 #[derive(Debug, Clone)]
 pub(super) struct JournalHandle {
     commands: mpsc::Sender<Command>,
@@ -91,7 +92,7 @@ impl JournalHandle {
         self.commands.send(command).await.map_err(|_| gone())
     }
 
-    /// Closes the log; what waits for room on a full disk fails.
+    /// Closes the log. Writes that wait for disk space fail.
     pub(super) async fn close(&self) -> Result<(), CloseError> {
         self.is_closing.store(true, Ordering::Release);
         let (done, is_done) = oneshot::channel();
@@ -106,7 +107,7 @@ pub(super) fn gone() -> io::Error {
     io::Error::other("the metadata log is closed")
 }
 
-/// Makes an empty journal, durably.
+/// Creates an empty journal, durably.
 pub(super) fn create(files: &Files) -> Result<(), JournalError> {
     let (log, _) = Log::open(files.disk().clone(), &files.journal_dir(), METADATA, options())?;
     if log.end_offset() > Offset::ZERO {
@@ -144,8 +145,8 @@ pub(super) fn open(files: Files, clock: Arc<dyn Clock>) -> Result<(JournalHandle
     Ok((handle, contents))
 }
 
-/// Segments are small, since they go as a whole; a checkpoint is due after each write, so that damage to what was
-/// promised is never taken for a torn tail.
+/// Returns the log options. Segments are small because they are deleted whole. A checkpoint follows each
+/// write, so that damage to acknowledged entries is never mistaken for a torn tail.
 fn options() -> LogOptions {
     LogOptions {
         segment_bytes: limits::METADATA_SEGMENT_BYTES,
@@ -164,14 +165,14 @@ struct Journal {
     is_closing: Arc<AtomicBool>,
 }
 
-/// Where in the journal the engine's log lies: what is before is not needed.
+/// Tracks where the live Raft entries start in the journal. Everything before can be deleted.
 #[derive(Debug, Default)]
 struct Frames {
-    /// Bytes of journal before each entry that is still there.
+    /// The journal position of each live entry, in bytes.
     starts: BTreeMap<u64, u64>,
-    /// Before the record that said last what was purged.
+    /// The position of the last purge record.
     purge_start: u64,
-    /// Bytes of journal ever seen by this process.
+    /// The position of the journal's end, counted from where this process started to replay.
     end: u64,
 }
 
@@ -196,7 +197,7 @@ impl Frames {
         self.end += bytes;
     }
 
-    /// Bytes at the journal's end without which it does not tell the log.
+    /// Returns how many bytes at the journal's end are needed to replay the Raft log.
     fn needed(&self) -> u64 {
         let first = self.starts.values().next().copied().unwrap_or(self.purge_start);
         self.end - first.min(self.purge_start)
@@ -230,7 +231,7 @@ impl Journal {
             self.write(records, waiting);
             self.tidy();
         }
-        // Everyone is gone without a word, as in a crash: the next start recovers.
+        // All handles were dropped without a close. The next start recovers, as after a crash.
     }
 
     fn write(&mut self, records: Vec<wire::JournalRecord>, waiting: Vec<Done>) {
@@ -239,7 +240,7 @@ impl Journal {
             let result = result.as_ref().copied().map_err(|what| io::Error::other(what.clone()));
             match done {
                 Done::Engine(flushed) => flushed.io_completed(result),
-                // Who asked may be gone.
+                // The caller may have given up.
                 Done::Caller(answer) => drop(answer.send(result)),
             }
         }
@@ -260,12 +261,12 @@ impl Journal {
         Ok(())
     }
 
-    /// Appends records, each in a frame of its own, and syncs them. The lengths of the frames (bytes).
+    /// Appends and syncs records, one per frame, and returns the frame lengths in bytes.
     ///
-    /// A sync that found no space is survived here, without a restart: the log is opened again, in new files, once there is space,
-    /// and what it lacks of these records is appended again. That is sound because a node may be slow but never take back its
-    /// word. It has given none for these records yet. Those that it has given its word for were synced before, and if one of them
-    /// is missing the node takes part no more. All other errors of the disk need a person.
+    /// If the sync fails for lack of space, it waits for space, reopens the log in new files, and appends the
+    /// missing records again. That is safe because Raft tolerates a slow node, and these records are not
+    /// acknowledged yet. Acknowledged records were synced earlier; if one is missing, the node leaves the
+    /// quorum. Any other disk error needs an operator.
     fn write_durably(&mut self, records: &[wire::JournalRecord]) -> Result<Vec<usize>, String> {
         let (promised, now) = (self.log.end_offset(), self.clock.now());
         let mut lens = Vec::new();
@@ -290,7 +291,7 @@ impl Journal {
         }
     }
 
-    /// Waits for room, and goes on with what the disk has.
+    /// Waits for disk space, and reopens the log.
     fn open_again(&mut self, promised: Offset) -> Result<(), String> {
         let (disk, dir) = (self.files.disk().clone(), self.files.journal_dir());
         tracing::warn!(
@@ -329,8 +330,8 @@ impl Journal {
         Ok(())
     }
 
-    /// On a full disk it waits for room: the quorum goes on without this node, and nothing that it has not written was
-    /// promised.
+    /// Appends batches, and waits for space on a full disk. The quorum continues without this node, which has
+    /// acknowledged nothing unwritten.
     fn append(&mut self, mut batches: Vec<NewBatch>, now: Now) -> Result<(), String> {
         let (mut is_told, mut attempts) = (false, 0);
         loop {
@@ -368,7 +369,7 @@ impl Journal {
         if let Some(failure) = &self.failure {
             return Err(io::Error::other(failure.clone()));
         }
-        // As for the log: it waits for room, because a vote counts only once it is stored.
+        // Wait for space, as the log does: a vote counts only once it is stored.
         loop {
             match self.files.store_vote(Some(vote)) {
                 Err(error) if lack_of(&error).is_some() && !self.is_closing.load(Ordering::Acquire) => {
@@ -381,7 +382,7 @@ impl Journal {
         }
     }
 
-    /// Nobody waits for it: the checkpoint of what was written, and the end of what is needed no more.
+    /// Writes the checkpoint and deletes obsolete segments, after the callers have their responses.
     fn tidy(&mut self) {
         if self.failure.is_none() {
             self.log.retain(self.clock.now().timestamp, None, Some(self.frames.needed()));
@@ -436,7 +437,7 @@ impl Journal {
 }
 
 impl Contents {
-    /// What a record says happened.
+    /// Replays one journal record.
     pub(super) fn apply(&mut self, record: wire::JournalRecord) -> Result<(), String> {
         use wire::journal_record::Body;
         if let Some(committed) = record.committed {
@@ -484,7 +485,7 @@ impl Contents {
     }
 }
 
-/// One record, as a batch of its own.
+/// Encodes one record as a batch.
 fn encode(record: &wire::JournalRecord, now: Timestamp) -> NewBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = Some(Bytes::from(record.encode_to_vec()));

@@ -1,25 +1,25 @@
-//! What the active controller knows of a starting broker: whether another process of it is alive, and how much of the metadata log
-//! its node had.
+//! The controller's side of a broker's startup check: whether another process of the broker is alive, and how
+//! much of the metadata log its node had.
 
 use quire_engine::controller::RegisterBroker;
 use quire_protocol::BrokerId;
 
 use super::{Attempt, Member, Node, ProposeError, RaftMetadata};
 
-/// What is known of a broker.
+/// The active controller's records about a starting broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KnownBroker {
-    /// Where clients reach another process of it that is alive, if there is one.
+    /// The client address of another live process with this broker id, if there is one.
     pub served_at: Option<String>,
-    /// The node that it is registered with; 0 if it is not registered.
+    /// The Raft node id in its registration; 0 if it is not registered.
     pub node: u64,
-    /// Entries of the metadata log that this node is known to have had on disk.
+    /// How many entries of the metadata log that node has acknowledged.
     pub entries: u64,
 }
 
 impl RaftMetadata {
-    /// What is known of a broker that starts, and that other brokers will reach at this host and port. `None` if this node is
-    /// not the active controller.
+    /// Looks up a starting broker, whose peer address is `at`. `None` if this node is not the active
+    /// controller.
     pub fn known_broker(&self, broker: BrokerId, at: (&str, u16)) -> Option<KnownBroker> {
         let node = &self.node;
         if node.driver().deciding().is_none() || !self.has_quorum() {
@@ -35,13 +35,13 @@ impl RaftMetadata {
         Some(KnownBroker { served_at, node: registered, entries })
     }
 
-    /// Whether this node may ask the others to elect it. A node that does not yet know if it may take part would end the leader's
-    /// term for nothing.
+    /// Sets whether this node may start elections. A node that may yet have to leave the quorum would end the
+    /// leader's term needlessly.
     pub fn allow_candidacy(&self, is_allowed: bool) {
         self.node.raft.runtime_config().elect(is_allowed);
     }
 
-    /// The other nodes of the log, and how many entries this one has.
+    /// Returns the other nodes of the log, and the length of the local log.
     pub fn others(&self) -> (Vec<Member>, u64) {
         let metrics = self.node.metrics();
         let nodes = metrics.membership_config.membership().nodes();
@@ -51,8 +51,8 @@ impl RaftMetadata {
 }
 
 impl Node {
-    /// Why a process is not registered: another one is alive under its number. One of an earlier version is only told to ask
-    /// again, since it would give up at once.
+    /// Rejects a registration if another process with this broker id is alive. An older broker gets a
+    /// retriable error, because it would exit on a rejection.
     pub(super) fn refuse_second(&self, request: &RegisterBroker) -> Option<Attempt> {
         let image = self.image.borrow().clone();
         let mut presence = self.presence.lock().expect("nobody panics while holding it");

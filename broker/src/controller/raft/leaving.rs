@@ -1,7 +1,7 @@
-//! A broker gives up its part in the quorum before it is drained or removed.
+//! Takes a broker out of the quorum before it is drained or removed.
 //!
-//! Brokers close their connections to a removed broker. So it first hands over the leadership, then loses its vote in a committed
-//! change, and only then is its removal decided.
+//! Brokers close their connections to a removed broker. So it first transfers the Raft leadership, then loses
+//! its vote in a committed membership change, and only then is removed.
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -14,7 +14,7 @@ use super::members::Change;
 use super::{Attempt, Node, ProposeError, RETRY_INTERVAL};
 
 impl Node {
-    /// One attempt to decide a broker's request on this node.
+    /// Makes one attempt to decide a request on this node, after any change to the quorum that it needs.
     pub(super) async fn decide(&self, request: Request, deadline: Instant) -> Attempt {
         let is_active = self.driver().deciding().is_some();
         match request {
@@ -30,7 +30,8 @@ impl Node {
         }
     }
 
-    /// Hands the leadership to another voter, if this node has it and one is alive. Waits for one election at most.
+    /// Transfers leadership to another voter, if this node leads and one is alive. Waits for at most one
+    /// election timeout.
     pub(super) async fn resign(&self) {
         let Some(heir) = self.heir() else { return };
         tracing::info!(to = heir.broker.0, "handing over the controller's role");
@@ -46,7 +47,7 @@ impl Node {
     }
 
     async fn remove(&self, broker: BrokerId, deadline: Instant) -> Attempt {
-        // Held until the removal is applied, or the broker would get its vote back.
+        // Hold the lock until the removal is applied, or the broker would get its vote back.
         let _changing = self.changing_members.lock().await;
         let image = self.image.borrow().clone();
         if image.is_removed(broker) {
@@ -63,7 +64,7 @@ impl Node {
 
     /// Returns `Ok` once the broker neither leads nor votes.
     async fn step_down(&self, broker: BrokerId) -> Result<(), Attempt> {
-        // A new leader has no answers from some live nodes yet.
+        // A new leader has no responses from some live nodes yet.
         let answered_by = Instant::now() + 2 * self.timing.election_max;
         loop {
             let (metrics, image) = (self.metrics(), self.image.borrow().clone());
@@ -88,13 +89,13 @@ impl Node {
         }
     }
 
-    /// The next attempt goes to the new controller.
+    /// Resigns, so that the next attempt goes to the new controller.
     async fn hand_over(&self) -> Attempt {
         self.resign().await;
         Attempt::NotMade("no other broker has taken over as controller yet".to_owned())
     }
 
-    /// The live voter that has most of the log; a drained one only if there is no other.
+    /// Picks the live voter with the longest log; a drained one only if there is no other.
     fn heir(&self) -> Option<voters::Node> {
         let (metrics, image) = (self.metrics(), self.image.borrow().clone());
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;

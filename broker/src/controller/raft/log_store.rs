@@ -1,4 +1,5 @@
-//! The journal as the engine sees it: entries are there as soon as they are handed over, and durable when it is told.
+//! openraft's log storage on top of the journal. Entries are readable at once, and durable when their
+//! callback fires.
 
 use std::fmt::Debug;
 use std::io;
@@ -46,7 +47,7 @@ impl LogStore {
         is_done.await.map_err(|_| gone())?
     }
 
-    /// The entries of a range, the first of them whatever its length, and no more bytes than that.
+    /// Returns the entries of a range, up to `bytes_max` but at least the first one.
     fn entries(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Vec<Entry> {
         let state = self.state();
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
@@ -108,7 +109,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Written with what is appended next: until then a restart only has to hear of it again.
+    /// The commit index is written with the next append. After a restart before that, the node learns it from
+    /// the leader.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
         self.state().contents.committed = committed;
         Ok(())

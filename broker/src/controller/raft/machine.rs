@@ -1,5 +1,5 @@
-//! What the log's engine applies entries to, and takes snapshots of: the controller, in memory. A restarted node has it
-//! from its snapshot and what was committed since.
+//! openraft's state machine: the controller, in memory. A restarted node rebuilds it from the snapshot and
+//! the entries committed since.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -24,7 +24,7 @@ use super::wire::{self as convert, Captured};
 /// The newest snapshot, in memory and on disk.
 type Newest = Arc<Mutex<Option<Snapshot>>>;
 
-/// The controller as the engine sees it.
+/// Adapts the driver to openraft's state machine trait.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     driver: SharedDriver,
@@ -33,23 +33,23 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// One that has applied nothing; the engine gives it `snapshot` back, and the entries behind it.
+    /// Creates an empty state machine. openraft then installs `snapshot` and applies the later entries.
     pub(super) fn new(driver: SharedDriver, files: Files, snapshot: Option<Snapshot>) -> StateMachine {
         StateMachine { driver, files, newest: Arc::new(Mutex::new(snapshot)) }
     }
 }
 
-/// A snapshot as it was stored or sent.
+/// Decodes a stored or received snapshot.
 pub(super) fn read_snapshot(bytes: Bytes) -> Result<Snapshot, convert::Malformed> {
     let captured = convert::to_captured(&bytes)?;
     Ok(Snapshot { meta: captured.meta, snapshot: bytes })
 }
 
-/// Between two attempts to keep a snapshot on a full disk.
+/// The pause between attempts to store a snapshot on a full disk.
 const ROOM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps a snapshot unless a newer one is kept already: one that was long in the making must not take the place of one
-/// that came from the leader meanwhile. Blocks on the disk.
+/// Stores a snapshot unless a newer one is stored: a slow local build must not replace one received from the
+/// leader meanwhile. Blocking.
 fn keep(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
     let mut newest = newest.lock().expect("the lock is not poisoned");
     if newest.as_ref().is_some_and(|kept| kept.meta.last_log_id >= snapshot.meta.last_log_id) {
@@ -60,7 +60,7 @@ fn keep(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
     Ok(())
 }
 
-/// On a full disk it waits for room, as the log does: the engine would end after an error.
+/// Stores a snapshot, and waits for space on a full disk, because openraft would stop after an error.
 async fn keep_blocking(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
     loop {
         let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
@@ -105,7 +105,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 })?;
             }
             driver.publish();
-            // Without an answer, a writer would wait forever.
+            // Without a response, the writer would wait forever.
             responders.into_iter().flatten().for_each(|responder| responder.send(()));
         }
         Ok(())
@@ -137,7 +137,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// A snapshot in the making: the state when it was asked for.
+/// Builds a snapshot of the state at the time that it was requested.
 #[derive(Debug)]
 pub(crate) struct Builder {
     meta: SnapshotMeta,
@@ -160,7 +160,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-/// Whether a snapshot's end lies before what was purged: the entries in between are in neither.
+/// Whether the snapshot ends before the last purged entry, so that the entries in between are lost.
 pub(super) fn leaves_a_hole(snapshot: Option<&LogId>, purged: Option<&LogId>) -> bool {
     purged.is_some_and(|purged| snapshot.is_none_or(|last| last.index < purged.index))
 }

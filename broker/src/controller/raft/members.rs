@@ -1,5 +1,6 @@
-//! The active controller maintains the set of nodes. Nodes of brokers that were removed, or came back as another node, leave it.
-//! Addresses follow the brokers' registrations. The engine's [`voters`] chooses which nodes vote.
+//! Maintains the Raft membership on the active controller. It removes the nodes of brokers that were removed
+//! or returned as new nodes, and updates addresses from the brokers' registrations. The engine's [`voters`]
+//! chooses which nodes vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,34 +16,34 @@ use quire_protocol::limits;
 use super::Node;
 use super::types::{Member, Types};
 
-/// Between two checks of the set.
+/// The interval between checks of the membership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A node this close behind the leader has caught up (entries).
+/// A node that lags by at most this many entries counts as caught up.
 const BEHIND_MAX: u64 = 64;
-/// A learner whose broker is registered with another node for so long is not about to take its place.
+/// A learner is removed if its broker has not registered with it within this time.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A change of the set.
+/// A change of the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     /// These nodes vote from now on; the others are learners.
     Voters(BTreeSet<u64>),
-    /// Completes a change of voters that was interrupted. Until then both the old and the new voters need a majority.
+    /// Completes an interrupted joint consensus, in which both the old and the new voters need a majority.
     Complete,
     RemoveVoter(u64),
     RemoveLearner(u64),
-    /// Its broker registered with another address.
+    /// Updates a node's address to the one in its broker's registration.
     Move(u64, Member),
 }
 
-/// The times that one leadership has observed.
+/// The timers that the leader keeps during one term.
 struct Observed {
     voters: Voters,
     /// Since when each learner has waited for its broker's registration.
     joining: BTreeMap<u64, Time>,
 }
 
-/// Maintains the set whenever this node is the active controller.
+/// Maintains the membership whenever this node is the active controller.
 pub(super) async fn keep(node: Arc<Node>) {
     let mut observed = None;
     loop {
@@ -89,7 +90,7 @@ impl Node {
         Ok(())
     }
 
-    /// The nodes of registered brokers. Only a leader has this view.
+    /// Returns the nodes of registered brokers, with their liveness. Valid only on the leader.
     pub(super) fn nodes(&self, metrics: &RaftMetrics<Types>, image: &Image) -> Vec<voters::Node> {
         let membership = metrics.membership_config.membership();
         let is_alive = |id: &u64| {
@@ -119,7 +120,7 @@ impl Node {
 }
 
 impl Observed {
-    /// The next change that the set needs.
+    /// Returns the next change that the membership needs.
     fn due(&mut self, leader: &Node, metrics: &RaftMetrics<Types>, image: &Image) -> Option<Change> {
         let (membership, now) = (metrics.membership_config.membership(), leader.now());
         if membership.get_joint_config().len() > 1 {
@@ -150,20 +151,20 @@ impl Observed {
     }
 }
 
-/// The node with the address that its broker registered with, if the set has another one. A broker that starts looks for the others
-/// at the addresses in this set.
+/// Returns the node's registered address if the membership has another one. A starting broker looks for the
+/// others at the addresses in the membership.
 fn moved(node: u64, member: &Member, image: &Image) -> Option<Member> {
     let broker = image.broker(member.broker).filter(|broker| broker.node == node && broker.peer_port != 0)?;
     let now = Member { broker: broker.id, host: broker.peer_host.clone(), port: broker.peer_port };
     (now != *member).then_some(now)
 }
 
-/// A node according to the image.
+/// How a node relates to its broker's registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Status {
     /// It is the node that its broker registered with.
     Registered,
-    /// Its broker has registered with another one, or not yet: it may be about to join.
+    /// Its broker has registered with another node, or not yet. It may be about to join.
     Another,
     /// Its broker was removed.
     Removed,

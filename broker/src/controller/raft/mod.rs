@@ -1,14 +1,14 @@
-//! Metadata of a cluster: the controller on a log that a quorum of brokers keeps.
+//! The metadata log: runs the controller on Raft.
 //!
-//! The log's engine is openraft, and nothing of it leaves this folder. What is around it, by what it does:
+//! The Raft implementation is openraft, and none of its types leave this module. The parts around it:
 //!
 //! ```text
 //!  propose ─► driver ─► (proposals, the machine) ─► writer ─► openraft ─► log_store ─► journal ─► disk
 //!                ▲                                              │  ▲
 //!                └──────────────── machine ◄────────────────────┘  └──► network ─► peers ─► service
 //! ```
-//! Every node of the cluster has the log, and so the image; at most three of them vote. Whichever of those leads is the
-//! active controller: it decides, `active` has it listen to the brokers, `members` keep the set of nodes in order.
+//! Every broker has the log, and so the image; at most three vote. The Raft leader is the active controller. It decides requests,
+//! handles heartbeats (`active`) and maintains the Raft membership (`members`).
 
 mod active;
 pub(crate) mod anew;
@@ -76,52 +76,52 @@ pub use journal::JournalError;
 pub use network::{Transport, TransportError};
 pub use types::Member;
 
-/// Between two attempts to have a request decided.
+/// The pause between two attempts at a proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the metadata of a cluster's node is opened with.
+/// The arguments of [`RaftMetadata::open`].
 #[derive(Debug)]
 pub struct RaftMetadataOptions {
     /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// `<data>/metadata`, formatted.
+    /// `<data>/metadata`, already formatted.
     pub dir: PathBuf,
-    /// Where the time comes from.
+    /// The time source.
     pub clock: Arc<dyn Clock>,
-    /// Where what must not be guessed comes from.
+    /// The seed for random values, such as topic ids.
     pub seed: u64,
-    /// This node: its broker, and where peers reach it.
+    /// This node's broker and peer address.
     pub member: Member,
-    /// The way to the other nodes.
+    /// The transport to the other nodes.
     pub transport: Arc<dyn Transport>,
-    /// How patient the nodes are with each other.
+    /// The Raft timeouts.
     pub timing: Timing,
-    /// How long a broker is taken to be there that is not heard of.
+    /// How long a broker may miss heartbeats before it is fenced.
     pub session: Duration,
-    /// After how long a preferred leader that came back leads again; `None` is never.
+    /// How long after its return a preferred leader gets its leaderships back; `None` means never.
     pub leader_return: Option<Duration>,
-    /// By how much the wall clocks of two brokers may differ that are both right.
+    /// The largest tolerated difference between two brokers' wall clocks.
     pub clock_offset_max: Duration,
 }
 
-/// How patient the nodes of the log are with each other. The same on all of them.
+/// The Raft timeouts, which must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// The leader is heard from this often.
+    /// The interval of the leader's Raft heartbeats.
     pub heartbeat: Duration,
-    /// A voter that did not hear of it for somewhere between these asks for an election.
+    /// The lower bound of the randomized election timeout.
     pub election_min: Duration,
-    /// See `election_min`.
+    /// The upper bound of the randomized election timeout.
     pub election_max: Duration,
-    /// A snapshot is taken after so many entries.
+    /// How many entries are applied between two snapshots.
     pub snapshot_entries: u64,
-    /// How long a change may take, until its outcome is unknown.
+    /// How long a proposal may take before its outcome counts as unknown.
     pub propose: Duration,
 }
 
 impl Timing {
-    /// For brokers whose round trips take at most so long. The engine gives up on a heartbeat when the next one is due, so all
-    /// times grow with the round trip.
+    /// Returns the timeouts for this maximum round trip. openraft abandons a heartbeat when the next one is
+    /// due, so all of them grow with the round trip.
     pub fn for_round_trip(round_trip: Duration) -> Timing {
         let factor = round_trip.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT).max(1.0);
         Timing {
@@ -140,39 +140,40 @@ impl Default for Timing {
     }
 }
 
-/// A metadata directory could not be made.
+/// A metadata directory could not be formatted.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    /// It is some node's.
+    /// The directory already belongs to a node.
     #[error("{} is the metadata directory of a node already", dir.display())]
     Formatted {
-        /// Which one.
+        /// The directory.
         dir: PathBuf,
     },
-    /// A file of it can not be read.
+    /// One of its files cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its log can not be made.
+    /// Its log cannot be created.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("the metadata directory cannot be made: {0}")]
     Io(#[from] io::Error),
 }
 
-/// The metadata can not be read or written: the node must not take part, since it could not keep its word.
+/// The metadata log cannot be opened. The node must stay out of the quorum, because it may have lost votes or
+/// acknowledged entries.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftOpenError {
-    /// It is not a node's directory.
+    /// The directory is not formatted.
     #[error(
         "{} was never made a metadata directory, or its files are gone: a node that lost them cannot come back as the \
          one it was; remove the broker's whole data directory and have it join again", dir.display()
     )]
     NotFormatted {
-        /// Which one.
+        /// The directory.
         dir: PathBuf,
     },
-    /// A small file is missing or damaged.
+    /// The node, vote or snapshot file is missing or damaged.
     #[error(
         "{0}; a node that lost votes or entries must not rejoin the quorum: restore the directory from before the \
          damage only if nothing ran since, or else remove the broker's whole data directory and have it join again"
@@ -184,31 +185,31 @@ pub enum RaftOpenError {
          and have it join again"
     )]
     Journal(#[from] JournalError),
-    /// The snapshot can not be understood.
+    /// The snapshot cannot be decoded.
     #[error("the metadata snapshot cannot be read: {0}")]
     Snapshot(String),
-    /// The log begins behind the snapshot's end.
+    /// There is a gap between the end of the snapshot and the start of the log.
     #[error("the metadata log begins behind its snapshot: the snapshot in {} is gone or old", dir.display())]
     Hole {
-        /// Which directory.
+        /// The directory.
         dir: PathBuf,
     },
-    /// A recovery was interrupted: the quorum of one is not complete.
+    /// `quire cluster recover` was interrupted before it finished.
     #[error("a recovery of this broker was interrupted: finish it with 'quire cluster recover'")]
     Unfinished,
-    /// The timing makes no sense.
+    /// The timeouts are invalid.
     #[error("the timing of the metadata log is impossible: {0}")]
     Timing(String),
-    /// The engine does not start.
+    /// openraft failed to start.
     #[error("the metadata log cannot be started: {0}")]
     Engine(String),
 }
 
-/// Makes a metadata directory for the node `node`, whose number was drawn for it. Nothing is lost if it is interrupted:
-/// call it again.
+/// Formats a metadata directory for the Raft node `node`. If it is interrupted, it can safely be called
+/// again.
 ///
 /// # Errors
-/// If it is some node's already, or the disk refuses.
+/// If the directory already belongs to a node, or a disk operation fails.
 pub fn format(disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), FormatError> {
     let files = Files::new(disk, dir.to_owned());
     files.disk().create_dir_all(dir)?;
@@ -224,31 +225,31 @@ pub fn format(disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), FormatEr
     Ok(())
 }
 
-/// The node that a metadata directory belongs to, if it does to any.
+/// Returns the id of the node that a metadata directory belongs to, if any.
 ///
 /// # Errors
-/// If the file that names it cannot be read.
+/// If the node file cannot be read.
 pub fn node_of(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<u64>, FormatError> {
     Ok(Files::new(disk, dir.to_owned()).node()?)
 }
 
-/// Removes the node's number from its directory, so that this node never votes again.
+/// Removes the node id from its directory, so that this node never votes again.
 ///
 /// # Errors
-/// If the disk refuses.
+/// If a disk operation fails.
 pub fn forget_node(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     files::remove_node(disk, dir)
 }
 
-/// Removes the other files of a node whose number was removed.
+/// Removes the remaining files after [`forget_node`].
 ///
 /// # Errors
-/// If the disk refuses.
+/// If a disk operation fails.
 pub fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     files::remove_rest(disk, dir)
 }
 
-/// The metadata of a cluster, as one of its nodes has it. Cheap to clone.
+/// A handle to this broker's node of the metadata log. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct RaftMetadata {
     node: Arc<Node>,
@@ -261,7 +262,7 @@ struct Node {
     heartbeats: mpsc::Sender<active::Judged>,
     member: Member,
     timing: Timing,
-    /// Held while the set of nodes changes.
+    /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
     raft: Raft,
     driver: SharedDriver,
@@ -272,11 +273,11 @@ struct Node {
     is_stopping: watch::Sender<bool>,
     arriving: Mutex<Option<service::Arriving>>,
     presence: Mutex<Presence>,
-    /// The other node's broker that led last, and when it was heard of as such.
+    /// The broker of the last other leader, and when its last append arrived.
     led_by: Mutex<Option<(BrokerId, Time)>>,
-    /// How patient this node is with brokers while it is the active controller.
+    /// The settings that apply while this node is the active controller.
     patience: active::Patience,
-    /// Brokers' wall clocks, as heard in the leadership in which this node decides.
+    /// The brokers' wall clocks, collected during this node's current term as active controller.
     clocks: Mutex<Option<(Leadership, Clocks)>>,
     /// The level that all brokers have, according to the last heartbeat response.
     reported_level: AtomicU32,
@@ -284,10 +285,10 @@ struct Node {
 }
 
 impl RaftMetadata {
-    /// Opens the node's directory and takes part, on the runtime it is called on.
+    /// Opens the node's directory and starts Raft on the current runtime.
     ///
     /// # Errors
-    /// If anything that the node ever promised may be missing.
+    /// If a vote or an acknowledged entry may be missing.
     pub async fn open(options: RaftMetadataOptions) -> Result<RaftMetadata, RaftOpenError> {
         let RaftMetadataOptions { disk, dir, clock, seed, member, transport, timing, .. } = options;
         let RaftMetadataOptions { session, leader_return, clock_offset_max, .. } = options;
@@ -342,17 +343,17 @@ impl RaftMetadata {
         Ok(RaftMetadata { node })
     }
 
-    /// Whether no more than one node votes.
+    /// Whether the quorum has at most one voter.
     pub fn has_one_voter(&self) -> bool {
         self.node.metrics().membership_config.voter_ids().count() < 2
     }
 
-    /// The times that this node works with.
+    /// Returns the Raft timeouts.
     pub fn timing(&self) -> Timing {
         self.node.timing
     }
 
-    /// Returns why the log failed, once it has. Never returns if it is closed in order.
+    /// Waits until the log fails, and returns the cause. Never returns after a clean close.
     pub async fn failed(&self) -> String {
         let mut metrics = self.node.raft.metrics();
         while self.node.failure().is_none() && metrics.changed().await.is_ok() {}
@@ -362,23 +363,23 @@ impl RaftMetadata {
         }
     }
 
-    /// This node's number.
+    /// Returns the Raft node id.
     pub fn node_id(&self) -> u64 {
         self.node.id
     }
 
-    /// Entries of the log that are applied here; follows.
+    /// Watches the number of entries applied on this node.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.node.applied.clone()
     }
 
-    /// Whether this node is the active controller: what it decides is in effect once it is committed.
+    /// Whether this node is the active controller.
     #[cfg(test)]
     pub fn is_active(&self) -> bool {
         self.node.driver().deciding().is_some()
     }
 
-    /// Whether, as far as this node can tell, there is a leader whom most voters follow.
+    /// Whether this node knows a leader or, as leader, has recently been acknowledged by a majority.
     pub fn has_quorum(&self) -> bool {
         if self.has_one_voter() {
             return true;
@@ -391,22 +392,21 @@ impl RaftMetadata {
         metrics.current_leader.is_some_and(|leader| leader != self.node.id || is_heard())
     }
 
-    /// Hands the leadership to another voter, if this node has it and there is one. Returns once another leads, or
-    /// `time` is up.
+    /// Transfers leadership to another voter, if this node leads and there is one. Waits for at most `time`.
     pub async fn resign(&self, time: Duration) {
         let _ = tokio::time::timeout(time, self.node.resign()).await;
     }
 
-    /// Takes no more requests, and closes the log.
+    /// Stops accepting requests, and closes the log.
     ///
     /// # Errors
-    /// If the log was not closed cleanly, and is recovered at the next start.
+    /// If the log was not closed cleanly; the next start recovers it.
     pub async fn close(&self) -> Result<(), CloseError> {
         self.node.is_stopping.send_replace(true);
         for task in self.node.tasks().drain(..) {
             task.abort();
         }
-        // It may have failed already, or wait for peers that are gone; the log is what matters.
+        // openraft may have failed already, or wait for dead peers. Only closing the log matters.
         if tokio::time::timeout(limits::RAFT_ELECTION_TIME_MAX, self.node.raft.shutdown()).await.is_err() {
             tracing::info!("the consensus engine did not stop in time; its log is closed anyway");
         }
@@ -415,7 +415,7 @@ impl RaftMetadata {
     }
 }
 
-/// What the directory holds.
+/// The Raft state loaded from the metadata directory.
 struct Opened {
     id: u64,
     log: LogStore,
@@ -457,10 +457,11 @@ fn config(timing: Timing) -> Result<Config, RaftOpenError> {
         replication_lag_threshold: timing.snapshot_entries * 2,
         api_channel_size: Some(limits::METADATA_QUEUE_REQUESTS as u64),
         enable_pre_vote: Some(true),
-        // A node from an older copy joins as a new one only if the active controller answered its question at the start. Otherwise it
-        // must be sent again what it had acknowledged, or it would never catch up.
+        // A node restored from an older copy rejoins as a new node only if the active controller responded to
+        // its startup check. Otherwise it must be sent the entries that it had acknowledged, or it would
+        // never catch up.
         allow_log_reversion: Some(true),
-        // The machine is in memory: a restarted leader has to learn first what was committed.
+        // The state machine is in memory, so a restarted leader must first learn what was committed.
         enable_leader_restore: Some(false),
         ..Config::default()
     };
@@ -480,7 +481,7 @@ impl Node {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// Who leads, as far as this node knows, and where it is reached.
+    /// Returns the current leader's node id and address, if known.
     fn leader(&self) -> Option<(u64, Member)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -520,7 +521,7 @@ impl Node {
         }
     }
 
-    /// One attempt to have this node decide.
+    /// Makes one attempt to decide a request on this node.
     async fn propose_here(&self, request: Request, deadline: Instant) -> Attempt {
         if let Request::RegisterBroker(starting) = &request
             && let Some(refused) = self.refuse_second(starting)
@@ -543,7 +544,7 @@ impl Node {
         }
     }
 
-    /// One attempt to have another node decide.
+    /// Makes one attempt to forward a request to the leader.
     async fn forward(&self, node: u64, member: &Member, request: &Request, deadline: Instant) -> Attempt {
         let request = wire_form::ProposeRequest { request: request.encode().into() };
         let body = wire_form::request::Body::Propose(request);
@@ -572,21 +573,22 @@ impl Node {
         response.body.ok_or_else(|| unreadable("an empty response".to_owned()))
     }
 
-    /// Until this node's image shows what was decided elsewhere. The change is made in any case.
+    /// Waits until the local image shows a change that another node decided. A timeout is harmless: the
+    /// change is committed.
     async fn wait_applied(&self, applied: u64, deadline: Instant) {
         let mut here = self.applied.clone();
         let _ = tokio::time::timeout_at(deadline, here.wait_for(|here| *here >= applied)).await;
     }
 }
 
-/// What came of one attempt to have a request decided.
+/// The outcome of one attempt at a proposal.
 #[derive(Debug)]
 enum Attempt {
-    /// It is made, and shows in every image that has so many entries applied.
+    /// It succeeded, and shows in every image with this many entries applied.
     Made(Response, u64),
-    /// It certainly was not made: another attempt may be.
+    /// It certainly had no effect, and can be retried.
     NotMade(String),
-    /// That is the answer.
+    /// It failed, and must not be retried.
     Failed(ProposeError),
 }
 
@@ -630,7 +632,8 @@ impl Metadata for RaftMetadata {
         let has_failed = metrics.running_state.is_err();
         Quorum {
             node: self.node.id,
-            // One whose log failed hears of no change, and must not be heard as if it did: others lead what it led.
+            // A node with a failed log reports no leader, so that its broker stops sending heartbeats and is
+            // fenced.
             leader: metrics.current_leader.filter(|_| !has_failed).and_then(broker),
             term: metrics.current_term,
             voters: membership.voter_ids().filter_map(broker).collect(),
@@ -641,7 +644,7 @@ impl Metadata for RaftMetadata {
     }
 }
 
-/// Hands decisions to the log, one after another, and tells the driver of those that it does not take.
+/// Submits decisions to Raft in order, and reports rejected or lost ones to the driver.
 async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>) {
     let mut under_way = FuturesUnordered::new();
     loop {
@@ -669,7 +672,7 @@ async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>)
     }
 }
 
-/// Tells the driver who leads.
+/// Reports leadership changes to the driver.
 async fn follow_leadership(node: Arc<Node>) {
     let mut metrics = node.raft.metrics();
     loop {

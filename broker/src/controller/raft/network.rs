@@ -1,4 +1,4 @@
-//! The log's messages on their way to other nodes: one call each, with a deadline, over whatever carries them.
+//! openraft's network layer: sends each Raft message as one call with a deadline, over a [`Transport`].
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -23,9 +23,9 @@ use quire_protocol::rpc::raft as wire;
 use super::types::{Member, Snapshot, Types, Vote};
 use super::wire as convert;
 
-/// Carries a request to another node and its answer back.
+/// Carries a request to another node, and its response back.
 pub trait Transport: Debug + Send + Sync + 'static {
-    /// One request, one answer. Ends with an error when `time` is up or the connection is lost.
+    /// Sends one request. Fails when `time` has passed or the connection is lost.
     fn call(
         &self,
         to: &Member,
@@ -34,28 +34,29 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
-/// No answer came.
+/// A request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// It certainly was not delivered.
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
-    /// It may have been delivered, and carried out.
+    /// It may have been delivered and processed.
     #[error("no answer came: {0}")]
     Unanswered(String),
 }
 
-/// Gives the engine its connections.
+/// Creates openraft's clients.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
     transport: Arc<dyn Transport>,
-    /// Tells transfers of snapshots apart.
+    /// The id of the next snapshot transfer.
     transfers: Arc<AtomicU64>,
-    /// How long an append may take. The engine suggests less than a heartbeat interval, which a slow sync alone can exceed.
+    /// The timeout of an append. openraft suggests less than a heartbeat interval, which a slow sync alone
+    /// can exceed.
     append_time: Duration,
 }
 
-/// A way to one node.
+/// openraft's client for one node.
 #[derive(Debug)]
 pub(super) struct Link {
     network: Network,
@@ -99,7 +100,7 @@ impl Link {
     }
 }
 
-/// The engine waits a while before it tries again, whatever it was.
+/// Wraps any failure as unreachable, so that openraft backs off before it retries.
 fn unreachable(why: &str) -> CallError {
     RPCError::Unreachable(Unreachable::from_string(why))
 }

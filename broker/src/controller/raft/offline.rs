@@ -24,14 +24,14 @@ const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, part
 /// The metadata of a stopped node.
 #[derive(Debug)]
 pub(crate) struct Offline {
-    /// Its number.
+    /// The Raft node id.
     pub(super) node: Option<u64>,
     pub(super) vote: Option<Vote>,
     /// The last entry of its log.
     pub(super) last: Option<LogId>,
     /// The nodes of the quorum, from the last entry that names them.
     pub(super) membership: Membership,
-    /// The metadata after every entry. Entries that may not be committed are included, because they may be.
+    /// The image after all entries, including those not known to be committed, because they may be.
     pub(crate) image: Arc<Image>,
     /// When the node last wrote its log; `None` if it did not since its last snapshot.
     pub(crate) changed_at: Option<Timestamp>,
@@ -83,7 +83,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Offline, OfflineError>
     })
 }
 
-/// Puts the records of one batch of the journal into its contents; `None` if they do not fit.
+/// Replays one batch of the journal; `None` if its records are invalid.
 fn replay(contents: &mut Contents, batch: &Bytes) -> Option<()> {
     let header = BatchHeader::parse(batch).ok()?;
     for record in Records::open(&header, batch).ok()? {
@@ -127,7 +127,7 @@ impl State {
     }
 
     fn give(&mut self, input: Input) -> Option<()> {
-        // Applying entries draws no random numbers.
+        // Applying entries uses no random numbers.
         self.proposals.handle(input, &mut SplitMix64::new(0), &mut Vec::new()).ok()
     }
 }

@@ -1,6 +1,7 @@
-//! Space that is kept for the metadata. A broker whose disk is full can start, and delete a topic to make room.
+//! Disk space reserved for the metadata, so that a broker with a full disk can start and delete a topic.
 //!
-//! It is a file of zeros. The file is removed when the log finds no room, and made again once there is plenty.
+//! The reserve is a file of zeros. It is deleted when the log runs out of space, and created again once there
+//! is plenty.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -9,12 +10,12 @@ use std::sync::Arc;
 use quire_storage::disk::{Disk, OpenMode};
 
 const RESERVE: &str = "reserve";
-/// Enough for a start and some changes (bytes).
+/// Enough for a start and a few changes (bytes).
 const BYTES: usize = 256 * 1024;
-/// The disk must have so much more before the file is made (bytes).
+/// The file is created only if the disk has this much free space (bytes).
 const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// The file in a node's directory.
+/// The reserve file in a node's directory.
 #[derive(Debug)]
 pub(super) struct Reserve {
     disk: Arc<dyn Disk>,
@@ -28,7 +29,8 @@ impl Reserve {
         Reserve { disk, dir, is_kept }
     }
 
-    /// Makes the file if there is none and the disk has plenty of room. Without it everything works, but for a full disk.
+    /// Creates the file if it is missing and the disk has enough space. A failure matters only once the disk
+    /// is full.
     pub(super) fn keep(&mut self) {
         if !self.is_kept && self.disk.free_bytes(&self.dir).is_ok_and(|free| free >= FREE_BYTES_MIN) {
             self.is_kept = self.make().is_ok();
@@ -40,7 +42,7 @@ impl Reserve {
         file.write_at(0, &[IoSlice::new(&vec![0; BYTES])])
     }
 
-    /// Gives the space back; whether there was any.
+    /// Deletes the file, and returns whether that freed any space.
     pub(super) fn release(&mut self) -> bool {
         std::mem::take(&mut self.is_kept) && self.disk.remove(&self.dir.join(RESERVE)).is_ok()
     }

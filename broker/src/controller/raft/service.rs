@@ -1,4 +1,4 @@
-//! What this node answers to the others.
+//! Handles Raft requests from other nodes, and joins an existing log.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::types::{Member, Vote};
 use super::wire as convert;
 use super::{Attempt, Node, ProposeError, RaftMetadata, machine};
 
-/// A snapshot that is arriving in pieces; one at a time.
+/// A snapshot that is being received in chunks. There is at most one.
 #[derive(Debug)]
 pub(super) struct Arriving {
     vote: Vote,
@@ -22,7 +22,7 @@ pub(super) struct Arriving {
     bytes: BytesMut,
 }
 
-/// Something that this node does not do, and that changed nothing.
+/// The reason why a request was rejected without effect.
 struct Unserved(String);
 
 impl<E: std::error::Error> From<E> for Unserved {
@@ -32,7 +32,7 @@ impl<E: std::error::Error> From<E> for Unserved {
 }
 
 impl RaftMetadata {
-    /// Answers a request of another node's [`super::Transport`].
+    /// Handles a request from another node's [`super::Transport`].
     pub async fn serve(&self, request: Bytes) -> Bytes {
         let body = match self.node.serve(request).await {
             Ok(body) => body,
@@ -46,7 +46,7 @@ impl Node {
     async fn serve(&self, request: Bytes) -> Result<form::response::Body, Unserved> {
         use form::request::Body;
         let request: form::Request = convert::decode(&request)?;
-        // Who asks to join knows an address and not yet who is there.
+        // A joining node knows only the address, not the node id behind it.
         if request.to != self.id && !matches!(request.body, Some(Body::Join(_))) {
             return Err(Unserved(format!("this is node {}, not {}", self.id, request.to)));
         }
@@ -80,7 +80,7 @@ impl Node {
         })
     }
 
-    /// Somebody appends here as the leader.
+    /// Records that an append from the leader has arrived.
     fn heard_of_leader(&self) {
         let metrics = self.metrics();
         let Some(leader) = metrics.current_leader.filter(|leader| *leader != self.id) else { return };
@@ -98,7 +98,8 @@ impl Node {
         Ok(write_proposed(self.decide(request, deadline).await))
     }
 
-    /// Puts a snapshot together; with its last piece it is installed. Gives the vote that this node holds to.
+    /// Adds a chunk to the incoming snapshot, and installs it after the last one. Returns the vote for the
+    /// response.
     async fn take_piece(&self, piece: form::SnapshotPiece) -> Result<Vote, Unserved> {
         let vote =
             convert::to_vote(piece.vote.ok_or_else(|| Unserved("a snapshot without a vote".to_owned()))?);
@@ -131,7 +132,7 @@ impl Node {
         Ok(self.raft.install_full_snapshot(vote, snapshot).await?.vote)
     }
 
-    /// Makes another node a learner, if this one leads; otherwise says who does.
+    /// Adds another node as a learner if this one leads, and otherwise names the leader.
     async fn admit(&self, request: form::JoinRequest) -> Result<form::JoinResponse, Unserved> {
         let member = request.member.ok_or_else(|| Unserved("a node without an address".to_owned()))?;
         let member = convert::to_member(member)?;
@@ -162,7 +163,7 @@ fn write_proposed(attempt: Attempt) -> form::ProposeResponse {
     form::ProposeResponse { result: Some(result), applied }
 }
 
-/// What came of a request that another node was asked to decide.
+/// Decodes the response to a forwarded proposal.
 pub(super) fn read_proposed(response: form::ProposeResponse) -> Attempt {
     use form::propose_response::Result as Form;
     let applied = response.applied;
@@ -184,10 +185,10 @@ pub(super) fn read_proposed(response: form::ProposeResponse) -> Attempt {
 }
 
 impl RaftMetadata {
-    /// Has this node made a member of the log that the nodes at `seeds` keep. Returns once it hears from their leader.
+    /// Joins the log of the nodes at `seeds`. Returns once this node has applied an entry.
     ///
     /// # Errors
-    /// If nobody there admits it in time.
+    /// If no leader admits it in time.
     pub async fn join(&self, seeds: &[Member], time: Duration) -> Result<(), ProposeError> {
         let deadline = Instant::now() + time;
         let mut last = "no broker was asked".to_owned();
@@ -207,7 +208,7 @@ impl RaftMetadata {
 impl Node {
     async fn ask_to_join(&self, seed: &Member) -> Result<(), String> {
         let (mut node, mut asked) = (0, seed.clone());
-        // Who is asked may know better, and so may the one it names.
+        // Follow redirects to the leader.
         for _ in 0..3 {
             let member = Some(convert::from_member(&self.member));
             let body = form::request::Body::Join(form::JoinRequest { node: self.id, member });

@@ -1,13 +1,14 @@
-//! The metadata of a standalone broker of an earlier version, which becomes the metadata of a cluster of one.
+//! Converts the metadata of a standalone 0.1.0 broker into a single-node Raft log.
 //!
-//! Earlier versions kept the records of the controller in a log in the metadata directory itself. A node's files replace it:
+//! That version kept the controller's records in a plain log in the metadata directory. The steps:
 //!
-//! 1. [`convert`] reads the old log and changes nothing in it. It writes the files of a node beside it; their snapshot holds the whole
-//!    image.
-//! 2. The broker's identity says from then on that the broker is one of a cluster.
+//! 1. [`convert`] reads the old log without changing it, and writes a node's files beside it. Their snapshot
+//!    holds the whole image.
+//! 2. The identity file marks the broker as a cluster member.
 //! 3. [`remove_log`] deletes the old log.
 //!
-//! A start that was interrupted before step 2 converts again from the old log. Afterwards only step 3 is left.
+//! A start that was interrupted before step 2 converts again from the old log. Afterwards only step 3 is
+//! left.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,14 +28,14 @@ use super::{FormatError, files};
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
-/// The metadata of a standalone broker cannot be used. It is as it was before.
+/// A standalone broker's metadata cannot be converted. The old log is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConversionError {
     /// Its log is damaged.
     #[error("the metadata log in {} is damaged: {what}; restore the directory from a backup", dir.display())]
     Damaged {
-        /// Where it is.
+        /// The metadata directory.
         dir: PathBuf,
         /// What is damaged.
         what: String,
@@ -56,14 +57,14 @@ pub enum ConversionError {
          repaired", dir.display()
     )]
     Io {
-        /// Which directory.
+        /// The metadata directory.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// What the old log says.
+/// The contents of the old log.
 #[derive(Debug)]
 pub(crate) struct OldLog {
     /// The metadata after all of its records.
@@ -72,10 +73,10 @@ pub(crate) struct OldLog {
     pub(crate) changed_at: Option<Timestamp>,
 }
 
-/// Makes the files of the node `member` from the log of a standalone broker in `dir`. Blocks on the disk.
+/// Writes the files of the node `member` from the standalone broker's log in `dir`. Blocking.
 ///
 /// # Errors
-/// If the log is damaged or gone, or the disk refuses.
+/// If the log is damaged or missing, or a disk operation fails.
 pub(crate) fn convert(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -86,7 +87,7 @@ pub(crate) fn convert(
     let failed = |source| ConversionError::Io { dir: dir.to_owned(), source };
     let old = read(&**disk, dir)?;
     disk.create_dir_all(dir).map_err(failed)?;
-    // An interrupted conversion may have left some.
+    // An interrupted conversion may have left node files behind.
     files::remove_node(&**disk, dir).and_then(|()| files::remove_rest(&**disk, dir)).map_err(failed)?;
     let Some(old) = old else {
         if has_topics(&**disk, topics_dir).map_err(failed)? {
@@ -115,10 +116,10 @@ pub(crate) fn convert(
     Ok(old)
 }
 
-/// Deletes the log of a standalone broker, if its files are still beside those of the node. Blocks on the disk.
+/// Deletes the old log, if its files still exist. Blocking.
 ///
 /// # Errors
-/// If the disk refuses.
+/// If a disk operation fails.
 pub(crate) fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
     let old: Vec<_> = names.iter().filter(|name| is_of_log(name)).collect();
@@ -129,7 +130,7 @@ pub(crate) fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
-/// Whether a file belongs to a log. None of a node does: its own log lies in a folder.
+/// Whether a file belongs to the old log. No node file matches, because the journal is in a subdirectory.
 fn is_of_log(name: &str) -> bool {
     const WHOLE: [&str; 7] = ["manifest", "checkpoint", "clean", "epochs", "producers", "suspect", "room"];
     const SEGMENT: [&str; 3] = [".log", ".index", ".timeindex"];
@@ -137,7 +138,7 @@ fn is_of_log(name: &str) -> bool {
     WHOLE.contains(&name) || name.starts_with("unwritten-") || SEGMENT.iter().any(|end| name.ends_with(end))
 }
 
-/// `None` if there is no log.
+/// Replays the old log; `None` if there is none.
 fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> {
     let failed = |source| ConversionError::Io { dir: dir.to_owned(), source };
     match inspect(disk, dir) {

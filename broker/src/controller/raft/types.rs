@@ -1,4 +1,4 @@
-//! What the consensus engine is told about us: the types of its log.
+//! openraft's type configuration for the metadata log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use quire_engine::controller::proposals;
 use quire_protocol::BrokerId;
 
 openraft::declare_raft_types!(
-    /// The metadata log: terms have one leader each, and entries are decisions of the controller.
+    /// The metadata log: each term has one leader, and entries are the controller's decisions.
     pub(crate) Types:
         D = Decision,
         R = (),
@@ -28,14 +28,14 @@ pub(super) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(super) type Snapshot = alias::SnapshotOf<Types, bytes::Bytes>;
 pub(super) type Raft = openraft::Raft<Types, super::machine::StateMachine>;
 
-/// A node of the log: its broker, and where peers reach that.
+/// A Raft node's broker and peer address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its broker.
+    /// The broker id.
     pub broker: BrokerId,
-    /// Where peers reach it.
+    /// The peer host.
     pub host: String,
-    /// Where peers reach it.
+    /// The peer port.
     pub port: u16,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Member {
     }
 }
 
-/// A decision of the controller, shared between the log and whoever applies and sends it.
+/// The payload of a Raft entry: one decision of the controller. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Decision(pub(super) Arc<proposals::Entry>);
 
@@ -62,18 +62,18 @@ impl fmt::Display for Decision {
     }
 }
 
-/// A position in the log.
+/// Returns the log id for a term and index.
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(committed_leader(term), index)
 }
 
-/// A term, as the name of the leadership that won it.
+/// Converts a term to openraft's committed leader id.
 pub(super) fn committed_leader(term: u64) -> alias::CommittedLeaderIdOf<Types> {
     use openraft::vote::RaftLeaderId;
     LeaderId::new(term, 0).to_committed()
 }
 
-/// The term in which an entry was taken.
+/// Returns the term in which an entry was appended.
 pub(super) fn term_of(id: &LogId) -> u64 {
     *id.leader_id
 }

@@ -1,7 +1,7 @@
-//! The log's types between their form in memory and `raft.proto`, which is sent and stored.
+//! Converts between openraft's types and `raft.proto`, which is sent and stored.
 //!
-//! Bytes of a peer or of a disk are walked before they are decoded, so that what is allocated for them stays in
-//! proportion to their length.
+//! The fields of a message are counted before it is decoded, so that allocations stay proportional to its
+//! length.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,24 +25,24 @@ use super::types::{
     Decision, Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id, term_of,
 };
 
-/// Bytes that are not what they should be.
+/// Bytes that are not a valid message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// Not protobuf, or too much of it.
+    /// Invalid protobuf, or too many fields.
     #[error("{0}")]
     Message(String),
-    /// Without something that must be there.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A value that nothing has.
+    /// A field is out of range.
     #[error("{0} is out of range")]
     Range(&'static str),
-    /// A record that can not be read.
+    /// A metadata record cannot be decoded.
     #[error("a record of it cannot be read: {0}")]
     Record(#[from] DecodeError),
 }
 
-/// Decodes a message, after it was walked.
+/// Decodes a message after checking its number of fields.
 pub(super) fn decode<M: Message + Default>(bytes: &Bytes) -> Result<M, Malformed> {
     rpc::check_items(bytes, limits::RAFT_MESSAGE_ITEMS_MAX)
         .map_err(|error| Malformed::Message(error.to_string()))?;
@@ -140,7 +140,7 @@ pub(super) fn to_entry(entry: wire::Entry) -> Result<Entry, Malformed> {
     Ok(Entry::new(id, payload))
 }
 
-/// A snapshot whole: what it covers, and the state there.
+/// A decoded snapshot: the entries that it covers, and the encoded image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Captured {
     pub(super) meta: SnapshotMeta,
@@ -161,7 +161,7 @@ pub(super) fn from_captured(captured: &Captured) -> wire::Snapshot {
 }
 
 pub(super) fn to_captured(bytes: &Bytes) -> Result<Captured, Malformed> {
-    // Its one long field is the image, which is walked where it is decoded.
+    // Its only large field is the image, which is checked where it is decoded.
     let snapshot =
         wire::Snapshot::decode(bytes.clone()).map_err(|error| Malformed::Message(error.to_string()))?;
     let membership = to_membership(snapshot.membership.ok_or(Malformed::Missing("membership"))?)?;
@@ -188,7 +188,7 @@ pub(super) fn from_append(request: &AppendEntriesRequest<Types>) -> wire::Append
 }
 
 /// # Errors
-/// Also if its entries do not follow one another: nothing behind this looks again.
+/// Also if the entries are not consecutive, which no later step checks.
 pub(super) fn to_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<Types>, Malformed> {
     let entries = request.entries.into_iter().map(to_entry).collect::<Result<Vec<_>, _>>()?;
     let previous = request.previous.map(to_log_id);
@@ -213,7 +213,7 @@ pub(super) fn from_append_response(response: &AppendEntriesResponse<Types>) -> w
     let result = match response {
         AppendEntriesResponse::Success => Wire::IsSuccess(true),
         AppendEntriesResponse::PartialSuccess(Some(id)) => Wire::UpTo(from_log_id(id)),
-        // Nothing was taken, nor was anything wrong: the sender begins again where it began.
+        // Nothing was appended and nothing conflicts, so the sender retries from the same position.
         AppendEntriesResponse::PartialSuccess(None) => return wire::AppendResponse { result: None },
         AppendEntriesResponse::Conflict => Wire::IsConflict(true),
         AppendEntriesResponse::HigherVote(vote) => Wire::Higher(from_vote(vote)),

@@ -1,4 +1,5 @@
-//! How each record changes the image. What follows from a change was decided before, and stands in records of its own.
+//! Applies records to the image. Consequences such as elections are not derived here: they have their own
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ impl Image {
     /// Applies one committed record.
     ///
     /// # Errors
-    /// If it does not fit; the image is unchanged then.
+    /// If the record contradicts the image, which is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), Conflict> {
         match record {
             Record::ClusterCreated { cluster_id } => return self.create_cluster(cluster_id),
@@ -80,7 +81,7 @@ impl Image {
             Record::TokenRemoved { hash } => _ = self.tokens.remove(hash),
             Record::AuthoritySet { sealed } => {
                 self.authority = Some(sealed.clone());
-                // A rotation belongs to the authority that it began with.
+                // A rotation is tied to the authority that it started with.
                 Arc::make_mut(&mut self.logins).rotation = None;
             }
             Record::Login(record) => Arc::make_mut(&mut self.logins).apply(record),
@@ -101,9 +102,9 @@ impl Image {
         }
     }
 
-    /// A broker that registers again has restarted, and no broker leads twice in one epoch across a restart: what it
-    /// may have lost and written anew would bear the same offset and epoch. One that registers fenced loses its
-    /// leaderships, by records of their own; one that is its own controller keeps them, and they start anew here.
+    /// Registers a restarted broker. It must not lead in the same leader epoch again, because new records
+    /// could get the offset and epoch of lost ones. A broker that registers fenced loses its leaderships by
+    /// separate records. One that is its own controller keeps them, with a new leader epoch.
     fn register(&mut self, broker: &Broker) -> Result<(), Conflict> {
         let known = self.brokers.get(&broker.id);
         let have = known.map_or(0, |known| known.epoch);
@@ -133,8 +134,8 @@ impl Image {
         }
     }
 
-    /// In a directory that was made anew no log is there, and that is no loss where other replicas have it; the only
-    /// replica's must still not begin anew.
+    /// Forgets the logs that a broker had in its previous data directory, where other replicas exist. A sole
+    /// replica stays recorded, so that it does not silently restart empty.
     fn forget_holdings(&mut self, broker: BrokerId) {
         for topic in self.topics.values_mut().filter(|topic| topic.held.contains_key(&broker)) {
             if topic.partitions.iter().all(|partition| partition.replicas.len() > 1) {
@@ -157,7 +158,7 @@ impl Image {
         Ok(())
     }
 
-    /// What it has not confirmed to have deleted went with it.
+    /// Removes a broker. Topic deletions no longer wait for its confirmation.
     fn remove_broker(&mut self, broker: BrokerId) {
         self.brokers.remove(&broker);
         self.removed_brokers.insert(broker);
@@ -205,7 +206,7 @@ impl Image {
         Ok(())
     }
 
-    /// The topic may have been deleted since the broker said so.
+    /// The topic may have been deleted since the broker's report.
     fn hold(&mut self, id: TopicId, broker: BrokerId, partitions: u32, missing: &BTreeSet<PartitionIndex>) {
         let Some(topic) = self.topics.get_mut(&id) else { return };
         let held = Arc::make_mut(topic).held.entry(broker).or_default();
@@ -254,7 +255,7 @@ impl Topic {
             if given != before.partition_epoch + 1 || !(is_next_leadership || is_same_leadership) {
                 return Err(Conflict::PartitionEpoch { partition, have: before.partition_epoch, given });
             }
-            // An older controller does not write the unclean leadership once the partition has recovered from it.
+            // An older controller omits the unclean leader epoch once the partition has recovered.
             let unclean_epoch = before.unclean_epoch.max(after.unclean_epoch);
             *before = Arc::new(Partition { unclean_epoch, ..after.clone() });
         }
@@ -262,7 +263,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Once all partitions are to have equally many replicas, that is how many the topic has.
+    /// Updates the replication factor once all partitions have the same number of target replicas.
     fn count_replicas(&mut self) {
         let mut counts = self.partitions.iter().map(|partition| partition.target().count() as u32);
         let Some(first) = counts.next() else { return };
@@ -272,7 +273,7 @@ impl Topic {
     }
 }
 
-/// Whether a directory is known and not the one that was known before.
+/// Whether the directory id differs from a previously known one.
 pub(in crate::controller) fn is_changed(before: [u8; 16], after: [u8; 16]) -> bool {
     before != [0; 16] && after != before
 }

@@ -1,6 +1,6 @@
-//! The metadata image: what the cluster looks like after the records applied so far.
+//! The metadata image: the state of the cluster after the records applied so far.
 //!
-//! Cheap to copy: topics are shared, and a change copies only the topic it touches.
+//! Cheap to clone: topics are shared, and a change copies only the topic that it touches.
 
 pub(super) mod apply;
 pub mod snapshot;
@@ -17,7 +17,7 @@ use super::logins::Logins;
 use super::records::Record;
 use super::{ConfigNotes, Level, TopicDefaults};
 
-/// Everything that was committed about the cluster.
+/// The cluster's committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Image {
     pub(super) cluster_id: Option<Arc<str>>,
@@ -40,39 +40,39 @@ pub struct Image {
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
-    /// Its number.
+    /// The broker id.
     pub id: BrokerId,
-    /// Counts its registrations: a replica that followed under an older one is fenced.
+    /// The broker epoch, which each registration increments. Replication under an older epoch is fenced.
     pub epoch: u64,
-    /// Drawn at each start of its process; zeros if it registered before there were any.
+    /// A random id of the broker's process; zeros in registrations that predate the field.
     pub incarnation: [u8; 16],
-    /// Drawn when its data directory was made; zeros if it registered before there were any.
+    /// A random id of its data directory; zeros in registrations that predate the field.
     pub directory: [u8; 16],
-    /// Where clients reach it.
+    /// The host advertised to clients.
     pub host: String,
-    /// Where clients reach it.
+    /// The port advertised to clients.
     pub port: u16,
-    /// Where its peers reach it; empty if nothing but clients does.
+    /// The host advertised to other brokers; empty for a standalone broker.
     pub peer_host: String,
-    /// Where its peers reach it.
+    /// The port advertised to other brokers.
     pub peer_port: u16,
-    /// Its failure domain; empty if it was not told.
+    /// Its failure domain; empty if none is configured.
     pub rack: String,
     /// Whether it can lead and be in sync.
     pub state: BrokerState,
-    /// Its node in the metadata's consensus group; 0 if it is in none.
+    /// Its Raft node id in the metadata quorum; 0 if it has none.
     pub node: u64,
-    /// Whether its data directory keeps this epoch.
+    /// Whether the broker stores this epoch in its data directory.
     pub is_remembered: bool,
-    /// The last epoch that its data directory kept and in which it was unfenced; 0 if there was none.
+    /// The last epoch that the broker stored on disk and was unfenced in; 0 if there is none.
     pub served_epoch: u64,
-    /// Where Kafka's clients reach it.
+    /// The advertised addresses of its Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
     /// The highest feature level that it can read; 0 if it sends none, or an older broker dropped it.
     pub level: Level,
 }
 
-/// Where the clients of one Kafka listener reach a broker.
+/// The advertised address of a Kafka listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaAddress {
     /// The listener's name, which is the same on all brokers.
@@ -83,88 +83,88 @@ pub struct KafkaAddress {
     pub port: u16,
 }
 
-/// What a broker may be trusted with.
+/// Whether a broker may lead and be in the ISR.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BrokerState {
-    /// It is heard of and knows the metadata: it may lead and be in sync.
+    /// It sends heartbeats and has caught up with the metadata, so it may lead and be in sync.
     Unfenced,
-    /// Its heartbeats report that it cannot write records: it is treated as draining until they report that it can.
+    /// It cannot write records, or its wall clock is wrong. It is treated as draining until that ends.
     Relieved,
-    /// It stays in sync, and leads only what nobody else can: it is about to stop or to be removed.
+    /// It is about to stop or be removed. It stays in sync, but leads only partitions that no other broker
+    /// can lead.
     Draining,
-    /// It is not heard of, or does not know the metadata yet: it leads nothing and is in sync with nothing.
+    /// Its session has expired, or it has not caught up with the metadata. It leads nothing and is in no ISR.
     Fenced,
 }
 
-/// A topic that exists.
+/// A topic's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// Its id, drawn when it was created.
+    /// The random topic id.
     pub id: TopicId,
     /// Its name.
     pub name: Arc<str>,
-    /// Replicas of each partition, once reassignments under way are done.
+    /// The replication factor, once ongoing reassignments are complete.
     pub replicas: u32,
     /// Its partitions; each one's index is its position.
     pub partitions: Vec<Arc<Partition>>,
-    /// The settings that were set.
+    /// The settings that were set explicitly.
     pub overrides: BTreeMap<String, String>,
     /// Settings without effect, and which overrides came from defaults.
     pub notes: ConfigNotes,
-    /// Every setting as it is in effect.
+    /// The effective value of every setting.
     pub config: Arc<TopicConfig>,
     /// When it was created.
     pub created_at: Timestamp,
-    /// What each broker is known to have on disk of it.
+    /// The partition logs that each broker has reported on its disk.
     pub held: BTreeMap<BrokerId, Held>,
 }
 
-/// Which logs of a topic a broker is known to have, or to have had, on disk.
+/// The partition logs of a topic that a broker has, or once had, on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Held {
-    /// Of the partitions below this number, those that it replicates,
+    /// Covers the broker's replicas among the partitions below this index.
     pub partitions: u32,
-    /// but for these.
+    /// The exceptions: partitions whose logs were never reported.
     pub missing: BTreeSet<PartitionIndex>,
 }
 
 /// One partition of a topic.
 ///
-/// `in_sync` and `eligible` are disjoint subsets of `replicas`, in their order. A partition has a leader exactly if
-/// somebody is in sync, and the leader is one of them.
+/// `in_sync` and `eligible` are disjoint subsets of `replicas`, in the same order. The partition has a leader
+/// exactly if the ISR is not empty, and the leader is in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Partition {
-    /// Its number.
+    /// The partition index.
     pub index: PartitionIndex,
-    /// The brokers that hold it, the preferred leader first. During a reassignment those it is to have come first, and
-    /// those that it is to lose last.
+    /// The replicas, preferred leader first. During a reassignment the target replicas come first, and those
+    /// being removed last.
     pub replicas: Vec<BrokerId>,
-    /// The broker that leads it; `None` while nobody who holds everything committed can.
+    /// The leader; `None` while no replica with every committed record is available.
     pub leader: Option<BrokerId>,
-    /// Counts its leaderships: goes up with each change of `leader`, to none included, and when replicas are removed.
+    /// Increases with each change of `leader` (also to `None`), and when replicas are removed.
     pub leader_epoch: LeaderEpoch,
-    /// Counts every change of the partition.
+    /// Increases with every change of the partition.
     pub partition_epoch: u32,
-    /// The replicas in sync, none of them fenced.
+    /// The ISR. It contains no fenced broker.
     pub in_sync: Vec<BrokerId>,
-    /// The eligible leader replicas: they left the in-sync replicas when these became fewer than
-    /// `min.insync.replicas`, so that nothing was committed without them. Empty otherwise.
+    /// The eligible leader replicas (KIP-966): they left the ISR while it was below `min.insync.replicas`, so
+    /// nothing was committed without them. Empty while the ISR is large enough.
     pub eligible: Vec<BrokerId>,
     /// Replicas that a reassignment adds.
     pub adding: Vec<BrokerId>,
     /// Replicas that a reassignment removes once all others are in sync.
     pub removing: Vec<BrokerId>,
-    /// Whether its leader was elected without holding everything committed, and nobody has followed it yet: records may
-    /// be lost.
+    /// Whether the leader was elected uncleanly, and no follower has caught up with it yet.
     pub is_recovering: bool,
-    /// Replicas that may lack what was committed, or are damaged, and have not caught up since; who was last said to be comes
-    /// last.
+    /// Replicas that are damaged or may lack committed records, and have not caught up since. The most
+    /// recently reported comes last.
     pub suspects: Vec<BrokerId>,
-    /// The last leadership that began without a replica that held everything committed: what was committed before it is void
-    /// where that leader does not have it.
+    /// The leader epoch of the last unclean election. Earlier committed records that its leader lacked are
+    /// lost.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The replicas that had an intact log of their own when an eligible one restarted. That one may run on an older copy of its data
-    /// directory, which only they can notice. Empty once enough replicas are in sync.
+    /// The replicas that had an intact log when an eligible replica restarted. That replica may run on an
+    /// older copy of its data directory, which only they can detect. Empty once enough replicas are in sync.
     pub witnesses: Vec<BrokerId>,
 }
 
@@ -183,60 +183,61 @@ pub struct DeletedTopic {
     pub unconfirmed: BTreeSet<BrokerId>,
 }
 
-/// A right: who may do what with which topics, or groups.
+/// A permission for a principal to perform an operation on topics or groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Acl {
-    /// The certificate's name, or `*` for everybody who is authenticated.
+    /// The name in the client's certificate, or `*` for every authenticated client.
     pub principal: String,
-    /// What it allows.
+    /// The allowed operation.
     pub operation: Operation,
-    /// The names of topics, with [`Operation::Join`] of groups, begin with this; empty is all of them.
+    /// The prefix of the topic names, or with [`Operation::Join`] of the group names. Empty matches all.
     pub prefix: String,
 }
 
-/// What a right allows. All but [`Operation::Join`] are of topics.
+/// An operation that an ACL allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Append records.
     Produce,
     /// Read records.
     Consume,
-    /// Join groups, commit their offsets, look at them; what a group consumes takes [`Operation::Consume`] as well.
+    /// Join and describe groups, and commit their offsets. Reading the topics also needs
+    /// [`Operation::Consume`].
     Join,
     /// Create, alter and delete topics.
     Manage,
-    /// Everything, also with the cluster itself.
+    /// Every operation, including those on the cluster.
     Administer,
 }
 
-/// A permission to join the cluster, once.
+/// A single-use token with which a broker joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// Until when it can be used.
+    /// When it expires.
     pub expires_at: Timestamp,
-    /// Who used it, and the broker id it was given: the same one is answered the same again.
+    /// The joiner that redeemed it and the broker id assigned, so that a retry gets the same response.
     pub redeemed: Option<([u8; 32], BrokerId)>,
 }
 
-/// A committed record that does not fit the image: a defect, or a log that is not this cluster's.
+/// A committed record that contradicts the image. It indicates a bug, or the log of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// A second cluster id.
     #[error("the cluster is {have} and cannot become {given}")]
     Cluster {
-        /// The id it has.
+        /// The id in the image.
         have: Arc<str>,
-        /// The id the record gives.
+        /// The id in the record.
         given: Arc<str>,
     },
-    /// A registration that does not count up.
+    /// A registration whose broker epoch does not increase.
     #[error("broker {broker} registered with epoch {given} after epoch {have}")]
     BrokerEpoch {
         /// The broker.
         broker: BrokerId,
-        /// The epoch it has.
+        /// The epoch in the image.
         have: u64,
-        /// The epoch the record gives.
+        /// The epoch in the record.
         given: u64,
     },
     /// A name or an id that exists already.
@@ -245,40 +246,40 @@ pub enum Conflict {
     /// A change of a topic that does not exist.
     #[error("topic {0} is changed but does not exist")]
     NoSuchTopic(TopicId),
-    /// Partitions that are not numbered on from the last one, or none at all.
+    /// A new partition whose index is not the next one.
     #[error("topic {topic} gets partition {given} where {expected} comes next")]
     PartitionNumber {
         /// The topic.
         topic: TopicId,
-        /// The number the record gives.
+        /// The index in the record.
         given: PartitionIndex,
-        /// The number that comes next.
+        /// The next index.
         expected: u32,
     },
-    /// A partition that does not follow on what it was.
+    /// A partition change whose epochs do not follow the current ones.
     #[error("partition {partition} changes from partition epoch {have} to {given}")]
     PartitionEpoch {
         /// The partition.
         partition: TopicPartition,
-        /// The epoch it has; 0 if it does not exist.
+        /// The epoch in the image; 0 if the partition does not exist.
         have: u32,
-        /// The epoch the record gives.
+        /// The epoch in the record.
         given: u32,
     },
-    /// A change of a broker that is not registered so.
+    /// A change of a broker that is not registered with that epoch.
     #[error("broker {broker} changes in epoch {given}, which it is not registered with")]
     NoSuchBroker {
         /// The broker.
         broker: BrokerId,
-        /// The epoch the record gives.
+        /// The epoch in the record.
         given: u64,
     },
-    /// Producer ids that were given before.
+    /// Producer ids that were already allocated.
     #[error("producer ids up to {given} are given after those up to {have}")]
     ProducerIds {
-        /// The first that nobody has.
+        /// The first unallocated id in the image.
         have: u64,
-        /// What the record says it is.
+        /// The first unallocated id in the record.
         given: u64,
     },
     /// Settings that this version does not know or accept.
@@ -287,21 +288,21 @@ pub enum Conflict {
 }
 
 impl Acl {
-    /// The principal of the profile that is made with the cluster, who has every right.
+    /// The superuser principal, whose profile is created with the cluster.
     pub const ADMINISTRATOR: &'static str = "admin";
-    /// Stands for everybody who is authenticated.
+    /// The wildcard principal, which matches every authenticated client.
     pub const EVERYBODY: &'static str = "*";
 }
 
 impl Broker {
-    /// Whether it is heard of and may be in sync; it leads what nobody else can while it drains.
+    /// Whether the broker is not fenced. Draining and relieved brokers are active.
     pub fn is_active(&self) -> bool {
         self.state != BrokerState::Fenced
     }
 }
 
 impl Partition {
-    /// The replicas it has once a reassignment under way is done.
+    /// Returns the replicas that remain once an ongoing reassignment completes.
     pub fn target(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.replicas.iter().copied().filter(|id| !self.removing.contains(id))
     }
@@ -311,12 +312,12 @@ impl Partition {
         self.in_sync.contains(&broker) || self.eligible.contains(&broker) || self.witnesses.contains(&broker)
     }
 
-    /// Whether this replica cannot be in sync before a witness is.
+    /// Whether this replica may join the ISR only after a witness has.
     pub fn awaits_witness(&self, broker: BrokerId) -> bool {
         !self.counts_on(broker) && self.awaited().next().is_some()
     }
 
-    /// The witnesses of which one must confirm the leader by getting in sync; none once one has.
+    /// Returns the witnesses, one of which must confirm the leader by joining the ISR. Empty once one has.
     pub fn awaited(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.witnesses.iter().copied().filter(|id| self.in_sync.len() == 1 && self.leader != Some(*id))
     }
@@ -333,7 +334,7 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether fewer replicas are in sync than it is to have.
+    /// Whether a target replica is missing from the ISR.
     pub fn is_under_replicated(&self) -> bool {
         self.target().any(|id| !self.in_sync.contains(&id))
     }
@@ -345,8 +346,8 @@ impl Topic {
         self.partitions.get(usize::try_from(index.0).ok()?)
     }
 
-    /// Whether a broker that replicates this partition must have its log on disk: it is known to have had it, and nobody
-    /// else is counted on to have what is in it.
+    /// Whether this replica's log must exist on the broker's disk: the broker has reported it before, and the
+    /// replica is in sync, eligible or the only one.
     pub fn is_held(&self, index: PartitionIndex, broker: BrokerId) -> bool {
         let is_counted = |partition: &Arc<Partition>| {
             partition.replicas.len() == 1
@@ -360,7 +361,7 @@ impl Topic {
         self.held.get(&broker).is_some_and(|held| held.has(index))
     }
 
-    /// Whether a broker is known to have the logs of every partition that it replicates on disk.
+    /// Whether the broker has reported the logs of all its replicas of this topic.
     pub fn is_all_held(&self, broker: BrokerId) -> bool {
         let is_replica = |index: &PartitionIndex| {
             self.partition(*index).is_some_and(|partition| partition.replicas.contains(&broker))
@@ -376,8 +377,8 @@ impl Held {
         index.0 < self.partitions && !self.missing.contains(&index)
     }
 
-    /// Once the broker says that it has so many of the first partitions, but for some. What it had before it is to have for
-    /// ever, whatever it says.
+    /// Merges a broker's report. A log that was reported once stays recorded, even if a later report lacks
+    /// it.
     pub(super) fn with(&self, partitions: u32, missing: &BTreeSet<PartitionIndex>) -> Held {
         let said = missing.iter().filter(|index| index.0 < partitions && !self.has(**index));
         let not_told = self.missing.iter().filter(|index| index.0 >= partitions);
@@ -391,7 +392,7 @@ impl Image {
         self.cluster_id.as_deref()
     }
 
-    /// The users, and the rotation of the authority.
+    /// The users, and the rotation of the certificate authority.
     pub fn logins(&self) -> &Arc<Logins> {
         &self.logins
     }
@@ -401,7 +402,7 @@ impl Image {
         self.brokers.get(&id)
     }
 
-    /// The registered brokers, by number.
+    /// The registered brokers, ordered by id.
     pub fn brokers(&self) -> impl ExactSizeIterator<Item = &Broker> {
         self.brokers.values()
     }
@@ -426,7 +427,7 @@ impl Image {
         self.names.values().map(|id| &self.topics[id])
     }
 
-    /// Topics whose names begin so, by name.
+    /// The topics with this name prefix, ordered by name.
     pub fn topics_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Topic>> {
         let from = self.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| &self.topics[id])
@@ -437,17 +438,17 @@ impl Image {
         self.topics.get(&id.topic)?.partition(id.partition)
     }
 
-    /// Deleted topics that some broker has not confirmed.
+    /// The deleted topics whose removal some broker has not confirmed.
     pub fn deleted_topics(&self) -> impl ExactSizeIterator<Item = &DeletedTopic> {
         self.deleted.values()
     }
 
-    /// A deleted topic that some broker has not confirmed.
+    /// A deleted topic whose removal some broker has not confirmed.
     pub fn deleted_topic(&self, id: TopicId) -> Option<&DeletedTopic> {
         self.deleted.get(&id)
     }
 
-    /// What people call a partition: `orders-0`, or with the topic's id if there is no such topic.
+    /// Returns a partition's display name, such as `orders-0`. Uses the topic id if the topic is unknown.
     pub fn partition_name(&self, id: TopicPartition) -> String {
         match self.topic(id.topic) {
             Some(topic) => format!("{}-{}", topic.name, id.partition),
@@ -470,13 +471,13 @@ impl Image {
         counts
     }
 
-    /// The first producer id that nobody was given; 0 is nobody's.
+    /// The first unallocated producer id. Id 0 is never allocated.
     pub fn next_producer_id(&self) -> u64 {
         self.next_producer_id.max(1)
     }
 
-    /// Whether a principal has a right on the topic, or the group, of this name; with an empty name, on all of them.
-    /// Administrators have every right.
+    /// Whether a principal may perform the operation on the named topic or group; with an empty name, on all
+    /// of them. Administrators may do everything.
     pub fn is_allowed(&self, principal: &str, operation: Operation, name: &str) -> bool {
         let is_given = |acl: &Acl| {
             let is_enough = acl.operation == operation || acl.operation == Operation::Administer;
@@ -507,17 +508,17 @@ impl Image {
         self.removed_brokers.contains(&id)
     }
 
-    /// The rights that were given, in the order of principal, operation and prefix.
+    /// The ACLs, ordered by principal, operation and prefix.
     pub fn acls(&self) -> impl ExactSizeIterator<Item = &Acl> {
         self.acls.iter()
     }
 
-    /// Tokens that were issued and not yet forgotten, by the hash of their secret.
+    /// The join tokens, by the hash of their secret. Expired ones stay until the next token is issued.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = (&[u8; 32], &Token)> {
         self.tokens.iter()
     }
 
-    /// The cluster's authority, sealed.
+    /// The cluster's certificate authority, encrypted.
     pub fn authority(&self) -> Option<&Arc<[u8]>> {
         self.authority.as_ref()
     }
@@ -538,7 +539,7 @@ impl Image {
         Image { brokers: self.brokers.clone(), topics, ..Image::default() }
     }
 
-    /// What this image becomes by these records, which were decided on it.
+    /// Returns a copy with these records applied. They must have been decided on this image.
     pub(super) fn after(&self, records: &[Record]) -> Image {
         let mut after = self.clone();
         for record in records {

@@ -1,6 +1,6 @@
-//! The image as one value in bytes, so that a replica that lags need not apply every record since the beginning.
+//! Snapshots of the image, so that a lagging node need not replay the whole log.
 //!
-//! The same image always has the same bytes.
+//! The encoding is deterministic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,19 +15,20 @@ use crate::controller::logins::Logins;
 use crate::controller::records::{DecodeError, fixed, topic_id};
 use crate::controller::{ConfigNotes, Level, TopicDefaults};
 
-/// The lowest version of a snapshot. Once the cluster's feature level is raised, the version is that level: older brokers refuse it.
+/// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
+/// older brokers reject the snapshot.
 const VERSION_MIN: u32 = 1;
 
 /// Bytes that are not an image this version understands.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Longer than any cluster's metadata.
+    /// The snapshot exceeds the size limit.
     #[error("it has {0} bytes, at most {max} are read", max = limits::METADATA_SNAPSHOT_BYTES_MAX)]
     TooLong(usize),
-    /// Of another version.
+    /// The version is not supported.
     #[error("it is of version {0}, this broker reads {VERSION_MIN} to {max}", max = Level::CURRENT)]
     Version(u32),
-    /// A part of it that is malformed.
+    /// A part is malformed.
     #[error(transparent)]
     Part(#[from] DecodeError),
     /// Settings that this version does not know or accept.
@@ -45,7 +46,7 @@ impl From<prost::DecodeError> for SnapshotError {
 }
 
 impl Image {
-    /// The whole image.
+    /// Encodes the whole image.
     pub fn encode_snapshot(&self) -> Vec<u8> {
         let token = |(hash, token): (&[u8; 32], &Token)| stored::JoinToken {
             secret_hash: hash.to_vec(),

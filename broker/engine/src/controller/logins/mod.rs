@@ -1,12 +1,12 @@
-//! Who can log in: the users, and the rotation of the authority that signs their certificates.
+//! Users, and the rotation of the certificate authority that signs their certificates.
 //!
-//! Certificates renew themselves and profiles are copied, so the cluster cannot list a user's certificates. Each carries the user's
-//! *series* instead, and is valid while the user has that series. Revoking draws a new one, and so needs no list that grows.
+//! Certificates renew themselves and profiles are copied, so the cluster cannot list a user's certificates. Instead each carries a
+//! random tag, the user's *series*, and is valid while the user has that series. Revocation replaces it, so no revocation list grows.
 //!
 //! ```text
 //!                 begin                                switch                      end
 //! one authority ────────► the next one signs clients ────────► and brokers too ────────► one authority
-//!                         both are trusted                     only brokers may still show the previous one
+//!                         both are trusted                     only brokers may still present the previous one
 //! ```
 
 mod wire;
@@ -25,12 +25,12 @@ pub struct Logins {
     pub(super) rotation: Option<Rotation>,
 }
 
-/// A principal that the cluster gave a certificate.
+/// A principal to which the cluster has issued a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     /// The principal.
     pub name: Arc<str>,
-    /// Of the valid certificates.
+    /// The series that the user's valid certificates carry.
     pub series: Series,
     /// When the newest certificate expires; `None` if all are revoked.
     pub expires_at: Option<Timestamp>,
@@ -38,21 +38,21 @@ pub struct User {
     pub certified_at: Timestamp,
     /// When the user was last connected, to within [`limits::USER_SEEN_INTERVAL`].
     pub seen_at: Option<Timestamp>,
-    /// For Kafka's clients.
+    /// The SCRAM credentials, for Kafka's clients.
     pub password: Option<Arc<Password>>,
 }
 
-/// Marks the certificates of a user between two revocations. The default is that of principals that are not users: brokers, and the
-/// administrator before its first revocation.
+/// A random tag in a user's certificates, replaced at each revocation. Brokers have the default, and so does
+/// the administrator before its first revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Series(pub u64);
 
-/// What SCRAM (RFC 5802) keeps of a password.
+/// The stored SCRAM credentials of a password (RFC 5802).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password {
-    /// Drawn for each password.
+    /// A random salt.
     pub salt: Vec<u8>,
-    /// Of PBKDF2.
+    /// The PBKDF2 iteration count.
     pub iterations: NonZeroU32,
     /// For SCRAM-SHA-256.
     pub sha256: ScramKeys,
@@ -65,14 +65,14 @@ pub struct Password {
 pub struct ScramKeys {
     /// Checks the client's proof.
     pub stored: Vec<u8>,
-    /// Signs the broker's answer.
+    /// Signs the broker's response.
     pub server: Vec<u8>,
 }
 
-/// Two authorities are trusted.
+/// A rotation of the certificate authority, during which two authorities are trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rotation {
-    /// Sealed: the next authority, or after the switch the previous one.
+    /// The next authority, or after the switch the previous one, encrypted.
     pub other: Arc<[u8]>,
     /// Whether the next authority has become the cluster's.
     pub is_switched: bool,
@@ -83,18 +83,18 @@ pub struct Rotation {
 /// A certificate that a broker has signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Issued {
-    /// What it carries.
+    /// The series in the certificate.
     pub series: Series,
     /// When it expires.
     pub expires_at: Timestamp,
 }
 
-/// A change that is asked for.
+/// A request to change a user or the rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginRequest {
-    /// Of the user with this name.
+    /// Changes the user with this name.
     User(String, UserChange),
-    /// With the next authority, sealed.
+    /// Starts a rotation to this encrypted authority.
     BeginRotation(Arc<[u8]>),
     /// The next authority becomes the cluster's.
     SwitchAuthority,
@@ -102,31 +102,31 @@ pub enum LoginRequest {
     EndRotation,
 }
 
-/// What happens to a user.
+/// A change to a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserChange {
-    /// It is new, with its first certificate.
+    /// Creates the user, with its first certificate.
     Create(Issued),
-    /// It gets another certificate.
+    /// Records another certificate.
     Certify(Issued),
-    /// It gets a password, in place of the one that it had.
+    /// Sets or replaces the password.
     SetPassword(Arc<Password>),
-    /// It is connected.
+    /// Records that the user is connected.
     Seen,
     /// Its certificates and its password become invalid; later certificates carry this series.
     Revoke(Series),
-    /// It goes, with its permissions.
+    /// Deletes the user and its permissions.
     Delete,
 }
 
-/// A change that was decided.
+/// The metadata record of a change to a user or the rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginRecord {
-    /// A user as it is from now on.
+    /// The new state of a user.
     UserSet(Arc<User>),
-    /// The user with this name is gone.
+    /// The user with this name was deleted.
     UserRemoved(Arc<str>),
-    /// The rotation as it is from now on.
+    /// The new state of the rotation.
     RotationSet(Option<Rotation>),
 }
 
@@ -161,7 +161,7 @@ impl Logins {
 }
 
 impl User {
-    /// Whether it is worth a record that the user is connected now.
+    /// Whether `seen_at` is old enough to write a new record.
     pub fn is_seen_anew(&self, now: Timestamp) -> bool {
         self.seen_at
             .is_none_or(|at| u128::from(at.0.abs_diff(now.0)) >= limits::USER_SEEN_INTERVAL.as_millis())

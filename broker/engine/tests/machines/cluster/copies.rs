@@ -1,4 +1,4 @@
-//! Data directories that were copied: put back to what they were, or started beside the one they were copied from.
+//! Copied data directories: restored from an older state, or started beside the original.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quire_engine::controller::presence::Presence;
 use super::*;
 
 impl Cluster {
-    /// Starts a broker whose directory keeps this epoch; gives its registration.
+    /// Registers a broker with this stored epoch, and returns its new epoch.
     fn start_with(&mut self, broker: u32, remembered_epoch: Option<u64>) -> u64 {
         let registration = RegisterBroker { remembered_epoch, ..self.registration(broker) };
         self.ask(Request::RegisterBroker(registration));
@@ -16,8 +16,9 @@ impl Cluster {
     }
 }
 
-/// The controller received a registration again after its process had ended and the next one had served. It looked like an older copy,
-/// so the intact replicas of that broker became suspect, and a leader that did run on an older copy had no witness left.
+/// Regression: a duplicate registration arrived after its process had died and the next one had served. It
+/// looked like an older copy, so intact replicas became suspect, and a leader that did run on an older copy
+/// had no witness left.
 #[test]
 fn a_late_registration_of_an_ended_process_changes_nothing() {
     let (mut cluster, id) = Cluster::of_three("2");
@@ -121,7 +122,7 @@ fn a_second_process_is_refused_while_the_first_is_alive() {
     let second = RegisterBroker { peer_host: "elsewhere".into(), ..cluster.registration(0) };
     let successor = cluster.registration(0);
     let is_refused = |presence: &Presence, ms, request| {
-        // As if it asked for the first time.
+        // Clone the state, so that each call is a first attempt.
         let mut presence = presence.clone();
         let refused = presence.refuse(at(ms), cluster.image(), request);
         assert!(
@@ -142,7 +143,8 @@ fn a_second_process_is_refused_while_the_first_is_alive() {
     assert!(!is_refused(&presence, 1, &second), "it is about to stop");
 }
 
-/// A copy with the same settings, on another machine, took the place of a broker one of whose heartbeats was late.
+/// Regression: a copy with the same settings on another machine replaced a live broker whose heartbeat was
+/// late.
 #[test]
 fn a_late_heartbeat_does_not_give_its_place_to_a_copy_with_the_same_address() {
     let (mut cluster, _) = Cluster::of_three("1");
@@ -155,7 +157,7 @@ fn a_late_heartbeat_does_not_give_its_place_to_a_copy_with_the_same_address() {
     heartbeat(&mut presence, 200);
     assert!(presence.refuse(at(700), cluster.image(), &copy).is_some(), "it was alive beside the copy");
     heartbeat(&mut presence, 800);
-    // The copy is gone, and then the broker is started again.
+    // The copy stops, and then the broker restarts.
     heartbeat(&mut presence, 2000);
     assert!(presence.refuse(at(2100), cluster.image(), &copy).is_some());
     assert!(presence.refuse(at(2300), cluster.image(), &copy).is_none());
@@ -178,7 +180,8 @@ fn is_refused(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> boo
     matches!(cluster.try_ask(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
 }
 
-/// An empty replica copied a leader that was put back. Together they committed other records at acknowledged offsets.
+/// Regression: an empty replica copied a leader that was restored from a backup. Together they committed
+/// other records at acknowledged offsets.
 #[test]
 fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     let (mut cluster, id) = with_unconfirmed_leader();

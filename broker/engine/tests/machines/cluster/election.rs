@@ -1,4 +1,4 @@
-//! Unclean elections by what each log holds intact.
+//! Unclean elections based on the intact records in each log.
 
 use quire_engine::controller::{Level, election};
 use quire_protocol::Offset;
@@ -6,7 +6,7 @@ use quire_protocol::contents::{LogContents, Run};
 
 use super::*;
 
-/// A log with these runs of leader epoch, first offset and end.
+/// Builds a log from runs of (leader epoch, first offset, end offset).
 fn log(high_watermark: u64, runs: &[(u32, u64, u64)]) -> LogContents {
     let run =
         |&(epoch, from, to)| Run { leader_epoch: LeaderEpoch(epoch), offsets: Offset(from)..Offset(to) };
@@ -21,7 +21,7 @@ fn damaged(log: LogContents) -> LogContents {
     LogContents { is_damaged: true, ..log }
 }
 
-/// The leader, and the offsets that are lost.
+/// Returns the planned leader and the lost offsets.
 fn plan(
     unclean_epoch: Option<u32>,
     logs: impl IntoIterator<Item = LogContents>,
@@ -32,7 +32,8 @@ fn plan(
     Some((plan.leader.0, plan.lost.iter().map(|lost| (lost.start.0, lost.end.0)).collect()))
 }
 
-/// Two replicas had lost their files and the third one byte. An empty one was elected, and emptied the third.
+/// Regression: two replicas had lost their files and the third one byte. An empty one was elected, and the
+/// third was truncated.
 #[test]
 fn the_replica_with_the_most_intact_records_leads() {
     let logs = [log(0, &[]), damaged(log(5001, &[(1, 0, 5000)])), log(0, &[])];

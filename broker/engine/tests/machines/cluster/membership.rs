@@ -1,4 +1,4 @@
-//! Which brokers vote, and how a broker leaves.
+//! The choice of voters, and broker removal.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quire_protocol::OFFSETS_TOPIC;
 
 use super::*;
 
-/// One letter a broker: leader, voter, spare. Lower case is dead.
+/// Parses one letter per broker: L(eader), V(oter), S(pare learner). Lower case means dead.
 fn nodes(letters: &str) -> Vec<Node> {
     let node = |(letter, id): (char, u32)| {
         let role = match letter.to_ascii_uppercase() {
@@ -21,7 +21,7 @@ fn nodes(letters: &str) -> Vec<Node> {
     letters.chars().zip(0..).map(node).collect()
 }
 
-/// The change that the last of these looks, each at its second, asks for.
+/// Runs a check at each given second, and returns the voters that the last one requests.
 fn change(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
     let (mut voters, mut last) = (Voters::new(Duration::from_secs(10)), None);
     for (second, letters) in looks {

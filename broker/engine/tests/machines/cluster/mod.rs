@@ -1,4 +1,5 @@
-//! Brokers, leaders and in-sync replicas: what each change makes of a partition, and what holds after any of them.
+//! Tests of brokers, leader election and the ISR: the effect of each request on a partition, and the
+//! invariants after any sequence.
 
 mod copies;
 mod election;
@@ -29,7 +30,7 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp
 
 const NOW: Timestamp = Timestamp(1_000_000);
 
-/// A controller, and every record that it ever committed.
+/// A controller, and every record that it has committed.
 struct Cluster {
     controller: Controller,
     random: SplitMix64,
@@ -126,7 +127,7 @@ impl Cluster {
         Partition::clone(self.image().partition(id).expect("it exists"))
     }
 
-    /// A leader's proposal, made on what holds now.
+    /// Builds an ISR change from the partition's current state.
     fn proposal(&self, id: TopicPartition, in_sync: &[u32]) -> ChangeInSync {
         let partition = self.partition(id);
         ChangeInSync {
@@ -143,7 +144,7 @@ impl Cluster {
         self.ask(Request::ChangeInSync(proposal));
     }
 
-    /// `leader@leader epoch in-sync replicas (eligible leader replicas)`, and what is unusual.
+    /// Formats a partition as `leader@epoch ISR (eligible)`, plus any reassignment or recovery.
     fn show(&self, id: TopicPartition) -> String {
         let partition = self.partition(id);
         let list =
@@ -185,7 +186,7 @@ fn leadership_goes_to_who_is_in_sync_then_to_who_left_last() {
     step(&mut cluster, &|c| c.fence(0));
     step(&mut cluster, &|c| c.fence(1));
     step(&mut cluster, &|c| c.fence(2));
-    // Broker 0 left while two others sufficed: it may lack what they committed, and does not lead.
+    // Broker 0 left while the ISR was still large enough, so it may lack commits and must not lead.
     step(&mut cluster, &|c| c.unfence(0));
     step(&mut cluster, &|c| c.unfence(1));
     step(&mut cluster, &|c| c.unfence(2));
@@ -209,8 +210,8 @@ fn leadership_goes_to_who_is_in_sync_then_to_who_left_last() {
 
 #[test]
 fn the_last_replica_standing_is_waited_for() {
-    // KIP-966: brokers 0 and 1 are gone, 2 leads alone and loses power; 0 and 1 are back first. With min ISR 1 broker 2
-    // went on committing alone, so that neither of them may lead.
+    // KIP-966: brokers 0 and 1 are down, 2 leads alone and loses power, and 0 and 1 return first. With min
+    // ISR 1 broker 2 kept committing alone, so neither of them may lead.
     let (mut cluster, id) = Cluster::of_three("1");
     for broker in [0, 1, 2] {
         cluster.fence(broker);
@@ -229,7 +230,7 @@ fn a_suspect_leaves_everything_until_it_caught_up() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.fence(0);
     cluster.fence(1);
-    // 2 leads, 1 is eligible. It starts again and says that it may lack something.
+    // Broker 2 leads and 1 is eligible. Broker 1 restarts and reports its replica as suspect.
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
     cluster.ask(Request::RegisterBroker(registration));
     cluster.unfence(1);
@@ -239,14 +240,14 @@ fn a_suspect_leaves_everything_until_it_caught_up() {
     cluster.unfence(2);
     cluster.change_in_sync(id, &[2, 1]);
 
-    // Its directory was made anew: nothing in it can be trusted, whatever it says.
+    // With a new data directory its replica is suspect, even without a report.
     let registration = RegisterBroker { directory: [99; 16], ..cluster.registration(1) };
     cluster.ask(Request::RegisterBroker(registration));
     assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[2, 1]);
 
-    // A sync of the leader fails while it runs.
+    // A disk sync fails on the running leader.
     let epoch = cluster.epoch(2);
     cluster.ask(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
@@ -297,7 +298,7 @@ fn a_proposal_that_rests_on_what_does_not_hold_is_refused() {
     cluster.fence(2);
     let proposal = cluster.proposal(id, &[0, 1, 2]);
     assert_eq!(code(&mut cluster, proposal), Err(ErrorCode::IneligibleReplica), "2 is fenced");
-    // Broker 2 followed before it started again: what it had then says nothing of what it has now.
+    // Broker 2 has restarted since it fetched, so its earlier progress no longer counts.
     cluster.unfence(2);
     let before = cluster.proposal(id, &[0, 1, 2]);
     cluster.start(2);
@@ -323,7 +324,7 @@ fn a_broker_drains_as_far_as_others_can_take_over() {
 }
 
 impl Cluster {
-    /// Everybody that a partition is to have is in sync.
+    /// Puts all replicas into the ISR.
     fn change_in_sync_all(&mut self, id: TopicPartition) {
         let replicas: Vec<u32> = self.partition(id).replicas.iter().map(|id| id.0).collect();
         self.change_in_sync(id, &replicas);
@@ -360,8 +361,8 @@ fn a_reassignment_grows_then_shrinks_and_can_be_given_up() {
     assert_eq!(refused(&mut cluster, &[3, 9]), Err(ErrorCode::UnknownBroker));
 }
 
-/// A replica was moved away and back while its leader heard of neither: it had dropped its log between, and its leader had it
-/// taken for in sync by what it had said before.
+/// Regression: a replica was moved away and back before its leader noticed. It had deleted its log in
+/// between, but the leader added it to the ISR based on its old progress.
 #[test]
 fn a_leadership_ends_with_each_removal_of_a_replica() {
     let (mut cluster, id) = Cluster::of_three("2");
@@ -377,7 +378,7 @@ fn a_leadership_ends_with_each_removal_of_a_replica() {
     assert_eq!(led(&cluster), (leader, epoch + 1), "whoever is asked to follow again says again what it has");
     cluster.ask(reassign(&[1, 0, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "another order takes nothing away");
-    // Given up, a reassignment removes what it had added.
+    // Cancelling a reassignment removes the replicas that it added.
     cluster.ask(reassign(&[0, 1, 2]));
     cluster.ask(Request::Reassign(Reassign { partition: id, replicas: None }));
     assert_eq!(led(&cluster), (leader, epoch + 2));
@@ -481,7 +482,7 @@ fn a_plan_evens_out_replicas_and_leaders_and_is_empty_then() {
     assert!(most.zip(least).is_some_and(|(most, least)| most - least <= 1), "{preferred:?}");
 }
 
-/// What each replica holds of a partition: how many of its commits. The controller sees none of it.
+/// A model of how many commits each replica holds, which the controller does not see.
 #[derive(Debug, Default)]
 struct Logs {
     committed: BTreeMap<TopicPartition, u64>,
@@ -493,7 +494,7 @@ impl Logs {
         self.held.get(&(id, broker)).copied().unwrap_or_default()
     }
 
-    /// The leader commits, if enough replicas are in sync: on all of them.
+    /// Commits on all ISR members, if there are enough.
     fn commit(&mut self, image: &Image, id: TopicPartition) {
         let Some(topic) = image.topic(id.topic) else { return };
         let Some(partition) = topic.partition(id.partition) else { return };
@@ -507,7 +508,7 @@ impl Logs {
         }
     }
 
-    /// A follower has all that is committed: its leader may propose it.
+    /// Gives a follower all commits, so that its leader may propose it.
     fn catch_up(&mut self, id: TopicPartition, broker: BrokerId) {
         let commits = self.committed.get(&id).copied().unwrap_or_default();
         self.held.insert((id, broker), commits);
@@ -518,7 +519,7 @@ impl Logs {
     }
 }
 
-/// A run of random requests; after each, what must hold.
+/// A sequence of random requests, with the invariants checked after each.
 struct Run {
     cluster: Cluster,
     logs: Logs,
@@ -559,7 +560,7 @@ impl Run {
 
     fn step(&mut self) {
         let broker = self.below(5) as u32;
-        // Now and then an epoch that is not, or no more, the broker's.
+        // Occasionally use a stale broker epoch.
         let epoch = self.cluster.epoch(broker).saturating_sub(u64::from(self.below(12) == 0));
         let id = BrokerId(broker);
         let request = match self.below(20) {
@@ -596,7 +597,7 @@ impl Run {
         self.ask(request);
     }
 
-    /// Its log is damaged, and it is the one to know.
+    /// Damages a replica, which reports itself as suspect.
     fn fail(&mut self, partition: TopicPartition, broker: BrokerId, epoch: u64) {
         let is_only = self.cluster.partition(partition).replicas.len() == 1;
         if self.cluster.epoch(broker.0) == epoch && !is_only {
@@ -607,7 +608,7 @@ impl Run {
 
     fn registration(&mut self, broker: u32) -> Request {
         let mut registration = self.cluster.registration(broker);
-        // Two starts may ask the same twice; a directory may be made anew; a log may lack something.
+        // Occasionally reuse an incarnation id, change the directory id, or report suspect replicas.
         if self.below(8) == 0 {
             registration.incarnation = [self.below(4) as u8 + 1; 16];
         }
@@ -635,7 +636,7 @@ impl Run {
         Request::AlterTopic(AlterTopic { name, set_config, ..AlterTopic::default() })
     }
 
-    /// What a leader proposes who knows its followers; now and then one who is behind.
+    /// Builds a random ISR change, occasionally with a stale partition epoch.
     fn proposal(&mut self, id: TopicPartition) -> Request {
         let partition = self.cluster.partition(id);
         let mut in_sync = Vec::new();
@@ -773,7 +774,7 @@ fn whatever_is_asked_who_may_lead_holds_what_was_committed() {
     assert!(elections > 2_500 && eligible > 4_000 && refusals > 4_000, "{elections} {eligible} {refusals}");
 }
 
-/// The log alone, as it is stored, and a snapshot at any place with the rest of the log, give the same image.
+/// Checks that replaying the encoded log, and a snapshot plus the rest of the log, give the same image.
 fn rebuilds(cluster: &Cluster, seed: u64) {
     let split = (seed as usize * 7) % (cluster.log.len() + 1);
     let mut image = Image::default();
@@ -808,12 +809,12 @@ fn a_frozen_snapshot_is_still_read() {
         .collect();
     assert_eq!(Image::decode_snapshot(&bytes), Ok(image));
     for end in 0..bytes.len() {
-        // Cut anywhere, it is refused or a smaller image; never a panic.
+        // A truncated snapshot is rejected or gives a smaller image, and never panics.
         let _ = Image::decode_snapshot(&bytes[..end]);
     }
 }
 
-/// One of everything.
+/// Returns an image with one of every kind of state.
 fn frozen_image() -> Image {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.fence(0);

@@ -1,4 +1,4 @@
-//! Plans that move replicas: to even out a cluster, and to replace a lost broker.
+//! Rebalancing, and rebuilding the replicas of lost brokers.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Cluster {
     }
 }
 
-/// A new broker got its share from the first topic alone, which was the empty internal one.
+/// Regression: a new broker got its whole share from the first topic, which was the empty internal one.
 #[test]
 fn a_new_broker_gets_its_share_of_each_topic() {
     let mut cluster = Cluster::on_racks("aaa");
@@ -113,7 +113,7 @@ fn every_plan_uses_all_racks_and_leaves_nothing_for_the_next() {
     }
 }
 
-/// Partitions of 1 GB, and disks of 100 GB with so much free.
+/// Returns a usage with 1 GB partitions, and 100 GB disks with `free_gb` free.
 fn usage(partitions: &[TopicPartition], free_gb: u64) -> Usage {
     let disk = DiskSpace { size_bytes: 100 * GB, free_bytes: free_gb * GB + 1 };
     let disks = (0..6).map(|id| (BrokerId(id), disk)).collect();

@@ -1,4 +1,4 @@
-//! What becomes of the metadata when one broker is left.
+//! Recovery of the metadata from a single surviving broker.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use quire_protocol::{BrokerId, PartitionIndex};
 
 use super::{Cluster, ids, one_partition};
 
-/// Broker 2 is left; the cluster goes on with what it knew.
+/// Recovers the cluster from broker 2, and restarts it.
 fn recovered(cluster: &Cluster) -> (Recovery, Cluster) {
     let recovery = recover(cluster.image(), BrokerId(2)).expect("it is one of them");
-    // As it is stored, and read at the next start.
+    // Pass through a snapshot, as the next start does.
     let image = Image::decode_snapshot(&recovery.image.encode_snapshot()).expect("it is sound");
     assert_eq!(image, recovery.image);
     let mut after = Cluster::empty(9);
@@ -52,7 +52,7 @@ fn the_broker_that_is_left_leads_all_and_nothing_old_wins() {
     let old = after.registration(1);
     let refused = after.try_ask(Request::RegisterBroker(old));
     assert_eq!(refused, Err(Refusal::BrokerRemoved { broker: BrokerId(1) }));
-    // One that joined when this broker heard of nothing any more is told the same.
+    // A broker that joined without the survivor's knowledge counts as removed too.
     let unheard_of = after.registration(3);
     assert_eq!(
         after.try_ask(Request::RegisterBroker(unheard_of)),
@@ -71,7 +71,7 @@ fn what_was_behind_or_elsewhere_is_named() {
         cluster.change_in_sync_all(elsewhere);
     }
     assert_eq!(cluster.partition(elsewhere).replicas, ids(&[0]));
-    // All that it replicates of the topic, which is nothing.
+    // The broker reports all its replicas of the topic, which are none.
     let (broker, missing) = (BrokerId(2), BTreeSet::new());
     cluster.ask(Request::HoldTopic { id: elsewhere.topic, broker, partitions: 1, missing });
     cluster.fence(2);

@@ -1,4 +1,4 @@
-//! Brokers that cannot write records: their disks are full, say.
+//! Relieving brokers that cannot write records, for example because their disks are full.
 
 use super::*;
 
@@ -52,14 +52,14 @@ fn full_disks_do_not_hand_a_partition_to_each_other() {
         cluster.relieve(full);
     }
     assert_eq!((cluster.show(id), cluster.log.len()), (before, records), "nobody else can");
-    // The first that has space again is given what the one without it leads.
+    // The first broker with free space takes over from the full one.
     cluster.unfence(1);
     assert_eq!(cluster.leader(id), Some(2));
     cluster.relieve(2);
     assert_eq!(cluster.leader(id), Some(1));
 }
 
-/// A broker from before brokers were relieved takes it for one that drains, and a snapshot keeps the difference.
+/// The relieved state survives both the log and a snapshot, although it is stored as draining plus a flag.
 #[test]
 fn a_relieved_broker_survives_its_records() {
     let (mut cluster, _) = Cluster::of_three("1");

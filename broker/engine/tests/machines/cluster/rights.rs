@@ -1,4 +1,4 @@
-//! Rights: given by prefix, of topics and of groups, and kept as they were by logs of every age.
+//! ACLs: prefix matching for topics and groups, and a stable encoding.
 
 use prost::Message;
 use quire_engine::controller::image::{Acl, Operation};
@@ -78,7 +78,7 @@ fn a_prefix_that_no_name_begins_with_is_refused() {
     );
 }
 
-/// Groups came after topics: what was written of these before reads the same.
+/// Group ACLs were added after topic ACLs, whose encoding must not change.
 #[test]
 fn a_right_is_stored_as_it_was() {
     let hex = |record: &Record| record.encode().iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -6,7 +6,7 @@ use quire_protocol::OFFSETS_TOPIC;
 use super::*;
 
 impl Cluster {
-    /// Starts a broker with this node of the metadata log.
+    /// Starts a broker with this Raft node id.
     fn start_as(&mut self, broker: u32, node: u64) {
         let registration = RegisterBroker { node, ..self.registration(broker) };
         self.ask(Request::RegisterBroker(registration));

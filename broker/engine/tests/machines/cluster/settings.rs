@@ -1,4 +1,4 @@
-//! Defaults for new topics, settings without effect, chosen replicas, and what the first release reads of them.
+//! Topic defaults, settings without effect, manual replica assignment, and their compatibility with 0.1.0.
 
 use prost::Message;
 use quire_engine::controller::image::{KafkaAddress, Topic};
@@ -16,7 +16,7 @@ fn defaults(pairs: &[(&str, &str)]) -> Request {
 }
 
 impl Cluster {
-    /// Asks as another broker does.
+    /// Sends a request through the wire encoding, as another broker does.
     fn forward(&mut self, request: Request) -> Result<Response, ErrorCode> {
         assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
         self.try_ask(request).map_err(|refusal| refusal.code())

@@ -1,4 +1,5 @@
-//! The leaderships of a broker that stops go to all the others. They went to the next replica in order, which was always the same.
+//! The leaderships of a stopping broker spread over all other brokers, rather than going to the next replica
+//! in order.
 
 use super::*;
 

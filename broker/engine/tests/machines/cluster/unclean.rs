@@ -1,4 +1,4 @@
-//! Elections without a replica that holds everything.
+//! Unclean elections: no replica has every committed record.
 
 use super::*;
 
@@ -27,8 +27,8 @@ fn an_unclean_leader_is_chosen_only_if_that_is_asked_for() {
     assert!(cluster.show(id).ends_with(" 2 () recovering"), "{}", cluster.show(id));
 }
 
-/// Whether a replica is damaged was forgotten once it was out of sync: it was elected for being the first, did not lead, said
-/// so, and was elected again.
+/// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
+/// the first replica, reported the damage, and was elected again.
 #[test]
 fn an_unclean_leader_is_an_intact_one_or_else_each_suspect_in_its_turn() {
     let (mut cluster, id) = Cluster::of_three("1");
@@ -70,7 +70,7 @@ fn an_unclean_leader_is_an_intact_one_or_else_each_suspect_in_its_turn() {
         report(&mut cluster, leader);
         assert!(cluster.show(id).starts_with("-@"), "it is damaged: {}", cluster.show(id));
     }
-    // Who leads is what the others have to be like, and who caught up with it is.
+    // The new leader's log is authoritative, so neither it nor a follower that has caught up is suspect.
     elect(&mut cluster);
     cluster.change_in_sync(id, &[0, 1]);
     assert_eq!(cluster.partition(id).suspects, ids(&[2]));

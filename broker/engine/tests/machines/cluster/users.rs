@@ -1,4 +1,5 @@
-//! Users and the authority's rotation: what is refused, and that every state survives the log, a snapshot and the wire.
+//! Users and rotation of the certificate authority: rejections, and that every state survives the log, a
+//! snapshot and the wire.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

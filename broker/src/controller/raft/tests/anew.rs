@@ -1,4 +1,4 @@
-//! One remaining node of three becomes a quorum of one.
+//! The last surviving node of three becomes a quorum of one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::metadata_log::Metadata;
 const LEFT: BrokerId = BrokerId(3);
 const NODE: u64 = 777;
 
-/// As `quire cluster recover` does it with the metadata.
+/// Recovers the metadata as `quire cluster recover` does.
 fn recover(disk: &SimDisk, host: &Host) -> Result<(), AnewError> {
     let shared = Arc::new(disk.clone());
     let left = offline::read(disk, &dir()).map_err(|error| std::io::Error::other(error.to_string()))?;
@@ -53,7 +53,7 @@ async fn it_goes_on_alone_and_those_that_come_back_do_not_disturb_it() {
     create_surely(&cluster.nodes[2], "after").await;
     assert_eq!(cluster.names(2), ["a", "after", "b", "c"]);
 
-    // Two of three are a quorum of the old log, which goes on without the one that left it.
+    // The two old nodes still form a quorum of the old log, and continue separately.
     cluster.reopen(0).await;
     cluster.reopen(1).await;
     cluster.active(&[0, 1]).await;
@@ -62,7 +62,7 @@ async fn it_goes_on_alone_and_those_that_come_back_do_not_disturb_it() {
     assert_eq!(cluster.names(2), ["a", "after", "b", "c", "later"]);
     assert_eq!(cluster.nodes[2].quorum().voters.into_keys().collect::<Vec<_>>(), [NODE]);
 
-    // Others join it, and have all that it has.
+    // New nodes can join it and catch up.
     let new = Host::with_node(20, 120);
     let node = new.open(&cluster.mesh, timing()).await.expect("a formatted directory");
     node.join(&[cluster.hosts[2].member()], Duration::from_secs(10)).await.expect("it decides");
@@ -71,7 +71,7 @@ async fn it_goes_on_alone_and_those_that_come_back_do_not_disturb_it() {
     cluster.until("it follows", || names() == ["a", "after", "b", "c", "later"]).await;
 }
 
-/// Killed at any point it can be run again; until it is finished the broker does not start.
+/// Recovery can be rerun after a kill at any point, and the broker does not start until it is finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_can_be_interrupted_anywhere_and_run_again() {
     let cluster = killed(22).await;

@@ -1,4 +1,4 @@
-//! Three nodes, and what happens to them.
+//! A three-node quorum under failures.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,8 +33,8 @@ async fn any_node_has_changes_made_and_sees_them_when_it_is_answered() {
     assert!(quorum.learners.is_empty() && quorum.applied > 6, "{quorum:?}");
 }
 
-/// The first group joins through several brokers at once. A broker that was too late answered that the topic of the groups exists
-/// already, and the group's member gave up.
+/// Regression: the first group joined through several brokers at once. A slower broker responded that the
+/// offsets topic already exists, and the member gave up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_that_create_the_topic_of_groups_at_once_all_have_it() {
     let cluster = Cluster::start(16, timing()).await;
@@ -62,7 +62,7 @@ async fn the_others_go_on_without_a_leader_that_was_killed() {
     assert_eq!(cluster.names(0), ["flights"]);
 }
 
-/// Its broker goes on, and would be taken to be there for as long as it sent heartbeats.
+/// The node's broker keeps running, and would stay unfenced as long as it sent heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_failed_follows_nobody_and_the_others_go_on() {
     let cluster = Cluster::start(15, timing()).await;
@@ -77,7 +77,7 @@ async fn a_node_whose_log_failed_follows_nobody_and_the_others_go_on() {
     assert!(!cluster.nodes[2].quorum().has_failed);
 }
 
-/// It followed no change until its broker was started again. Nobody had its word for what was not synced.
+/// Regression: such a node applied no changes until a restart, although it had acknowledged nothing unsynced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_sync_found_no_space_goes_on_once_there_is_some() {
     let mut cluster = Cluster::start(17, Timing { snapshot_entries: 8, ..timing() }).await;
@@ -97,7 +97,7 @@ async fn a_node_whose_sync_found_no_space_goes_on_once_there_is_some() {
     for position in 0..3 {
         cluster.reopen(position).await;
     }
-    // What was committed last shows once a leader is there.
+    // The last commits show only once there is a leader.
     let all = ["t-0", "t-1", "t-2", "t-3"];
     cluster.until("a topic is gone", || (0..3).all(|position| cluster.names(position) == all)).await;
 }
@@ -137,8 +137,8 @@ async fn a_node_that_was_away_catches_up_by_the_log() {
     assert_eq!(cluster.names(2).len(), 20);
 }
 
-/// A broker was restored from a backup, and its question at the start timed out. The leader relied on what the node had
-/// acknowledged before, and never sent it those entries again.
+/// Regression: a broker was restored from a backup, and its startup check timed out. The leader relied on the
+/// node's earlier acknowledgements, and never resent those entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_comes_back_from_an_older_copy_unnoticed_catches_up() {
     let mut cluster = Cluster::start(18, timing()).await;
@@ -170,7 +170,7 @@ async fn a_node_that_was_away_for_long_catches_up_by_a_snapshot() {
     assert!(cluster.names(2).len() < 60);
     cluster.agree().await;
     assert_eq!(cluster.names(2).len(), 60);
-    // And it has it for good.
+    // The installed snapshot is durable.
     cluster.hosts[2].kill(&cluster.mesh).await;
     cluster.hosts[2].lose_power();
     cluster.reopen(2).await;
@@ -236,7 +236,7 @@ async fn a_leader_that_resigns_hands_over_at_once() {
     cluster.nodes[active].close().await.expect("nothing failed");
 }
 
-/// One heartbeat to whoever is the active controller among the first node's peers.
+/// Sends `controller` one heartbeat, with the epoch and position that the node `of` knows.
 async fn beat(
     controller: &RaftMetadata,
     of: &RaftMetadata,
@@ -297,8 +297,8 @@ async fn brokers_that_are_heard_are_unfenced_and_those_that_fall_silent_are_fenc
     cluster.until("silence is noticed", || state(1) == fenced && state(2) == fenced).await;
 }
 
-/// It takes itself for the leader until it hears of another. A broker that went on to be heard by it would take itself for
-/// alive, and its metadata for new, while the others have long fenced it.
+/// An isolated leader keeps its role until it learns of a new one. If it accepted heartbeats, a broker would
+/// consider its session and metadata current, long after the others had fenced it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_from_its_quorum_hears_nobody() {
     let cluster = Cluster::start(11, timing()).await;
@@ -332,7 +332,7 @@ async fn a_leader_that_is_cut_off_from_its_quorum_hears_nobody() {
     assert!(!is_heard(cut).await, "another leads");
 }
 
-/// Whoever replaces a controller has waited for it to be heard of: its broker need not be waited for from the beginning.
+/// The election has already waited for the old controller, so its session does not restart from zero.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_that_was_replaced_is_fenced_a_session_after_it_was_last_heard() {
     let timing = Timing {
@@ -359,7 +359,7 @@ async fn a_controller_that_was_replaced_is_fenced_a_session_after_it_was_last_he
     let active = cluster.active(&[1, 2]).await;
     let elected = Instant::now();
     cluster.until("it is fenced", || is_fenced(&image(&cluster, active))).await;
-    // Voters waited for it 1.5 s at least before they elected another.
+    // The voters waited at least 1.5 s before they elected another leader.
     assert!(elected.elapsed() < session - Duration::from_millis(400), "{:?}", elected.elapsed());
     cluster.reopen(0).await;
     cluster.agree().await;

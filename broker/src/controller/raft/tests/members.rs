@@ -11,7 +11,7 @@ use crate::controller::raft::RaftMetadata;
 use crate::controller::raft::members::Change;
 use crate::metadata_log::{Metadata, ProposeError};
 
-/// The brokers that vote, by the committed log; none while they change.
+/// Returns the voters' broker ids in the committed membership; empty during a joint consensus.
 fn voters(node: &RaftMetadata) -> Vec<u64> {
     match node.node.metrics().committed_membership_config.membership().get_joint_config().as_slice() {
         [voters] => voters.iter().map(|node| node - 100).collect(),
@@ -19,7 +19,7 @@ fn voters(node: &RaftMetadata) -> Vec<u64> {
     }
 }
 
-/// Asks until the answer is certain.
+/// Retries a proposal until its outcome is certain.
 async fn ask(node: &RaftMetadata, request: Request) -> Result<(), String> {
     for _ in 0..10 {
         match node.propose(request.clone()).await {
@@ -48,7 +48,8 @@ async fn five(seed: u64) -> Cluster {
     cluster
 }
 
-/// A removed controller kept its vote and its role, and no broker could reach it. A cluster of two never had a quorum again.
+/// Regression: a removed controller kept its vote and role, but no broker could reach it. A cluster of two
+/// never had a quorum again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_controller_is_removed_until_one_broker_is_left() {
     let cluster = Cluster::start(20, timing()).await;
@@ -88,7 +89,7 @@ async fn three_of_five_brokers_die_one_after_another() {
     create_surely(&cluster.nodes[4], "flights").await;
 }
 
-/// No leader took the second step of another's change, and the voters never changed again.
+/// Regression: no leader completed its predecessor's joint consensus, so the voters never changed again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_change_of_voters_is_completed() {
     let cluster = five(23).await;

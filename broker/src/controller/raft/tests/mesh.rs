@@ -1,4 +1,4 @@
-//! Nodes that reach each other by calls, some of which are lost.
+//! An in-process transport that can lose messages, and a three-node test cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ use crate::controller::raft::{
 };
 use crate::metadata_log::{Metadata, ProposeError};
 
-/// What connects the nodes, by the number of their broker.
+/// The network between the nodes, keyed by broker id.
 #[derive(Debug, Clone)]
 pub(super) struct Mesh {
     state: Arc<Mutex<State>>,
@@ -26,9 +26,9 @@ pub(super) struct Mesh {
 #[derive(Debug)]
 struct State {
     nodes: BTreeMap<u32, RaftMetadata>,
-    /// From whom nothing arrives at whom.
+    /// The blocked directions, as (from, to).
     cut: BTreeSet<(u32, u32)>,
-    /// Of a hundred requests, and of a hundred answers, so many are lost.
+    /// The percentage of requests, and of responses, that are lost.
     loss: u64,
     random: SplitMix64,
 }
@@ -54,7 +54,7 @@ impl Mesh {
         self.state().loss = percent;
     }
 
-    /// Nothing passes between this broker and the others any more.
+    /// Cuts this broker off from all others.
     pub(super) fn isolate(&self, broker: u32) {
         let mut state = self.state();
         for other in (1..=5).filter(|other| *other != broker) {
@@ -94,7 +94,7 @@ impl Transport for Port {
             let Some(node) = mesh.state().nodes.get(&to).cloned() else {
                 return Err(TransportError::Unreachable("nobody listens".to_owned()));
             };
-            // It is carried out whether or not anybody waits for the answer.
+            // The request is processed even if the caller gives up.
             let served = tokio::spawn(async move { node.serve(request).await });
             match tokio::time::timeout(time, served).await {
                 Ok(Ok(answer)) if !mesh.is_lost(to, from) => Ok(answer),
@@ -105,7 +105,7 @@ impl Transport for Port {
     }
 }
 
-/// A broker's metadata and its disk.
+/// A broker's disk, on which its node can be opened.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) broker: u32,
@@ -113,7 +113,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// A formatted directory.
+    /// Creates a host with a formatted directory.
     pub(super) fn new(broker: u32) -> Host {
         Host::with_node(broker, 100 + u64::from(broker))
     }
@@ -128,7 +128,7 @@ impl Host {
         Member { broker: BrokerId(self.broker), host: "mesh".to_owned(), port: 9441 }
     }
 
-    /// Everything that was not synced is gone, whatever runs on it.
+    /// Discards all unsynced data, even while the node runs.
     pub(super) fn lose_power(&self) {
         self.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
     }
@@ -137,7 +137,7 @@ impl Host {
         self.open_patiently(mesh, timing, Duration::from_millis(300)).await
     }
 
-    /// With so long a session for brokers.
+    /// Opens the node with this broker session timeout.
     pub(super) async fn open_patiently(
         &self,
         mesh: &Mesh,
@@ -162,11 +162,11 @@ impl Host {
         Ok(metadata)
     }
 
-    /// Ends the node as a kill does: nobody is told, nothing is closed.
+    /// Kills the node without a clean close.
     pub(super) async fn kill(&self, mesh: &Mesh) {
         let node = mesh.state().nodes.remove(&self.broker).expect("it runs");
         self.disk.kill();
-        // What is left of it in this process must not go on.
+        // Stop its remaining tasks in this process.
         let _ = node.close().await;
     }
 }
@@ -181,7 +181,7 @@ pub(super) fn timing() -> Timing {
     }
 }
 
-/// Three brokers whose nodes all vote, broker 1 leading.
+/// Three voters, with broker 1 as leader.
 pub(super) struct Cluster {
     pub(super) mesh: Mesh,
     pub(super) timing: Timing,
@@ -194,7 +194,7 @@ impl Cluster {
         Cluster::start_patiently(seed, timing, Duration::from_millis(300)).await
     }
 
-    /// With so long a session for brokers.
+    /// Starts the cluster with this broker session timeout.
     pub(super) async fn start_patiently(seed: u64, timing: Timing, session: Duration) -> Cluster {
         let mesh = Mesh::new(seed);
         let hosts: Vec<_> = (1..=3).map(Host::new).collect();
@@ -212,7 +212,7 @@ impl Cluster {
             node.propose(register(broker)).await.expect("the founder leads");
         }
         let cluster = Cluster { mesh, timing, hosts, nodes };
-        // While the set changes a majority of the earlier one is needed too: with two that is both.
+        // Wait out the joint consensus, which also needs a majority of the old voters: both of two.
         let is_whole = |node: &RaftMetadata| {
             let metrics = node.node.metrics();
             let membership = metrics.membership_config.membership();
@@ -233,14 +233,14 @@ impl Cluster {
         }
     }
 
-    /// The position of the node that decides, once there is one among these.
+    /// Waits until one of these nodes is the active controller, and returns its position.
     pub(super) async fn active(&self, among: &[usize]) -> usize {
         let is_active = |position: &&usize| self.nodes[**position].is_active();
         self.until("one decides", || among.iter().any(|position| is_active(&position))).await;
         *among.iter().find(is_active).expect("just seen")
     }
 
-    /// All nodes have the same image, which is that of the furthest.
+    /// Waits until all nodes have applied the same entries and have the same image.
     pub(super) async fn agree(&self) {
         let furthest = || self.nodes.iter().map(|node| *node.applied().borrow()).max().unwrap_or(0);
         self.until("the images agree", || {
@@ -283,7 +283,7 @@ pub(super) fn create(name: &str) -> Request {
     Request::CreateTopic(CreateTopic { name, partitions: 2, replicas: Some(1), ..CreateTopic::default() })
 }
 
-/// Asks for a topic until it is there, as a client does that looks when it does not know.
+/// Retries the creation of a topic until it exists.
 pub(super) async fn create_surely(node: &RaftMetadata, name: &str) {
     for _ in 0..20 {
         match node.propose(create(name)).await {

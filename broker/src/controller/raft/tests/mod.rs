@@ -1,4 +1,4 @@
-//! Nodes in one process, on disks that lose what was not synced and over a network that loses what it is told to.
+//! Raft nodes in one process, on simulated disks and a lossy network.
 
 mod anew;
 mod cluster;
@@ -12,7 +12,7 @@ use quire_storage::disk::{Disk, SimDisk};
 
 const DIR: &str = "/data/metadata";
 
-/// A disk with a data directory, as the broker makes it before it opens anything in it.
+/// Returns a disk with an empty data directory.
 fn disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.create_dir_all(Path::new("/data")).expect("the disk has room");

@@ -1,4 +1,5 @@
-//! What is on disk: the engine's own suite, and that a node which may have lost its word does not come back.
+//! Storage tests: openraft's conformance suite, and that a node which may have lost votes or entries does not
+//! start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ fn open(disk: &SimDisk) -> Result<Opened, RaftOpenError> {
     Opened::read(Files::new(Arc::new(disk.clone()), dir()), Arc::new(SystemClock::new()), BrokerId(1))
 }
 
-/// A node that founded a cluster, and made a few topics there.
+/// Returns a killed node that founded a cluster and created a few topics.
 async fn founder() -> Host {
     let (host, mesh) = (Host::new(1), Mesh::new(1));
     let node = host.open(&mesh, timing()).await.expect("a formatted directory");
@@ -132,7 +133,7 @@ async fn an_interrupted_format_is_begun_again() {
         disk.heal();
         if !matches!(stopped, Ok(Ok(()))) {
             let again = format(Arc::new(disk.clone()), &dir(), 8);
-            // Its last step may have been done all the same.
+            // The interrupted format may have completed its last step.
             assert!(matches!(again, Ok(()) | Err(FormatError::Formatted { .. })), "{again:?}");
         }
         open(&disk).map(drop).expect("it is formatted");
@@ -148,7 +149,8 @@ fn a_snapshot_has_to_reach_the_log() {
     assert!(leaves_a_hole(None, Some(&id(4))) && leaves_a_hole(Some(&id(3)), Some(&id(4))));
 }
 
-/// Reads are served, and retention or people make room: the only broker must start for that.
+/// A standalone broker must start on a full disk, so that it can serve reads and retention or an operator can
+/// free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_decides_while_its_disk_is_full() {
     let (host, mesh) = (Host::new(1), Mesh::new(1));
