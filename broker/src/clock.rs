@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
-use quire_engine::wall_clock::{Lead, WallClock};
+use quire_engine::wall_clock::{TimestampFloor, WallClock};
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 
@@ -56,7 +56,7 @@ struct Known {
     ahead_ms: AtomicI64,
     /// Set to false after `lead_ms` has its value by the verdict.
     awaits_verdict: AtomicBool,
-    /// The [`Lead`] of what is written.
+    /// The [`TimestampFloor`] of what is written.
     lead_ms: AtomicI64,
     /// When it is looked at again even if it does not jump (ms since the origin): a clock may be trusted after a rest.
     next_look_ms: AtomicI64,
@@ -86,7 +86,7 @@ impl SystemClock {
             is_trusted: AtomicBool::new(false),
             ahead_ms: AtomicI64::new(0),
             awaits_verdict: AtomicBool::new(verdict == ClockVerdict::Pending),
-            lead_ms: AtomicI64::new(Lead::NONE.0),
+            lead_ms: AtomicI64::new(TimestampFloor::NONE.0),
             next_look_ms: AtomicI64::new(0),
             allows_set_back: AtomicBool::new(verdict == ClockVerdict::Alone),
         };
@@ -99,9 +99,9 @@ impl SystemClock {
     }
 
     /// Takes the controller's verdict on the time that this clock showed.
-    pub(crate) fn judged(&self, shown: Now, verdict: ClockVerdict) {
+    pub(crate) fn on_verdict(&self, shown: Now, verdict: ClockVerdict) {
         let mut wall = self.wall();
-        wall.judged(shown.time, verdict);
+        wall.on_verdict(shown.time, verdict);
         self.note_trust(&wall, shown.time);
     }
 
@@ -135,7 +135,7 @@ impl SystemClock {
     fn note_trust(&self, wall: &WallClock, time: Time) -> bool {
         let is_trusted = wall.is_trusted(time);
         let next_look_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + LOOK_INTERVAL_MS };
-        self.known.lead_ms.store(wall.lead(time).0, Ordering::Relaxed);
+        self.known.lead_ms.store(wall.timestamp_floor(time).0, Ordering::Relaxed);
         self.known.awaits_verdict.store(wall.awaits_verdict(), Ordering::Release);
         self.known.is_trusted.store(is_trusted, Ordering::Relaxed);
         self.known.next_look_ms.store(next_look_ms, Ordering::Relaxed);
@@ -143,9 +143,9 @@ impl SystemClock {
     }
 
     /// Looks for a jump of the wall clock; whether it is trusted.
-    fn look(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
+    fn sample(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
         let mut wall = self.wall();
-        let jump = wall.look(time, shown);
+        let jump = wall.sample(time, shown);
         let is_trusted = self.note_trust(&wall, time);
         self.known.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         drop(wall);
@@ -197,11 +197,11 @@ impl Clock for SystemClock {
             && known.ahead_ms.load(Ordering::Relaxed).abs_diff(ahead_ms) <= SAME_MS_MAX;
         let is_trusted = match is_as_before {
             true => known.is_trusted.load(Ordering::Relaxed),
-            false => self.look(time, wall, ahead_ms),
+            false => self.sample(time, wall, ahead_ms),
         };
         let may_set_back = is_trusted && known.allows_set_back.load(Ordering::Relaxed);
         let awaits_verdict = known.awaits_verdict.load(Ordering::Acquire);
-        let timestamp = Lead(known.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
+        let timestamp = TimestampFloor(known.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
         Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
     }
 
@@ -247,9 +247,9 @@ mod tests {
     async fn a_member_waits_for_a_verdict_and_then_stamps_by_the_time_of_the_others() {
         const DAY_MS: i64 = 24 * 3600 * 1000;
         let clock = SystemClock::of_member();
-        clock.judged(clock.now(), ClockVerdict::Pending);
+        clock.on_verdict(clock.now(), ClockVerdict::Pending);
         assert!(clock.now().awaits_verdict && clock.first_verdict().now_or_never().is_none());
-        clock.judged(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
+        clock.on_verdict(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
         let now = clock.now();
         assert!(!now.awaits_verdict && clock.first_verdict().now_or_never().is_some());
         assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= SAME_MS_MAX, "{now:?}");

@@ -103,7 +103,7 @@ use config::{FirstStart, HostPort, KafkaListen};
 use running::{Handover, Running};
 
 pub use cluster::ClusterError;
-pub use cluster::join::ask::JoinError;
+pub use cluster::join::client::JoinError;
 pub use cluster::peers::PeersOpenError;
 pub use config::Config;
 pub use identity::DataDirectoryError;

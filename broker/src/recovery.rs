@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, Timestamp};
 use quire_storage::disk::Disk;
 
 use crate::controller::raft::Member;
-use crate::controller::raft::offline::{self, Offline};
+use crate::controller::raft::offline::{self, OfflineNode};
 use crate::identity::DataDirectoryError;
 use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
 use crate::random::random;
@@ -68,7 +68,7 @@ pub struct Recovery {
     metadata_dir: PathBuf,
     _locked: LockedDirectory,
     identity: BrokerIdentity,
-    offline: Offline,
+    offline: OfflineNode,
     plan: Plan,
 }
 
@@ -177,7 +177,7 @@ impl Recovery {
                 let node = u64::from_le_bytes(random()).max(1);
                 let known = image.broker(broker).expect("the plan names it");
                 let member = Member { broker, host: known.peer_host.clone(), port: known.peer_port };
-                self.offline.found_anew(disk, dir, node, member, &image)
+                self.offline.force_quorum(disk, dir, node, member, &image)
             }
             Plan::Finish { node } => self.offline.finish(disk, dir, node),
         };

@@ -9,7 +9,7 @@
 //!   it waits an hour, so that an operator or NTP can correct the clock.
 //!
 //! Records must not get timestamps that are too old either. After a backward jump, timestamps continue from
-//! the previous time while the clock is untrusted ([`Lead`]). A broker whose clock has been behind since
+//! the previous time while the clock is untrusted ([`TimestampFloor`]). A broker whose clock has been behind since
 //! startup uses the other brokers' time once the controller reports the difference. It can be elected before
 //! that report, so it appends nothing until then.
 
@@ -21,11 +21,11 @@ use crate::mutant::{self, Mutant};
 
 /// The minimum offset of new timestamps from the monotonic clock (ms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lead(pub i64);
+pub struct TimestampFloor(pub i64);
 
-impl Lead {
+impl TimestampFloor {
     /// No minimum: timestamps follow the wall clock.
-    pub const NONE: Lead = Lead(i64::MIN);
+    pub const NONE: TimestampFloor = TimestampFloor(i64::MIN);
 
     /// Returns the timestamp for a record written now. A forward jump is accepted, because it may be correct,
     /// as after a suspend.
@@ -63,7 +63,7 @@ impl WallClock {
     }
 
     /// Samples the wall clock. Returns by how much it has jumped since the last sample (ms), if it has.
-    pub fn look(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
+    pub fn sample(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
         let ahead_ms = wall.0.saturating_sub(elapsed_ms(now));
         let before = self.ahead_ms.replace(ahead_ms)?;
         if self.is_trusted(now) {
@@ -91,7 +91,7 @@ impl WallClock {
     }
 
     /// Applies the controller's verdict on the sample taken at `looked_at`.
-    pub fn judged(&mut self, looked_at: Time, verdict: ClockVerdict) {
+    pub fn on_verdict(&mut self, looked_at: Time, verdict: ClockVerdict) {
         if matches!(verdict, ClockVerdict::Pending | ClockVerdict::Uncompared) {
             // With no other clock to compare, waiting would not help.
             self.awaits_verdict &= verdict == ClockVerdict::Pending;
@@ -115,9 +115,9 @@ impl WallClock {
 
     /// Returns the minimum offset for new timestamps: that of the wall clock when it was last trusted, or
     /// else its largest since startup.
-    pub fn lead(&self, now: Time) -> Lead {
+    pub fn timestamp_floor(&self, now: Time) -> TimestampFloor {
         let is_needed = !self.is_trusted(now) && !mutant::is_on(Mutant::StampedAfterJump);
-        Lead(self.trusted_ahead_ms.filter(|_| is_needed).unwrap_or(Lead::NONE.0))
+        TimestampFloor(self.trusted_ahead_ms.filter(|_| is_needed).unwrap_or(TimestampFloor::NONE.0))
     }
 
     /// Whether appends wait for the first verdict. A clock that is behind would give records old timestamps,

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use quire_protocol::Timestamp;
 
-use super::entry::EntryError;
+use super::bootstrap::BootstrapError;
 use super::peer_port::PeerPort;
-use super::remembered::RememberedEpoch;
-use super::{ClusterError, entry, tls_dir};
+use super::stored_epoch::StoredEpoch;
+use super::{ClusterError, bootstrap, tls_dir};
 use crate::controller::raft::{self, standalone};
 use crate::identity::{BrokerIdentity, Membership};
 use crate::tls::member::{self, Before};
@@ -29,18 +29,18 @@ pub(super) struct Converting {
 
 impl Converting {
     /// Converts the directory. Returns the new identity, and when the metadata last changed. Blocking.
-    pub(super) fn convert(self) -> Result<(BrokerIdentity, Option<Timestamp>), EntryError> {
+    pub(super) fn convert(self) -> Result<(BrokerIdentity, Option<Timestamp>), BootstrapError> {
         let Converting { dir, peer_port, names, identity } = self;
         let failed = |source| ClusterError::File { path: dir.clone(), source };
         tracing::info!(dir = %dir.display(), "converting the data directory of an earlier version");
-        let address = peer_port.draw().map_err(failed)?;
+        let address = peer_port.pick_free().map_err(failed)?;
         let member =
             raft::Member { broker: identity.broker, host: address.ip().to_string(), port: address.port() };
         let (metadata, topics) = (dir.join("metadata"), dir.join("topics"));
-        let old = standalone::convert(&peer_port.disk, &metadata, &topics, entry::new_node(), member)?;
+        let old = standalone::convert(&peer_port.disk, &metadata, &topics, bootstrap::new_node(), member)?;
         let epoch = old.image.broker(identity.broker).map_or(0, |known| known.epoch);
-        let remembered = RememberedEpoch { disk: Arc::clone(&peer_port.disk), dir: dir.clone() };
-        remembered.store(epoch).map_err(failed)?;
+        let stored_epoch = StoredEpoch { disk: Arc::clone(&peer_port.disk), dir: dir.clone() };
+        stored_epoch.store(epoch).map_err(failed)?;
         member::found(&tls_dir(&dir), identity.broker, &names, Before::Served)?;
         Ok((BrokerIdentity { membership: Membership::Cluster, ..identity }, old.changed_at))
     }
@@ -86,15 +86,17 @@ mod tests {
     }
 
     /// Runs the bootstrap, and returns the broker's identity.
-    async fn enter(disk: &SimDisk, dir: &Path) -> Result<BrokerIdentity, EntryError> {
+    async fn open_data_directory(disk: &SimDisk, dir: &Path) -> Result<BrokerIdentity, BootstrapError> {
         let config = Config::new(dir);
         let disk = Arc::new(disk.clone());
-        let entered = entry::enter(&config, disk, vec!["localhost".to_owned()], &SystemClock::new()).await?;
+        let entered =
+            bootstrap::open_data_directory(&config, disk, vec!["localhost".to_owned()], &SystemClock::new())
+                .await?;
         Ok(entered.identity.clone())
     }
 
     #[tokio::test]
-    async fn a_standalone_broker_becomes_a_cluster_of_one_whatever_interrupts_it() {
+    async fn conversion_survives_an_interruption_at_any_point() {
         for fixture in FIXTURES {
             // Certificates are on the real file system, everything else on the simulated one.
             let data = tempfile::tempdir().expect("a temporary folder");
@@ -113,13 +115,14 @@ mod tests {
             loop {
                 let disk = original.fork(operations);
                 disk.inject(Fault::StopsAfter { operations });
-                let is_done = enter(&disk, dir).await.is_ok() && !disk.is_stopped();
+                let is_done = open_data_directory(&disk, dir).await.is_ok() && !disk.is_stopped();
                 let survival = if operations % 2 == 0 { Survival::Nothing } else { Survival::Everything };
                 disk.crash(&CrashOptions { data: survival, names: survival });
                 disk.heal();
 
-                let after =
-                    enter(&disk, dir).await.unwrap_or_else(|error| panic!("after {operations}: {error}"));
+                let after = open_data_directory(&disk, dir)
+                    .await
+                    .unwrap_or_else(|error| panic!("after {operations}: {error}"));
                 assert_eq!(after, BrokerIdentity { membership: Membership::Cluster, ..before.clone() });
                 let metadata = dir.join("metadata");
                 let node = offline::read(&disk, &metadata).expect("readable");
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metadata_that_is_gone_beside_topics_is_refused_and_not_begun_anew() {
+    async fn conversion_rejects_damaged_or_missing_metadata_if_topics_exist() {
         let data = tempfile::tempdir().expect("a temporary folder");
         let disk = SimDisk::new(1);
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v3/stopped");
@@ -151,10 +154,11 @@ mod tests {
         let log = metadata.join("00000000000000000000-00000000.log");
         let damaged = disk.fork(2);
         damaged.flip_bit(&log, 300, 1);
-        let error = enter(&damaged, data.path()).await.expect_err("its topics would be forgotten");
+        let error =
+            open_data_directory(&damaged, data.path()).await.expect_err("its topics would be forgotten");
         assert!(error.to_string().contains("is damaged"), "{error}");
         standalone::remove_log(&disk, &metadata).expect("it can be removed");
-        let error = enter(&disk, data.path()).await.expect_err("its topics would be forgotten");
+        let error = open_data_directory(&disk, data.path()).await.expect_err("its topics would be forgotten");
         assert!(error.to_string().contains("is empty or gone, but"), "{error}");
     }
 }

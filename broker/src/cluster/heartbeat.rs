@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::peers::Peers;
-use super::pulse::{Outcome, Pulse, Standing};
+use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
 use crate::clock::{Clock, Now, SystemClock, WrongBy};
 use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED;
@@ -34,18 +34,18 @@ pub(super) struct Heartbeats {
 /// A handle to observe and control the heartbeat task.
 #[derive(Debug, Clone)]
 pub(super) struct HeartbeatHandle {
-    shared: Arc<Shared>,
+    shared: Arc<HeartbeatState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct HeartbeatState {
     wants_drain: watch::Sender<bool>,
-    standing: watch::Sender<Standing>,
+    status: watch::Sender<SessionStatus>,
     /// The last broker epoch that the controller reported as stale.
     stale: watch::Sender<Option<u64>>,
-    is_heard: watch::Sender<bool>,
+    has_session: watch::Sender<bool>,
     /// When the session expired, if it has.
-    lapsed_at: watch::Sender<Option<Instant>>,
+    expired_at: watch::Sender<Option<Instant>>,
     /// Whether the broker's removal is known and logged.
     is_removed: watch::Sender<bool>,
     /// Whether the broker can write records; set once its shards are started.
@@ -54,13 +54,13 @@ struct Shared {
 
 impl HeartbeatHandle {
     pub(super) fn new() -> HeartbeatHandle {
-        let fenced = Standing { is_fenced: true, may_stop: false };
-        let shared = Shared {
+        let fenced = SessionStatus { is_fenced: true, may_stop: false };
+        let shared = HeartbeatState {
             wants_drain: watch::Sender::new(false),
-            standing: watch::Sender::new(fenced),
+            status: watch::Sender::new(fenced),
             stale: watch::Sender::new(None),
-            is_heard: watch::Sender::new(true),
-            lapsed_at: watch::Sender::new(None),
+            has_session: watch::Sender::new(true),
+            expired_at: watch::Sender::new(None),
             is_removed: watch::Sender::new(false),
             health: OnceLock::new(),
         };
@@ -75,7 +75,7 @@ impl HeartbeatHandle {
     /// Requests a controlled shutdown, and returns once the controller allows the broker to stop.
     pub(super) async fn drain(&self) {
         self.shared.wants_drain.send_replace(true);
-        let _ = self.shared.standing.subscribe().wait_for(|standing| standing.may_stop).await;
+        let _ = self.shared.status.subscribe().wait_for(|status| status.may_stop).await;
     }
 
     /// Whether the broker has started to shut down.
@@ -85,13 +85,13 @@ impl HeartbeatHandle {
 
     /// Watches whether the controller has accepted a heartbeat within the session timeout. If not, the local
     /// metadata may be stale.
-    pub(super) fn is_heard(&self) -> watch::Receiver<bool> {
-        self.shared.is_heard.subscribe()
+    pub(super) fn has_session(&self) -> watch::Receiver<bool> {
+        self.shared.has_session.subscribe()
     }
 
     /// Returns how long ago the session expired; zero if it has not.
-    pub(super) fn lapsed_for(&self) -> Duration {
-        self.shared.lapsed_at.borrow().map_or(Duration::ZERO, |at| at.elapsed())
+    pub(super) fn expired_for(&self) -> Duration {
+        self.shared.expired_at.borrow().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Whether this broker is known to be removed.
@@ -113,7 +113,7 @@ impl HeartbeatHandle {
 
     /// Waits until the controller reports that the broker is unfenced.
     pub(super) async fn unfenced(&self) {
-        let _ = self.shared.standing.subscribe().wait_for(|standing| !standing.is_fenced).await;
+        let _ = self.shared.status.subscribe().wait_for(|status| !status.is_fenced).await;
     }
 
     /// Waits until the controller reports the current broker epoch as stale.
@@ -139,19 +139,19 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
     if registration.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut pulse = Pulse::new(now(), heartbeats.interval, heartbeats.session);
-    let (mut has_lapsed, mut trouble) = (false, None);
+    let mut schedule = HeartbeatSchedule::new(now(), heartbeats.interval, heartbeats.session);
+    let (mut has_expired, mut trouble) = (false, None);
     loop {
-        let due = pulse.deadline().expect("none is under way here");
+        let due = schedule.deadline().expect("none is under way here");
         tokio::select! {
             () = tokio::time::sleep_until(origin + due.since(Time::ZERO)) => {}
             changed = drain.changed() => match changed {
-                Ok(()) => pulse.hurry(now()),
+                Ok(()) => schedule.send_now(now()),
                 Err(_) => return,
             },
         }
         let sent = now();
-        if !pulse.begin(sent) {
+        if !schedule.try_start(sent) {
             continue;
         }
         let wants_drain = *drain.borrow_and_update();
@@ -160,19 +160,19 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         if trouble != before {
             log_trouble(trouble);
         }
-        let say = Say { wants_drain, cannot_write: trouble.is_some() };
-        let outcome = heartbeats.send(pulse.patience(), say, &handle).await;
-        pulse.ended(now(), sent, outcome);
-        handle.shared.standing.send_if_modified(|shown| {
-            let is_news = *shown != pulse.standing();
-            *shown = pulse.standing();
+        let local = LocalState { wants_drain, cannot_write: trouble.is_some() };
+        let outcome = heartbeats.send(schedule.response_timeout(), local, &handle).await;
+        schedule.complete(now(), sent, outcome);
+        handle.shared.status.send_if_modified(|shown| {
+            let is_news = *shown != schedule.status();
+            *shown = schedule.status();
             is_news
         });
-        if pulse.has_lapsed(now()) != has_lapsed {
-            has_lapsed = !has_lapsed;
-            handle.shared.is_heard.send_replace(!has_lapsed);
-            handle.shared.lapsed_at.send_replace(has_lapsed.then(Instant::now));
-            match has_lapsed {
+        if schedule.has_expired(now()) != has_expired {
+            has_expired = !has_expired;
+            handle.shared.has_session.send_replace(!has_expired);
+            handle.shared.expired_at.send_replace(has_expired.then(Instant::now));
+            match has_expired {
                 _ if handle.is_removed() => {}
                 true => tracing::warn!(
                     session = ?heartbeats.session,
@@ -186,7 +186,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
 
 /// The broker's own state, as sent in a heartbeat.
 #[derive(Debug, Clone, Copy)]
-struct Say {
+struct LocalState {
     wants_drain: bool,
     cannot_write: bool,
 }
@@ -203,7 +203,7 @@ fn log_trouble(trouble: Option<Trouble>) {
 impl Heartbeats {
     /// Applies the controller's verdict on this broker's wall clock, and the feature level that comes with
     /// it.
-    fn clock_judged(&self, shown: Now, answer: Option<&peer::ClockVerdict>) {
+    fn on_clock_verdict(&self, shown: Now, answer: Option<&peer::ClockVerdict>) {
         // An older controller compares no clocks.
         let verdict = answer.map_or(ClockVerdict::Alone, |answer| match answer.state() {
             ClockState::Pending => ClockVerdict::Pending,
@@ -215,7 +215,7 @@ impl Heartbeats {
         self.metadata.set_reported_level(Level(answer.is_some_and(|answer| answer.is_sent_by_all).into()));
         self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));
         let was_wrong = self.clock.wrong_by_ms().is_some();
-        self.clock.judged(shown, verdict);
+        self.clock.on_verdict(shown, verdict);
         match self.clock.wrong_by_ms() {
             Some(ahead_ms) if !was_wrong => tracing::error!(
                 wrong_by = %WrongBy(ahead_ms),
@@ -229,21 +229,21 @@ impl Heartbeats {
         }
     }
 
-    async fn send(&self, patience: Duration, say: Say, handle: &HeartbeatHandle) -> Outcome {
+    async fn send(&self, response_timeout: Duration, local: LocalState, handle: &HeartbeatHandle) -> Outcome {
         let Some(epoch) = *self.registration.borrow() else { return Outcome::Lost };
         let quorum = self.metadata.quorum();
-        let Some((_, controller)) = quorum.leader else { return Outcome::Elsewhere };
+        let Some((_, controller)) = quorum.leader else { return Outcome::NotController };
         let shown = self.clock.now();
         let beat = HeartbeatRequest {
             broker_epoch: epoch,
             applied: quorum.applied,
-            wants_drain: say.wants_drain,
-            cannot_write: say.cannot_write,
+            wants_drain: local.wants_drain,
+            cannot_write: local.cannot_write,
             wall_clock: Some(shown.wall.0),
             starting: None,
         };
         let body = request::Body::Heartbeat(beat);
-        let answer = match self.peers.call(controller, body, patience).await {
+        let answer = match self.peers.call(controller, body, response_timeout).await {
             Ok(response::Body::Heartbeat(answer)) => answer,
             Ok(_) => return Outcome::Lost,
             Err(error) => {
@@ -252,7 +252,7 @@ impl Heartbeats {
             }
         };
         if answer.is_elsewhere {
-            return Outcome::Elsewhere;
+            return Outcome::NotController;
         }
         if answer.is_removed {
             handle.note_removal();
@@ -261,7 +261,7 @@ impl Heartbeats {
             handle.is_stale(epoch);
             return Outcome::Lost;
         }
-        self.clock_judged(shown, answer.clock.as_ref());
-        Outcome::Accepted(Standing { is_fenced: answer.is_fenced, may_stop: answer.may_stop })
+        self.on_clock_verdict(shown, answer.clock.as_ref());
+        Outcome::Accepted(SessionStatus { is_fenced: answer.is_fenced, may_stop: answer.may_stop })
     }
 }

@@ -54,11 +54,11 @@ impl Isolation {
 
 /// Keeps [`ClusterView::isolation`] up to date. Sends nothing while the controller responds.
 pub(super) async fn watch(view: ClusterView) {
-    let mut is_heard = view.heartbeat.is_heard();
-    while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() {
+    let mut has_session = view.heartbeat.has_session();
+    while has_session.wait_for(|has_session| !has_session).await.is_ok() {
         tokio::select! {
             () = survey(&view) => {}
-            _ = is_heard.wait_for(|is_heard| *is_heard) => {}
+            _ = has_session.wait_for(|has_session| *has_session) => {}
         }
         publish(&view, None);
     }

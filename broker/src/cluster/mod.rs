@@ -6,29 +6,29 @@
 //! `controller/raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
 
 pub(crate) mod announcing;
+mod bootstrap;
 mod broken_links;
 pub(crate) mod certificates;
 mod converting;
 pub(crate) mod elections;
-mod entry;
 mod heartbeat;
 mod isolation;
 pub(crate) mod join;
 mod peer_port;
+mod peer_updates;
 pub(crate) mod peers;
-mod pulse;
 mod raft_transport;
 mod rebuilding;
 mod registration;
-mod remembered;
 mod removal;
 mod renewing;
-mod returning;
 mod service;
+mod session;
 mod stalls;
+mod startup_check;
 mod status;
 mod stopping;
-mod upkeep;
+mod stored_epoch;
 mod usage;
 mod view;
 
@@ -66,8 +66,8 @@ use crate::tls::member::Member;
 use crate::tls::seal;
 use crate::tls::signer::Signer;
 use crate::tls::token::{Fingerprint, JoinToken};
-use join::admit::Gate;
-use join::ask::JoinError;
+use join::admit::JoinServer;
+use join::client::JoinError;
 use peers::{Peers, PeersOpenError, PeersOptions};
 
 use certificates::{Certificates, Tls};
@@ -75,16 +75,16 @@ use heartbeat::{HeartbeatHandle, Heartbeats};
 use peer_port::PeerPort;
 use raft_transport::PeerTransport;
 use registration::Registration;
-use remembered::RememberedEpoch;
-use renewing::Renewing;
-use returning::Standing;
-use service::{Book, Service};
+use renewing::CertificateRenewal;
+use service::{MetadataJoinStore, Service};
+use startup_check::DirectoryCheck;
+use stored_epoch::StoredEpoch;
 
-pub(crate) use entry::{EntryError, enter, renew_authority};
+pub(crate) use bootstrap::{BootstrapError, open_data_directory, renew_authority};
 pub(crate) use view::ClusterView;
 
 /// How long startup waits for the cluster before each warning.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_WARN_INTERVAL: Duration = Duration::from_secs(5);
 /// How many other ports a broker tries if its automatically chosen peer port is in use.
 const PORTS_TRIED: u32 = 10;
 
@@ -158,7 +158,7 @@ pub(crate) struct Cluster {
     pub(crate) peers: Peers,
     pub(crate) view: ClusterView,
     /// Admits joining brokers.
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<JoinServer>,
     service: Arc<Service>,
     heartbeat: HeartbeatHandle,
     registration: Registration,
@@ -216,7 +216,7 @@ impl Cluster {
         peers.set_moved(&config.additions().moved_peers);
         peers.set_candidates(&config.additions().peers);
         let advertised = peer_address(config, peers.address());
-        let remembered = RememberedEpoch { disk: Arc::clone(&disk), dir: config.data_dir.clone() };
+        let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: config.data_dir.clone() };
         let open = || {
             let (host, port) = (advertised.host.clone(), advertised.port);
             let opening = RaftMetadata::open(RaftMetadataOptions {
@@ -231,27 +231,28 @@ impl Cluster {
                 leader_return: config.cluster.leader_return,
                 clock_offset_max: config.additions().clock_offset_max,
             });
-            joined(control.handle().spawn(opening))
+            await_task(control.handle().spawn(opening))
         };
         {
             let (disk, dir) = (Arc::clone(&disk), config.data_dir.clone());
-            blocking(move || entry::finish_new_node(disk, &dir)).await?;
+            blocking(move || bootstrap::finish_new_node(disk, &dir)).await?;
         }
         let mut metadata = open().await?;
         // The node is not reachable yet, so it cannot vote before it is known whether it has lost earlier
         // votes.
-        let standing = {
+        let check = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
-            let (broker, patience) = (identity.broker, registration::patience(config.session()));
+            let (broker, duplicate_timeout) =
+                (identity.broker, registration::duplicate_timeout(config.session()));
             let asking = async move {
                 metadata.allow_candidacy(false);
-                let standing = returning::ask(&peers, &metadata, (broker, &at), patience).await;
+                let check = startup_check::run(&peers, &metadata, (broker, &at), duplicate_timeout).await;
                 metadata.allow_candidacy(true);
-                standing
+                check
             };
-            joined(control.handle().spawn(asking)).await?
+            await_task(control.handle().spawn(asking)).await?
         };
-        if standing == Standing::PutBack {
+        if check == DirectoryCheck::OlderCopy {
             tracing::warn!(
                 "the data directory is an older copy: the broker joins the metadata log as a new node, and its replicas lead \
                  nothing until they have caught up"
@@ -259,9 +260,10 @@ impl Cluster {
             let (seeds, _) = metadata.others();
             let closing = metadata.clone();
             // The log is about to be deleted, so an error does not matter.
-            drop(joined(control.handle().spawn(async move { closing.close().await })).await);
-            let (disk, dir, remembered) = (Arc::clone(&disk), config.data_dir.clone(), remembered.clone());
-            blocking(move || entry::begin_new_node(disk, &dir, seeds, &remembered)).await?;
+            drop(await_task(control.handle().spawn(async move { closing.close().await })).await);
+            let (disk, dir, stored_epoch) =
+                (Arc::clone(&disk), config.data_dir.clone(), stored_epoch.clone());
+            blocking(move || bootstrap::begin_new_node(disk, &dir, seeds, &stored_epoch)).await?;
             metadata = open().await?;
         }
 
@@ -284,9 +286,10 @@ impl Cluster {
             surveys: Arc::new(elections::LocalSurveys::new()),
         });
         peers.serve(Arc::clone(&service) as _);
-        let book = Arc::new(Book { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
+        let store =
+            Arc::new(MetadataJoinStore { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
         let secret = config.additions().members.as_ref().map(|members| members.secret.clone());
-        let gate = Gate::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, book);
+        let gate = JoinServer::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, store);
         let heartbeats = Heartbeats {
             metadata: metadata.clone(),
             peers: peers.clone(),
@@ -310,7 +313,7 @@ impl Cluster {
             control.handle().spawn(removal::watch(view.clone())),
             control.handle().spawn(elections::run(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
-            control.handle().spawn(upkeep::follow(metadata.clone(), peers.clone(), tls.revoked)),
+            control.handle().spawn(peer_updates::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];
         if let Some(delay) = config.additions().rebuild_after {
             tasks.push(control.handle().spawn(rebuilding::run(view.clone(), delay)));
@@ -322,12 +325,12 @@ impl Cluster {
             gate: Arc::new(gate),
             service,
             heartbeat,
-            registration: Registration { metadata: Arc::new(metadata), epoch: registration, remembered },
+            registration: Registration { metadata: Arc::new(metadata), epoch: registration, stored_epoch },
             certificates,
             tasks,
             control,
         };
-        cluster.take_part(config, disk, identity).await?;
+        cluster.join_metadata_log(config, disk, identity).await?;
         Ok(cluster)
     }
 
@@ -370,45 +373,46 @@ impl Cluster {
     }
 
     /// Watches whether the controller has accepted a heartbeat within the session timeout.
-    pub(crate) fn is_heard(&self) -> watch::Receiver<bool> {
-        self.heartbeat.is_heard()
+    pub(crate) fn has_session(&self) -> watch::Receiver<bool> {
+        self.heartbeat.has_session()
     }
 
     /// Initializes the metadata log or joins it, unless an earlier start has done so.
-    async fn take_part(
+    async fn join_metadata_log(
         &self,
         config: &Config,
         disk: Arc<dyn Disk>,
         identity: &BrokerIdentity,
     ) -> Result<(), ClusterError> {
         let dir = config.data_dir.clone();
-        let seeds = entry::load_seeds(&*disk, &dir)?;
+        let seeds = bootstrap::load_seeds(&*disk, &dir)?;
         if seeds.is_empty() {
             if identity.broker == BrokerIdentity::FOUNDER {
                 let metadata = self.metadata.clone();
-                let founded = joined(self.control.handle().spawn(async move { metadata.found().await }));
+                let founded = await_task(self.control.handle().spawn(async move { metadata.found().await }));
                 founded.await.map_err(ClusterError::Refused)?;
             }
             let metadata = self.metadata.clone();
             let leading = async move { metadata.lead_if_only_voter(limits::RAFT_ELECTION_TIME_MAX).await };
-            joined(self.control.handle().spawn(leading)).await;
+            await_task(self.control.handle().spawn(leading)).await;
             return Ok(());
         }
         let members: Vec<_> = seeds
             .into_iter()
             .map(|(broker, address)| LogMember { broker, host: address.host, port: address.port })
             .collect();
-        let mut waited = Waited::new("the cluster does not answer yet");
+        let mut wait_log = WaitLog::new("the cluster does not answer yet");
         loop {
             let (metadata, seeds) = (self.metadata.clone(), members.clone());
-            let asked = self.control.handle().spawn(async move { metadata.join(&seeds, PATIENCE).await });
-            match joined(asked).await {
+            let asked =
+                self.control.handle().spawn(async move { metadata.join(&seeds, WAIT_WARN_INTERVAL).await });
+            match await_task(asked).await {
                 Ok(()) => break,
-                Err(ProposeError::Unavailable { what }) => waited.tell(&what),
+                Err(ProposeError::Unavailable { what }) => wait_log.report(&what),
                 Err(error) => return Err(ClusterError::Refused(error)),
             }
         }
-        entry::forget_seeds(&*disk, &dir)
+        bootstrap::forget_seeds(&*disk, &dir)
     }
 
     /// Registers this process with the controller, retrying until it succeeds. Registers again whenever the
@@ -419,10 +423,10 @@ impl Cluster {
         partitions: &Partitions,
         session: Duration,
     ) -> Result<u64, ClusterError> {
-        let (id, patience) = (broker.broker, registration::patience(session));
+        let (id, duplicate_timeout) = (broker.broker, registration::duplicate_timeout(session));
         broker.is_alone = self.is_only_broker(id);
         let epoch = tokio::select! {
-            registered = self.registration.register(broker.clone(), patience) => registered?,
+            registered = self.registration.register(broker.clone(), duplicate_timeout) => registered?,
             () = removal::reported(&self.view) => {
                 let refusal = Refusal::BrokerRemoved { broker: id };
                 return Err(ClusterError::Refused(ProposeError::Refused(refusal)));
@@ -465,32 +469,32 @@ impl Cluster {
                 .map_err(|error| CertificatesError::Authority { path, what: error.0.to_owned() })?;
             Ok(seal::seal(&authority, &seal_key, &cluster_id).into())
         };
-        let sealed = joined(tokio::task::spawn_blocking(sealing)).await?;
-        let mut waited = Waited::new("the cluster's authority is not kept yet");
+        let sealed = await_task(tokio::task::spawn_blocking(sealing)).await?;
+        let mut wait_log = WaitLog::new("the cluster's authority is not kept yet");
         // A standalone broker may have created a new authority.
         while self.metadata.image().authority().is_none() || self.is_only_broker(identity.broker) {
             match self.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
                 Ok(_) => break,
                 Err(error @ ProposeError::Refused(_)) => return Err(ClusterError::Refused(error)),
-                Err(error) => waited.tell(&error.to_string()),
+                Err(error) => wait_log.report(&error.to_string()),
             }
         }
         let dir = config.data_dir.join("tls");
-        joined(tokio::task::spawn_blocking(move || member::forget_authority_key(&dir))).await?;
+        await_task(tokio::task::spawn_blocking(move || member::forget_authority_key(&dir))).await?;
         Ok(())
     }
 
     /// Renews the certificates that are due, and starts periodic renewal. `names` are the hosts in the
     /// broker's certificate.
     pub(crate) async fn keep_certificates(&mut self, config: &Config, broker: BrokerId, names: Vec<String>) {
-        let mut renewing = Renewing {
+        let mut renewing = CertificateRenewal {
             dir: tls_dir(&config.data_dir),
             broker,
             names,
             external: config.additions().external_tls.clone(),
             certificates: Arc::clone(&self.certificates),
             peers: self.peers.clone(),
-            troubles: Vec::new(),
+            errors: Vec::new(),
             stored: self.certificates.member.load_full(),
         };
         let epoch = self.registration.epoch.borrow().unwrap_or_default();
@@ -506,7 +510,7 @@ impl Cluster {
 
     /// Waits until the controller has unfenced this broker, for at most [`WAIT_WARN_INTERVAL`].
     pub(crate) async fn unfenced(&self) {
-        if timeout(PATIENCE, self.heartbeat.unfenced()).await.is_err() {
+        if timeout(WAIT_WARN_INTERVAL, self.heartbeat.unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
         }
     }
@@ -530,7 +534,7 @@ async fn open_peers(
             {
                 attempts_left -= 1;
                 let port = port.clone();
-                listen = blocking(move || port.draw()).await.map_err(failed)?;
+                listen = blocking(move || port.pick_free()).await.map_err(failed)?;
             }
             opened => return Ok(opened?),
         }
@@ -552,25 +556,25 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
 }
 
 /// Rate-limits the log messages of a startup step that is being retried.
-struct Waited {
+struct WaitLog {
     what: &'static str,
-    told: Option<Instant>,
+    last_logged: Option<Instant>,
     /// When the wait becomes an error; `None` once that is logged.
     alarm: Option<Instant>,
 }
 
-impl Waited {
+impl WaitLog {
     const ALARM_AFTER: Duration = Duration::from_secs(30);
 
-    fn new(what: &'static str) -> Waited {
-        Waited { what, told: None, alarm: Some(Instant::now() + Waited::ALARM_AFTER) }
+    fn new(what: &'static str) -> WaitLog {
+        WaitLog { what, last_logged: None, alarm: Some(Instant::now() + WaitLog::ALARM_AFTER) }
     }
 
-    fn tell(&mut self, why: &str) {
+    fn report(&mut self, why: &str) {
         if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::error!(why, "{}: check that the other brokers run and can be reached", self.what);
-        } else if self.told.is_none_or(|told| told.elapsed() >= PATIENCE) {
-            self.told = Some(Instant::now());
+        } else if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WAIT_WARN_INTERVAL) {
+            self.last_logged = Some(Instant::now());
             tracing::warn!(why, "{}", self.what);
         }
     }
@@ -594,7 +598,7 @@ pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("tls")
 }
 
-async fn joined<T>(task: JoinHandle<T>) -> T {
+async fn await_task<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(_) => panic!("nobody ends the control runtime while something is waited for"),

@@ -36,13 +36,13 @@ impl PeerPort {
         }
         match self.load()? {
             Some(port) => Ok(SocketAddr::new(LOOPBACK, port)),
-            None if config.peer_listen == SocketAddr::new(LOOPBACK, 0) => self.draw(),
+            None if config.peer_listen == SocketAddr::new(LOOPBACK, 0) => self.pick_free(),
             None => Ok(config.peer_listen),
         }
     }
 
     /// Picks a free port, and stores it for later starts. Blocking.
-    pub(super) fn draw(&self) -> io::Result<SocketAddr> {
+    pub(super) fn pick_free(&self) -> io::Result<SocketAddr> {
         let free = UdpSocket::bind(SocketAddr::new(LOOPBACK, 0))?.local_addr()?;
         small_file::replace(&*self.disk, &self.dir, PEER_PORT, FORMAT, &free.port().to_le_bytes())?;
         Ok(free)
@@ -53,12 +53,12 @@ impl PeerPort {
         match small_file::load(&*self.disk, &self.dir, PEER_PORT, FORMAT) {
             Ok(body) => match <[u8; PORT_LEN]>::try_from(&body[..]) {
                 Ok(port) => Ok(Some(u16::from_le_bytes(port))),
-                Err(_) => self.draw().map(|address| Some(address.port())),
+                Err(_) => self.pick_free().map(|address| Some(address.port())),
             },
             Err(LoadError::Missing) => Ok(None),
             Err(LoadError::Io(error)) => Err(error),
             Err(LoadError::Damaged(_) | LoadError::Version { .. }) => {
-                self.draw().map(|address| Some(address.port()))
+                self.pick_free().map(|address| Some(address.port()))
             }
         }
     }
@@ -72,12 +72,12 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn a_port_stays_until_somebody_names_an_address() {
+    fn stored_port_is_kept_until_an_address_is_configured() {
         let kept = PeerPort { disk: Arc::new(SimDisk::new(1)), dir: "/".into() };
         let mut config = Config::new("data").cluster;
         let default = config.peer_listen;
         assert_eq!(kept.address(&config).expect("readable"), default, "it was founded on purpose");
-        let drawn = kept.draw().expect("a free port");
+        let drawn = kept.pick_free().expect("a free port");
         assert!(drawn.ip().is_loopback() && drawn.port() != 0);
         assert_eq!(kept.address(&config).expect("readable"), drawn);
         config.peer_listen = SocketAddr::new(LOOPBACK, 0);

@@ -75,7 +75,7 @@ async fn step(
         (plan, copies, Vec::from_iter(findings))
     })
     .await;
-    findings.extend(describe_stall(&image, &stalls.observe(now, copies), stalls.patience));
+    findings.extend(describe_stall(&image, &stalls.observe(now, copies), stalls.stall_time));
     cluster.findings.report(Check::Rebuild, findings);
     let mut has_started = false;
     for reassign in plan.start {
@@ -126,14 +126,14 @@ fn lacking(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Re
     copies.into_iter().filter(|copy| !is_largest(copy)).map(|copy| (copy, bytes(copy))).collect()
 }
 
-fn describe_stall(image: &Image, stalled: &[Replica], patience: Duration) -> Option<Finding> {
+fn describe_stall(image: &Image, stalled: &[Replica], stall_time: Duration) -> Option<Finding> {
     let name = |(id, broker): &Replica| format!("{} on broker {broker}", image.partition_name(*id));
     (!stalled.is_empty()).then(|| Finding {
         summary: "the rebuild of replicas has stalled".to_owned(),
         detail: format!(
             "{} made no progress in {}; check the disk and the log there, and the topic's catch.up.bytes.per.second",
             Vec::from_iter(stalled.iter().take(COPIES_NAMED).map(name)).join(", "),
-            Roughly(patience)
+            Roughly(stall_time)
         ),
         needs_action: true,
     })

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::heartbeat::HeartbeatHandle;
-use super::remembered::RememberedEpoch;
-use super::{ClusterError, Waited};
+use super::stored_epoch::StoredEpoch;
+use super::{ClusterError, WaitLog};
 use crate::findings::RESOLVED;
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns how long a starting process waits for another one with its broker id to die. It exceeds the time
 /// that the controller needs to notice.
-pub(super) fn patience(session: Duration) -> Duration {
+pub(super) fn duplicate_timeout(session: Duration) -> Duration {
     3 * session
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Registration {
     pub(super) metadata: Arc<dyn Metadata>,
     /// This process's broker epoch; `None` until it has registered.
     pub(super) epoch: watch::Sender<Option<u64>>,
-    pub(super) remembered: RememberedEpoch,
+    pub(super) stored_epoch: StoredEpoch,
 }
 
 impl Registration {
@@ -54,10 +54,10 @@ impl Registration {
     pub(super) async fn register(
         &self,
         mut broker: RegisterBroker,
-        patience: Duration,
+        duplicate_timeout: Duration,
     ) -> Result<u64, ClusterError> {
         let began = Instant::now();
-        let mut waited = Waited::new("the broker is not registered yet");
+        let mut wait_log = WaitLog::new("the broker is not registered yet");
         broker.remembered_epoch = Some(self.load_epoch().await?);
         broker.replaces = broker.remembered_epoch;
         loop {
@@ -74,7 +74,7 @@ impl Registration {
                         continue;
                     }
                     if broker.is_alone {
-                        self.note_service(broker.broker, epoch).await;
+                        self.record_served_epoch(broker.broker, epoch).await;
                     }
                     self.epoch.send_replace(Some(epoch));
                     return Ok(epoch);
@@ -84,19 +84,19 @@ impl Registration {
                     broker.replaces = Some(epoch);
                     continue;
                 }
-                Ok(other) => waited.tell(&format!("answered {other:?}")),
+                Ok(other) => wait_log.report(&format!("answered {other:?}")),
                 // Another process of this broker is alive, but may be about to exit.
                 Err(ProposeError::Refused(refusal))
-                    if refusal.code() == ErrorCode::NotPossible && began.elapsed() < patience =>
+                    if refusal.code() == ErrorCode::NotPossible && began.elapsed() < duplicate_timeout =>
                 {
-                    waited.tell(&refusal.to_string());
+                    wait_log.report(&refusal.to_string());
                 }
                 Err(
                     error @ (ProposeError::Refused(_) | ProposeError::Failed { .. } | ProposeError::Stopped),
                 ) => {
                     return Err(ClusterError::Refused(error));
                 }
-                Err(error) => waited.tell(&error.to_string()),
+                Err(error) => wait_log.report(&error.to_string()),
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -104,21 +104,21 @@ impl Registration {
 
     /// Records the epoch in which a cluster's only broker serves, although it registers unfenced. Once others
     /// have joined, that epoch reveals an older copy of this data directory.
-    async fn note_service(&self, broker: BrokerId, epoch: u64) {
+    async fn record_served_epoch(&self, broker: BrokerId, epoch: u64) {
         if let Err(error) = self.metadata.propose(Request::UnfenceBroker { broker, epoch }).await {
             tracing::warn!(%error, "the metadata does not show yet that this broker serves");
         }
     }
 
     async fn load_epoch(&self) -> Result<u64, ClusterError> {
-        let remembered = self.remembered.clone();
-        let path = remembered.dir.clone();
-        blocking(move || remembered.load()).await.map_err(|source| ClusterError::File { path, source })
+        let stored_epoch = self.stored_epoch.clone();
+        let path = stored_epoch.dir.clone();
+        blocking(move || stored_epoch.load()).await.map_err(|source| ClusterError::File { path, source })
     }
 
     async fn store_epoch(&self, epoch: u64) -> io::Result<()> {
-        let remembered = self.remembered.clone();
-        blocking(move || remembered.store(epoch)).await
+        let stored_epoch = self.stored_epoch.clone();
+        blocking(move || stored_epoch.store(epoch)).await
     }
 
     /// Registers again whenever the registration is lost, until the controller rejects it. `suspects` returns
@@ -143,13 +143,13 @@ impl Registration {
                 pause = if before.elapsed() > 2 * PAUSE_MAX { PAUSE_MIN } else { (2 * pause).min(PAUSE_MAX) };
                 sleep(pause).await;
             }
-            let mut waited = Waited::new("the broker is not registered again yet");
+            let mut wait_log = WaitLog::new("the broker is not registered again yet");
             let registered = loop {
                 // As at startup, report the replicas that may lack records.
                 broker.suspects = suspects().await;
                 match self.register(broker.clone(), Duration::MAX).await {
                     // The error may be transient, such as a lack of file descriptors.
-                    Err(error @ ClusterError::File { .. }) => waited.tell(&error.to_string()),
+                    Err(error @ ClusterError::File { .. }) => wait_log.report(&error.to_string()),
                     registered => break registered,
                 }
                 sleep(RETRY_INTERVAL).await;
@@ -178,25 +178,25 @@ mod tests {
     use super::*;
     use crate::replication::tests::{SharedMetadata, broker};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn registration(metadata: &Arc<SharedMetadata>, disk: &SimDisk) -> Registration {
         Registration {
             metadata: metadata.clone(),
             epoch: watch::Sender::new(None),
-            remembered: RememberedEpoch { disk: Arc::new(disk.clone()), dir: "/".into() },
+            stored_epoch: StoredEpoch { disk: Arc::new(disk.clone()), dir: "/".into() },
         }
     }
 
     /// Regression: a late request from the previous process invalidated the registration permanently.
     #[tokio::test]
-    async fn a_superseded_registration_is_made_again_with_what_is_suspect_by_then() {
+    async fn superseded_registration_is_renewed_with_the_current_suspects() {
         let metadata = SharedMetadata::new();
         let registration = registration(&metadata, &SimDisk::new(1));
         let mine = broker(0, 2);
-        assert_eq!(registration.register(mine.clone(), PATIENCE).await.expect("taken"), 1);
-        assert_eq!(registration.register(mine.clone(), PATIENCE).await.expect("the same process"), 1);
-        metadata.ask(Request::UnfenceBroker { broker: mine.broker, epoch: 1 }).expect("it is heard of");
+        assert_eq!(registration.register(mine.clone(), TIMEOUT).await.expect("registered"), 1);
+        assert_eq!(registration.register(mine.clone(), TIMEOUT).await.expect("the same process"), 1);
+        metadata.ask(Request::UnfenceBroker { broker: mine.broker, epoch: 1 }).expect("it is unfenced");
         metadata.register(broker(1, 1));
         let create = CreateTopic { name: "t".into(), partitions: 1, ..CreateTopic::default() };
         let Ok(Response::Topic(topic)) = metadata.ask(Request::CreateTopic(create)) else {
@@ -215,7 +215,7 @@ mod tests {
             heartbeat.is_stale(lost - 1);
             assert!(!epochs.has_changed().expect("the sender lives"));
             heartbeat.is_stale(lost);
-            timeout(PATIENCE, epochs.changed()).await.expect("in time").expect("the sender lives");
+            timeout(TIMEOUT, epochs.changed()).await.expect("in time").expect("the sender lives");
             let image = Metadata::image(&*metadata);
             let known = image.broker(mine.broker).expect("registered");
             assert_eq!((Some(known.epoch), known.incarnation), (*epochs.borrow(), mine.incarnation));
@@ -231,7 +231,7 @@ mod tests {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
         let registration = registration(&metadata, &disk);
         let mine = broker(0, 2);
-        let lost = registration.register(mine.clone(), PATIENCE).await.expect("taken");
+        let lost = registration.register(mine.clone(), TIMEOUT).await.expect("registered");
         metadata.register(broker(0, 7));
         disk.inject(Fault::FewDescriptors { count: 0 });
         let attempts = AtomicU32::new(0);
@@ -245,7 +245,7 @@ mod tests {
         let mut epochs = registration.epoch.subscribe();
         heartbeat.is_stale(lost);
         let kept = tokio::spawn(registration.keep(mine, heartbeat, suspects));
-        timeout(PATIENCE, epochs.changed()).await.expect("in time").expect("the sender lives");
+        timeout(TIMEOUT, epochs.changed()).await.expect("in time").expect("the sender lives");
         assert_eq!(*epochs.borrow(), Some(lost + 2));
         kept.abort();
     }
@@ -257,12 +257,12 @@ mod tests {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
         let serve = async |disk: &SimDisk, incarnation| {
             let epoch = registration(&metadata, disk)
-                .register(broker(0, incarnation), PATIENCE)
+                .register(broker(0, incarnation), TIMEOUT)
                 .await
-                .expect("taken");
+                .expect("registered");
             metadata
                 .ask(Request::UnfenceBroker { broker: broker(0, 0).broker, epoch })
-                .expect("it is heard of");
+                .expect("it is unfenced");
             epoch
         };
         assert_eq!(serve(&disk, 1).await, 1);
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!((serve(&disk, 2).await, suspects()), (2, vec![]));
         // Neither a start interrupted before the epoch was stored, nor one on a full disk, counts as a copy.
         let cut_short = RegisterBroker { remembered_epoch: Some(2), ..broker(0, 3) };
-        metadata.ask(Request::RegisterBroker(cut_short)).expect("taken");
+        metadata.ask(Request::RegisterBroker(cut_short)).expect("registered");
         disk.inject(Fault::WriteFails { nth: 1 });
         assert_eq!((serve(&disk, 4).await, suspects()), (5, vec![]));
         assert_eq!((serve(&disk, 5).await, suspects()), (6, vec![]));
@@ -288,10 +288,13 @@ mod tests {
     /// Regression: the request of a dead process arrived after its successor had served, and made intact
     /// replicas suspect.
     #[tokio::test]
-    async fn a_request_that_arrives_again_after_the_next_registration_is_refused() {
+    async fn late_registration_request_is_rejected() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
         for incarnation in [1, 2] {
-            registration(&metadata, &disk).register(broker(0, incarnation), PATIENCE).await.expect("taken");
+            registration(&metadata, &disk)
+                .register(broker(0, incarnation), TIMEOUT)
+                .await
+                .expect("registered");
         }
         let late = metadata.ask(metadata.proposed().remove(0));
         assert!(
@@ -301,16 +304,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broker_that_was_removed_asks_no_more() {
+    async fn removed_broker_stops_registering() {
         let metadata = SharedMetadata::new();
         let registration = registration(&metadata, &SimDisk::new(1));
         let mine = broker(0, 2);
-        let epoch = registration.register(mine.clone(), PATIENCE).await.expect("taken");
+        let epoch = registration.register(mine.clone(), TIMEOUT).await.expect("registered");
         let heartbeat = HeartbeatHandle::new();
         let kept =
             tokio::spawn(registration.keep(mine.clone(), heartbeat.clone(), || async { vec![] }.boxed()));
         metadata.ask(Request::RemoveBroker { broker: mine.broker }).expect("it holds nothing");
         heartbeat.is_stale(epoch);
-        timeout(PATIENCE, kept).await.expect("it ends").expect("in order");
+        timeout(TIMEOUT, kept).await.expect("it ends").expect("in order");
     }
 }

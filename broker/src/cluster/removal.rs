@@ -13,11 +13,11 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Detects a removal that no heartbeat response reports, because the last controller that this broker knows
 /// is gone.
 pub(super) async fn watch(view: ClusterView) {
-    let mut is_heard = view.heartbeat.is_heard();
-    while is_heard.wait_for(|is_heard| !is_heard).await.is_ok() && !view.heartbeat.is_removed() {
+    let mut has_session = view.heartbeat.has_session();
+    while has_session.wait_for(|has_session| !has_session).await.is_ok() && !view.heartbeat.is_removed() {
         tokio::select! {
             () = reported(&view) => view.heartbeat.note_removal(),
-            _ = is_heard.wait_for(|is_heard| *is_heard) => {}
+            _ = has_session.wait_for(|has_session| *has_session) => {}
         }
     }
 }

@@ -33,7 +33,7 @@ const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// The state of the certificate renewal task.
-pub(super) struct Renewing {
+pub(super) struct CertificateRenewal {
     pub(super) dir: PathBuf,
     pub(super) broker: BrokerId,
     pub(super) names: Vec<String>,
@@ -41,12 +41,12 @@ pub(super) struct Renewing {
     pub(super) certificates: Arc<Certificates>,
     pub(super) peers: Peers,
     /// The errors of the last round, so that each is logged once.
-    pub(super) troubles: Vec<String>,
+    pub(super) errors: Vec<String>,
     /// The keys and certificates as last written to disk.
     pub(super) stored: Arc<Member>,
 }
 
-impl Renewing {
+impl CertificateRenewal {
     /// Runs until the metadata is closed.
     pub(super) async fn run(mut self) {
         let (mut images, mut jumps) = (self.certificates.metadata.changes(), self.certificates.clock.jumps());
@@ -72,15 +72,15 @@ impl Renewing {
     /// Runs every renewal step once. A step that fails keeps its previous state.
     pub(super) async fn round(&mut self) {
         let done = [self.renew().await, self.store().await, self.reread().await, self.check_expiry()];
-        let troubles: Vec<_> =
+        let errors: Vec<_> =
             done.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
-        for why in troubles.iter().filter(|why| !self.troubles.contains(why)) {
+        for why in errors.iter().filter(|why| !self.errors.contains(why)) {
             tracing::error!(why, "cannot renew the broker's certificates");
         }
-        if troubles.is_empty() && !self.troubles.is_empty() {
+        if errors.is_empty() && !self.errors.is_empty() {
             tracing::info!(target: RESOLVED, "the broker's certificates are up to date again");
         }
-        self.troubles = troubles;
+        self.errors = errors;
     }
 
     async fn renew(&self) -> Result<(), Failure> {
@@ -199,11 +199,11 @@ async fn renew_anywhere(
     peers: &Peers,
     brokers: impl IntoIterator<Item = BrokerId>,
     request: &RenewRequest,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<String, String> {
     let mut last = "there is no other broker to ask".to_owned();
     for broker in brokers {
-        match peers.call(broker, request::Body::Renew(request.clone()), patience).await {
+        match peers.call(broker, request::Body::Renew(request.clone()), time_limit).await {
             Ok(response::Body::Renew(renewed)) => return Ok(renewed.certificate_pem),
             Ok(_) => last = format!("broker {broker} answered something else"),
             Err(PeerError::Failed { message, .. }) => last = format!("broker {broker}: {message}"),

@@ -21,12 +21,12 @@ use tokio::sync::watch;
 use super::certificates::Certificates;
 use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
-use super::join::admit::{JoinBook, NotRedeemed, check_names};
+use super::join::admit::{JoinStore, RedeemError, check_names};
 use super::peers::PeerService;
 use super::usage;
 use crate::clock::Clock;
 use crate::config::HostPort;
-use crate::controller::raft::{Heartbeat, HeartbeatAnswer, RaftMetadata};
+use crate::controller::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::net::endpoint::close_code;
 use crate::replication;
@@ -57,7 +57,7 @@ impl Service {
         StatusResponse {
             broker_epoch: epoch.unwrap_or_default(),
             applied: self.metadata.quorum().applied,
-            has_controller: epoch.is_some() && *self.heartbeat.is_heard().borrow(),
+            has_controller: epoch.is_some() && *self.heartbeat.has_session().borrow(),
             is_stopping: self.heartbeat.wants_drain(),
             are_logs_open: self.partitions.get().is_some_and(|partitions| {
                 // Without this, tokio's budget would make a long list of open logs look pending.
@@ -76,7 +76,8 @@ impl PeerService for Service {
             }
             request::Body::Heartbeat(request) => {
                 let metadata = self.metadata.clone();
-                async move { response::Body::Heartbeat(hear(&metadata, from, request).await) }.boxed()
+                async move { response::Body::Heartbeat(handle_heartbeat(&metadata, from, request).await) }
+                    .boxed()
             }
             request::Body::Renew(request) => {
                 let certificates = Arc::clone(&self.certificates);
@@ -124,7 +125,11 @@ impl PeerService for Service {
     }
 }
 
-async fn hear(metadata: &RaftMetadata, from: BrokerId, request: HeartbeatRequest) -> HeartbeatResponse {
+async fn handle_heartbeat(
+    metadata: &RaftMetadata,
+    from: BrokerId,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
     if metadata.image().is_removed(from) {
         return HeartbeatResponse { is_removed: true, is_stale: true, ..HeartbeatResponse::default() };
     }
@@ -147,14 +152,14 @@ async fn hear(metadata: &RaftMetadata, from: BrokerId, request: HeartbeatRequest
     let wall = wall_clock.map(Timestamp);
     let heartbeat = Heartbeat { broker: from, epoch: broker_epoch, applied, wants_drain, cannot_write, wall };
     match metadata.heartbeat(heartbeat).await {
-        HeartbeatAnswer::Heard { is_fenced, may_stop, clock } => HeartbeatResponse {
+        HeartbeatOutcome::Accepted { is_fenced, may_stop, clock } => HeartbeatResponse {
             is_fenced,
             may_stop,
             clock: Some(write_verdict(clock, metadata.image().supported_level())),
             ..HeartbeatResponse::default()
         },
-        HeartbeatAnswer::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },
-        HeartbeatAnswer::Elsewhere(controller) => HeartbeatResponse {
+        HeartbeatOutcome::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },
+        HeartbeatOutcome::NotController(controller) => HeartbeatResponse {
             is_elsewhere: true,
             controller_id: controller.map_or(0, |broker| broker.0),
             ..HeartbeatResponse::default()
@@ -191,12 +196,12 @@ async fn renew(
 
 /// The metadata operations that admitting a broker needs.
 #[derive(Debug)]
-pub(super) struct Book {
+pub(super) struct MetadataJoinStore {
     pub(super) metadata: RaftMetadata,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-impl JoinBook for Book {
+impl JoinStore for MetadataJoinStore {
     fn authority(&self) -> Option<Arc<[u8]>> {
         self.metadata.image().authority().cloned()
     }
@@ -205,17 +210,17 @@ impl JoinBook for Book {
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
-    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
         let (metadata, now) = (self.metadata.clone(), self.clock.now().timestamp);
         async move {
             match metadata.propose(Request::RedeemToken { hash, redeemer }).await {
                 Ok(Response::TokenRedeemed { broker }) => Ok(broker),
-                Ok(_) => Err(NotRedeemed::Unavailable("an unexpected response".to_owned())),
+                Ok(_) => Err(RedeemError::Unavailable("an unexpected response".to_owned())),
                 // A remote controller's rejection keeps only its code, not its variant.
                 Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotAuthorized => {
                     Err(why_invalid(&metadata, hash, now))
                 }
-                Err(error) => Err(NotRedeemed::Unavailable(error.to_string())),
+                Err(error) => Err(RedeemError::Unavailable(error.to_string())),
             }
         }
         .boxed()
@@ -226,16 +231,16 @@ impl JoinBook for Book {
         hash: [u8; 32],
         redeemer: [u8; 32],
         address: HostPort,
-    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
         let expires_at = Timestamp(self.clock.now().timestamp.0.saturating_add(ENROLLMENT_AGE_MS));
         let (metadata, redeemed) = (self.metadata.clone(), self.redeem(hash, redeemer));
         async move {
             let issued = metadata.propose(Request::IssueToken { hash, expires_at }).await;
-            issued.map_err(|error| NotRedeemed::Unavailable(error.to_string()))?;
+            issued.map_err(|error| RedeemError::Unavailable(error.to_string()))?;
             // An image with the token has every earlier registration. An older one could give a known broker a second id.
             let image = metadata.image();
             if !image.tokens().any(|(known, _)| *known == hash) {
-                return Err(NotRedeemed::Unavailable("this broker is behind in the metadata log".to_owned()));
+                return Err(RedeemError::Unavailable("this broker is behind in the metadata log".to_owned()));
             }
             // The controller sees the new directory when the broker registers, and marks all its replicas as suspect.
             let known = image.brokers().find(|it| it.host == address.host && it.port == address.port);
@@ -261,12 +266,12 @@ impl JoinBook for Book {
 
 /// Explains why a token is invalid. The caller has proven that it knows this token's secret, and learns
 /// nothing about other tokens.
-fn why_invalid(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> NotRedeemed {
+fn why_invalid(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> RedeemError {
     let image = metadata.image();
     let known = image.tokens().find(|(known, _)| **known == hash).map(|(_, token)| token);
     match known {
-        None => NotRedeemed::Unknown,
-        Some(token) if token.expires_at <= now => NotRedeemed::Expired,
-        Some(_) => NotRedeemed::Used,
+        None => RedeemError::Unknown,
+        Some(token) if token.expires_at <= now => RedeemError::Expired,
+        Some(_) => RedeemError::Used,
     }
 }

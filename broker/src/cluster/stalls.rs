@@ -8,7 +8,7 @@ use quire_engine::Time;
 /// Tracks how many bytes each new replica still lacks.
 pub(super) struct Stalls<K> {
     /// A replica that makes no progress for this long has stalled.
-    pub(super) patience: Duration,
+    pub(super) stall_time: Duration,
     marks: BTreeMap<K, Mark>,
 }
 
@@ -20,14 +20,14 @@ struct Mark {
 }
 
 impl<K: Ord + Copy> Stalls<K> {
-    pub(super) fn new(patience: Duration) -> Stalls<K> {
-        Stalls { patience, marks: BTreeMap::new() }
+    pub(super) fn new(stall_time: Duration) -> Stalls<K> {
+        Stalls { stall_time, marks: BTreeMap::new() }
     }
 
     /// Records the lag of all replicas that are catching up, and returns the stalled ones.
     pub(super) fn observe(&mut self, now: Time, copies: impl IntoIterator<Item = (K, u64)>) -> Vec<K> {
         let mark = |(key, lacking)| match self.marks.get(&key).filter(|mark| lacking >= mark.lacking) {
-            Some(mark) if now.since(mark.at) < self.patience => (key, *mark),
+            Some(mark) if now.since(mark.at) < self.stall_time => (key, *mark),
             // Measure a stalled replica from here, so that it need not first make up all the ground that it
             // lost.
             earlier => (key, Mark { at: now, lacking, is_stalled: earlier.is_some() }),

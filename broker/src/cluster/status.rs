@@ -23,8 +23,8 @@ pub(super) enum PeerStatus {
 }
 
 pub(super) async fn ask(view: &ClusterView, broker: BrokerId) -> PeerStatus {
-    let patience = view.metadata.timing().election_max;
-    match view.peers.call(broker, request::Body::Status(StatusRequest {}), patience).await {
+    let time_limit = view.metadata.timing().election_max;
+    match view.peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
         Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
         Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => PeerStatus::Older,
         _ => PeerStatus::Silent,
@@ -64,7 +64,7 @@ impl ClusterView {
         if !image.is_active(self.broker) {
             return Err(rolling::Obstacle::Fenced(self.broker).to_string());
         }
-        if !*self.heartbeat.is_heard().borrow() {
+        if !*self.heartbeat.has_session().borrow() {
             return Err(format!("broker {} reaches no controller", self.broker));
         }
         rolling::obstacle(&image, &self.metadata.quorum().voters)
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_is_relied_on_only_if_its_status_confirms_the_metadata() {
+    fn broker_is_ready_only_if_its_status_confirms_the_metadata() {
         let well = StatusResponse {
             broker_epoch: 7,
             applied: 990,

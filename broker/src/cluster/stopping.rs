@@ -5,7 +5,7 @@ use quire_engine::controller::Request;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Cluster, joined};
+use super::{Cluster, await_task};
 use crate::metadata_log::Metadata;
 use crate::net::endpoint::HeldSocket;
 use crate::shutdown::StopBudget;
@@ -41,7 +41,7 @@ impl Cluster {
             metadata.resign(budget.farewell()).await;
             metadata.close().await
         });
-        let closed = joined(closing).await;
+        let closed = await_task(closing).await;
         if let Err(error) = &closed {
             tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
         }
@@ -53,11 +53,11 @@ impl Cluster {
 
     /// Returns once the session has been expired for two election timeouts.
     async fn controller_lost(&self) {
-        let (election, is_heard) = (self.metadata.timing().election_max, self.is_heard());
+        let (election, has_session) = (self.metadata.timing().election_max, self.has_session());
         let mut last_seen = Instant::now();
         while last_seen.elapsed() < 2 * election {
             sleep(election / 4).await;
-            if *is_heard.borrow() {
+            if *has_session.borrow() {
                 last_seen = Instant::now();
             }
         }

@@ -38,7 +38,7 @@ impl ClusterView {
     /// Whether no controller has responded for several election timeouts. One failover must not make all
     /// brokers unready.
     pub(crate) fn has_lost_controller(&self) -> bool {
-        self.heartbeat.lapsed_for() > 7 * self.metadata.timing().election_max
+        self.heartbeat.expired_for() > 7 * self.metadata.timing().election_max
     }
 
     /// Returns `Some` while this broker has lost the controller, and the other brokers may have one.
@@ -63,7 +63,7 @@ impl ClusterView {
             summary: format!("broker {} reaches no quorum", self.broker),
             detail: format!(
                 "its view of the cluster is {} old; start the brokers that are down, or check the network between them",
-                Roughly(self.heartbeat.lapsed_for())
+                Roughly(self.heartbeat.expired_for())
             ),
             needs_action: true,
         })

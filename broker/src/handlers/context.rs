@@ -13,7 +13,7 @@ use crate::budget::Budget;
 use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
-use crate::cluster::join::admit::Gate;
+use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Config};
 use crate::coordinator::Coordinators;
 use crate::identity::BrokerIdentity;
@@ -43,7 +43,7 @@ pub(crate) struct Context {
     pub(crate) connections: Underway,
     pub(crate) stopping: Stopping,
     /// Admits brokers that join the cluster.
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<JoinServer>,
     /// Whether a heartbeat of this broker reached the controller within the session timeout.
     pub(crate) is_alive: watch::Receiver<bool>,
     pub(crate) clock: SystemClock,

@@ -116,7 +116,11 @@ impl Login {
                     REVOKED
                 };
             }
-            if image.logins().user(&self.principal).is_some_and(|user| user.is_seen_anew(authority::now())) {
+            if image
+                .logins()
+                .user(&self.principal)
+                .is_some_and(|user| user.needs_seen_update(authority::now()))
+            {
                 self.record(context, UserChange::Seen);
             }
             drop(image);

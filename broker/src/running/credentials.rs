@@ -80,7 +80,7 @@ pub(super) async fn prepare(
     clock: &SystemClock,
 ) -> Result<(DataDirectory, Member), StartError> {
     let names = certificate_names(config);
-    let directory = cluster::enter(config, Arc::clone(&disk), names.clone(), clock).await?;
+    let directory = cluster::open_data_directory(config, Arc::clone(&disk), names.clone(), clock).await?;
     let (dir, passphrase, broker) =
         (config.data_dir.clone(), config.cluster.passphrase.clone(), directory.identity.broker);
     let member = blocking(move || {

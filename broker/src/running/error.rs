@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::cluster::{ClusterError, EntryError};
+use crate::cluster::{BootstrapError, ClusterError};
 use crate::controller::raft::standalone::ConversionError;
 use crate::identity::DataDirectoryError;
 use crate::tls::certificates::CertificatesError;
@@ -43,15 +43,15 @@ pub enum StartError {
     Threads(io::Error),
 }
 
-impl From<EntryError> for StartError {
-    fn from(error: EntryError) -> StartError {
+impl From<BootstrapError> for StartError {
+    fn from(error: BootstrapError) -> StartError {
         match error {
-            EntryError::DataDirectory(error) => error.into(),
-            EntryError::Certificates(error) => error.into(),
-            EntryError::Conversion(error) => error.into(),
-            EntryError::Cluster(error) => error.into(),
-            EntryError::Tls(error) => error.into(),
-            EntryError::Listen { address, source } => StartError::Listen { address, source },
+            BootstrapError::DataDirectory(error) => error.into(),
+            BootstrapError::Certificates(error) => error.into(),
+            BootstrapError::Conversion(error) => error.into(),
+            BootstrapError::Cluster(error) => error.into(),
+            BootstrapError::Tls(error) => error.into(),
+            BootstrapError::Listen { address, source } => StartError::Listen { address, source },
         }
     }
 }

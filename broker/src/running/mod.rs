@@ -351,7 +351,7 @@ fn context(
         connections: Underway::new(),
         stopping,
         gate: Arc::clone(&logs.cluster.gate),
-        is_alive: logs.cluster.is_heard(),
+        is_alive: logs.cluster.has_session(),
         cluster: logs.cluster.view.clone(),
         clock: logs.clock.clone(),
         certificates: Arc::clone(&logs.cluster.certificates),

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::proposals::{self, Input, Leadership};
+use quire_engine::controller::proposals::{self, Input, RaftTerm};
 
 use super::dice::Dice;
 use super::network::Node;
@@ -29,7 +29,7 @@ pub struct Entry<T> {
 impl Entry<proposals::Entry> {
     /// The entry, as whoever applies it is told.
     pub fn committed(&self) -> Input {
-        Input::Committed { leadership: Leadership(self.term), entry: self.payload.clone() }
+        Input::Committed { leadership: RaftTerm(self.term), entry: self.payload.clone() }
     }
 }
 

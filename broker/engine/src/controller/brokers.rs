@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 
-use super::image::apply::is_changed;
+use super::image::apply::is_new_directory;
 use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition};
-use super::leadership::{self, Rules, settle};
+use super::leadership::{self, ReconcileContext, reconcile};
 use super::records::Record;
 use super::{Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
@@ -44,7 +44,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     {
         return Err(Refusal::OtherRegistration { broker: known.id, epoch: known.epoch });
     }
-    let is_elsewhere = known.is_some_and(|known| is_changed(known.directory, request.directory));
+    let has_new_directory = known.is_some_and(|known| is_new_directory(known.directory, request.directory));
     let is_older = known.is_some_and(|known| is_older_copy(known, request.remembered_epoch));
     let suspects: BTreeSet<_> = request.suspects.iter().copied().collect();
     let broker = Broker {
@@ -72,12 +72,15 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         if !partition.replicas.contains(&id) {
             return None;
         }
-        let is_suspect = is_elsewhere
+        let is_suspect = has_new_directory
             || is_older
             || suspects.contains(&TopicPartition { topic: topic.id, partition: partition.index });
-        let rules =
-            Rules { suspect: is_suspect.then_some(id), restarted: Some(id), ..Rules::new(&after, topic) };
-        settle(rules, partition, partition.clone())
+        let context = ReconcileContext {
+            suspect: is_suspect.then_some(id),
+            restarted: Some(id),
+            ..ReconcileContext::new(&after, topic)
+        };
+        reconcile(context, partition, partition.clone())
     }));
     Ok((epoch, records))
 }
@@ -134,7 +137,7 @@ fn change_state(
         if !partition.replicas.contains(&broker) {
             return None;
         }
-        settle(Rules::new(&after, topic), partition, partition.clone())
+        reconcile(ReconcileContext::new(&after, topic), partition, partition.clone())
     }));
     Ok(records)
 }
@@ -153,7 +156,7 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
     let after = image.after(&records);
     records.extend(leadership::changes(&after, |topic, partition| {
         let draft = handed_over(&after, partition, broker)?;
-        settle(Rules::new(&after, topic), partition, draft)
+        reconcile(ReconcileContext::new(&after, topic), partition, draft)
     }));
     let drained = image.after(&records);
     let partitions = drained.topics().flat_map(|topic| &topic.partitions);
@@ -181,7 +184,7 @@ pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec
         if draft.in_sync.len() > topic.config.min_insync_replicas as usize {
             draft.in_sync.retain(|id| *id != broker);
         }
-        settle(Rules::new(&after, topic), partition, draft)
+        reconcile(ReconcileContext::new(&after, topic), partition, draft)
     }));
     Ok(records)
 }
@@ -215,9 +218,9 @@ pub(super) fn report_suspect(
             return Err(Refusal::LeaderEpoch { partition: id, have, given });
         }
     }
-    let rules = Rules { suspect: Some(broker), ..Rules::new(image, topic) };
-    let changed = settle(rules, partition, Partition::clone(partition));
-    Ok(leadership::changed_in(id.topic, changed.into_iter().collect()).into_iter().collect())
+    let context = ReconcileContext { suspect: Some(broker), ..ReconcileContext::new(image, topic) };
+    let changed = reconcile(context, partition, Partition::clone(partition));
+    Ok(leadership::partitions_record(id.topic, changed.into_iter().collect()).into_iter().collect())
 }
 
 /// Returns the broker if it is registered with this epoch.

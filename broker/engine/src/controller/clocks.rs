@@ -39,12 +39,12 @@ pub struct Clocks {
     offset_max_ms: u64,
     session: Duration,
     /// After this time, verdicts no longer wait for missing clocks.
-    judges_from: Time,
-    brokers: BTreeMap<BrokerId, Known>,
+    wait_until: Time,
+    brokers: BTreeMap<BrokerId, BrokerClock>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct BrokerClock {
     /// The offset from this controller's monotonic clock (ms).
     offset_ms: i64,
     /// When the first sample arrived.
@@ -60,7 +60,7 @@ impl Clocks {
     /// `session`.
     pub fn new(now: Time, session: Duration, offset_max: Duration) -> Clocks {
         let offset_max_ms = u64::try_from(offset_max.as_millis()).unwrap_or(u64::MAX);
-        Clocks { offset_max_ms, session, judges_from: now + session, brokers: BTreeMap::new() }
+        Clocks { offset_max_ms, session, wait_until: now + session, brokers: BTreeMap::new() }
     }
 
     /// Records a broker's wall clock, and compares it with the others.
@@ -68,7 +68,7 @@ impl Clocks {
         let elapsed_ms = i64::try_from(now.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX);
         self.brokers.retain(|id, _| image.broker(*id).is_some());
         let offset_ms = wall.0.saturating_sub(elapsed_ms);
-        let known = self.brokers.entry(broker).or_insert(Known {
+        let known = self.brokers.entry(broker).or_insert(BrokerClock {
             offset_ms,
             since: now,
             wrong_from: None,
@@ -77,8 +77,8 @@ impl Clocks {
         known.offset_ms = offset_ms;
         known.is_starting |= !image.is_active(broker);
         let is_known = |id: BrokerId| self.brokers.contains_key(&id);
-        let is_everybody = image.brokers().all(|other| !other.is_active() || is_known(other.id));
-        if !is_everybody && now < self.judges_from {
+        let has_all_clocks = image.brokers().all(|other| !other.is_active() || is_known(other.id));
+        if !has_all_clocks && now < self.wait_until {
             return ClockVerdict::Pending;
         }
         let verdict = self.judge(image, broker, offset_ms);
@@ -119,12 +119,12 @@ impl Clocks {
         if agree.count() * 2 > self.brokers.len() {
             return ClockVerdict::Right;
         }
-        ClockVerdict::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_beside(broker, offset_ms)) }
+        ClockVerdict::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_of_others(broker, offset_ms)) }
     }
 
     /// Returns the median of the other clocks. Of two middle values, picks the one closer to the broker's
     /// own.
-    fn median_beside(&self, broker: BrokerId, offset_ms: i64) -> i64 {
+    fn median_of_others(&self, broker: BrokerId, offset_ms: i64) -> i64 {
         let others = self.brokers.iter().filter(|(id, _)| **id != broker);
         let mut others: Vec<i64> = others.map(|(_, known)| known.offset_ms).collect();
         others.sort_unstable();

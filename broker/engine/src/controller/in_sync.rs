@@ -4,7 +4,7 @@ use quire_protocol::BrokerId;
 
 use super::brokers::current;
 use super::image::{Image, Partition};
-use super::leadership::{Rules, changed_in, settle};
+use super::leadership::{ReconcileContext, partitions_record, reconcile};
 use super::records::Record;
 use super::{ChangeInSync, Refusal, topics};
 use crate::mutant::{self, Mutant};
@@ -21,12 +21,12 @@ pub(super) fn change(image: &Image, request: ChangeInSync) -> Result<Vec<Record>
         is_recovering: before.is_recovering && request.in_sync.len() < 2,
         ..Partition::clone(before)
     };
-    let changed = settle(Rules::new(image, topic), before, draft);
+    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
     // A leader that does not know the outcome of an earlier request proposes the current ISR. Bumping the
     // partition epoch guarantees that the earlier request can no longer be applied.
     let counted = || Partition { partition_epoch: before.partition_epoch + 1, ..Partition::clone(before) };
     let changed = changed.or_else(|| Some(counted()));
-    Ok(changed_in(topic.id, changed.into_iter().collect()).into_iter().collect())
+    Ok(partitions_record(topic.id, changed.into_iter().collect()).into_iter().collect())
 }
 
 /// Checks that the request comes from the current leader, with the current leader epoch and partition epoch.

@@ -26,7 +26,7 @@ pub enum Input {
     /// The image has changed. Cheap to repeat.
     Image(Arc<Image>),
     /// The last proposal succeeded or failed.
-    Answered,
+    Completed,
     /// The deadline has passed.
     TimePassed,
 }
@@ -44,14 +44,14 @@ pub struct InternalTopics {
     interval: Duration,
     image: Arc<Image>,
     /// When to check next; `None` if the last check found nothing and the image has not changed since.
-    look_at: Option<Time>,
-    is_asked: bool,
+    check_at: Option<Time>,
+    is_in_flight: bool,
 }
 
 impl InternalTopics {
     /// Creates the state for a newly active controller. It checks at most once per `interval`.
     pub fn new(now: Time, interval: Duration, image: Arc<Image>) -> InternalTopics {
-        InternalTopics { interval, image, look_at: Some(now + interval), is_asked: false }
+        InternalTopics { interval, image, check_at: Some(now + interval), is_in_flight: false }
     }
 }
 
@@ -63,22 +63,22 @@ impl Reactive for InternalTopics {
         match input {
             Input::Image(image) => {
                 self.image = image;
-                self.look_at.get_or_insert(now + self.interval);
+                self.check_at.get_or_insert(now + self.interval);
             }
-            Input::Answered => self.is_asked = false,
+            Input::Completed => self.is_in_flight = false,
             Input::TimePassed => {}
         }
-        if self.is_asked || self.look_at.is_none_or(|at| at > now) {
+        if self.is_in_flight || self.check_at.is_none_or(|at| at > now) {
             return;
         }
         let request = next(&self.image);
-        self.look_at = request.is_some().then(|| now + self.interval);
-        self.is_asked = request.is_some();
+        self.check_at = request.is_some().then(|| now + self.interval);
+        self.is_in_flight = request.is_some();
         actions.extend(request.map(Action::Propose));
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.look_at.filter(|_| !self.is_asked)
+        self.check_at.filter(|_| !self.is_in_flight)
     }
 }
 
@@ -90,12 +90,12 @@ pub(super) fn lacks_replicas(image: &Image) -> bool {
 /// The next change that a topic needs.
 fn next(image: &Image) -> Option<Request> {
     let mut own = image.topics().filter(|topic| is_internal_topic(&topic.name));
-    own.find_map(|topic| grow(image, topic).or_else(|| demand(topic)))
-        .or_else(|| image.topics().find_map(|topic| raise(topic)))
+    own.find_map(|topic| grow(image, topic).or_else(|| default_min_isr(topic)))
+        .or_else(|| image.topics().find_map(|topic| uncap_min_isr(topic)))
 }
 
 /// Requests a capped `min.insync.replicas` again, once the topic has more replicas.
-fn raise(topic: &Topic) -> Option<Request> {
+fn uncap_min_isr(topic: &Topic) -> Option<Request> {
     if topic.notes.inert.is_empty() || topic.config.min_insync_replicas >= topic.replicas {
         return None;
     }
@@ -115,7 +115,7 @@ fn grow(image: &Image, topic: &Topic) -> Option<Request> {
     topic.partitions.iter().filter(is_settled).find_map(|partition| {
         let mut replicas = partition.replicas.clone();
         while replicas.len() < REPLICAS_DEFAULT
-            && let Some(broker) = another(image, &replicas)
+            && let Some(broker) = pick_broker(image, &replicas)
         {
             replicas.push(broker);
         }
@@ -126,7 +126,7 @@ fn grow(image: &Image, topic: &Topic) -> Option<Request> {
 }
 
 /// Picks a broker for one more replica: on the least used rack, then with the fewest replicas.
-fn another(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
+fn pick_broker(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
     let counts = image.replica_counts();
     let rack_of = |id: &BrokerId| image.broker(*id).map(|broker| &*broker.rack);
     let is_free = |id: BrokerId, state| state == BrokerState::Unfenced && !replicas.contains(&id);
@@ -140,7 +140,7 @@ fn another(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
 
 /// Sets the default `min.insync.replicas` once the topic has three replicas, so that commits survive the loss
 /// of any one broker.
-fn demand(topic: &Topic) -> Option<Request> {
+fn default_min_isr(topic: &Topic) -> Option<Request> {
     let is_due = topic.replicas >= MIN_IN_SYNC_FROM_REPLICAS
         && !topic.overrides.contains_key(MIN_IN_SYNC)
         && topic.partitions.iter().all(|partition| !partition.is_reassigning());

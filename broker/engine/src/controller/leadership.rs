@@ -20,7 +20,7 @@ use crate::mutant::{self, Mutant};
 
 /// The context in which a partition is reconciled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rules<'a> {
+pub(super) struct ReconcileContext<'a> {
     /// The image after the change that triggers the reconciliation.
     pub image: &'a Image,
     /// The partition's topic after that change.
@@ -31,9 +31,9 @@ pub(super) struct Rules<'a> {
     pub restarted: Option<BrokerId>,
 }
 
-impl<'a> Rules<'a> {
-    pub fn new(image: &'a Image, topic: &'a Topic) -> Rules<'a> {
-        Rules { image, topic, suspect: None, restarted: None }
+impl<'a> ReconcileContext<'a> {
+    pub fn new(image: &'a Image, topic: &'a Topic) -> ReconcileContext<'a> {
+        ReconcileContext { image, topic, suspect: None, restarted: None }
     }
 
     fn min_in_sync(&self) -> usize {
@@ -48,28 +48,32 @@ impl<'a> Rules<'a> {
 
 /// Completes `draft` so that the invariants hold; `None` if the result equals `before`. The draft must still
 /// have the epochs and eligible leader replicas of `before`.
-pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition) -> Option<Partition> {
+pub(super) fn reconcile(
+    context: ReconcileContext<'_>,
+    before: &Partition,
+    mut draft: Partition,
+) -> Option<Partition> {
     let stays = |id: BrokerId| {
-        draft.in_sync.contains(&id) && rules.image.is_active(id) && !rules.is_suspect(&draft, id)
+        draft.in_sync.contains(&id) && context.image.is_active(id) && !context.is_suspect(&draft, id)
     };
     draft.in_sync = draft.replicas.iter().copied().filter(|id| stays(*id)).collect();
-    if let Some(suspect) = rules.suspect.filter(|id| rules.is_suspect(&draft, *id)) {
+    if let Some(suspect) = context.suspect.filter(|id| context.is_suspect(&draft, *id)) {
         draft.suspects.retain(|id| *id != suspect);
         draft.suspects.push(suspect);
     }
     reassignment::complete(&mut draft);
-    draft.eligible = eligible(rules, before, &draft);
-    if rules.restarted.is_some_and(|id| draft.eligible.contains(&id)) {
+    draft.eligible = eligible(context, before, &draft);
+    if context.restarted.is_some_and(|id| draft.eligible.contains(&id)) {
         draft.witnesses = draft.replicas.iter().copied().filter(|id| !is_new(&draft, *id)).collect();
     }
-    let is_unclean = elect(rules, &mut draft);
+    let is_unclean = elect(context, &mut draft);
     // The election may have put the last missing target replica into the ISR.
     reassignment::complete(&mut draft);
-    let is_enough = draft.in_sync.len() >= rules.min_in_sync();
+    let is_enough = draft.in_sync.len() >= context.min_in_sync();
     let Partition { replicas, eligible, suspects, in_sync, .. } = &mut draft;
     eligible.retain(|id| !is_enough && replicas.contains(id));
     suspects.retain(|id| replicas.contains(id) && !in_sync.contains(id));
-    dismiss_witnesses(rules, &mut draft);
+    prune_witnesses(context, &mut draft);
     if draft == *before {
         return None;
     }
@@ -89,29 +93,29 @@ pub(super) fn settle(rules: Rules<'_>, before: &Partition, mut draft: Partition)
 
 /// Returns the replicas that left the ISR while it was too small to commit, and so have every committed
 /// record. Replicas that left while the ISR was still large enough do not qualify.
-fn eligible(rules: Rules<'_>, before: &Partition, after: &Partition) -> Vec<BrokerId> {
-    if after.in_sync.len() >= rules.min_in_sync() {
+fn eligible(context: ReconcileContext<'_>, before: &Partition, after: &Partition) -> Vec<BrokerId> {
+    if after.in_sync.len() >= context.min_in_sync() {
         return Vec::new();
     }
     let held = |id: BrokerId| before.in_sync.contains(&id) || before.eligible.contains(&id);
-    let left = |id: BrokerId| held(id) && !after.in_sync.contains(&id) && !rules.is_suspect(after, id);
+    let left = |id: BrokerId| held(id) && !after.in_sync.contains(&id) && !context.is_suspect(after, id);
     after.replicas.iter().copied().filter(|id| left(*id)).collect()
 }
 
 /// Keeps the leader if it is in sync, and otherwise elects one. Returns whether the election was unclean.
-fn elect(rules: Rules<'_>, partition: &mut Partition) -> bool {
+fn elect(context: ReconcileContext<'_>, partition: &mut Partition) -> bool {
     if partition.leader.is_some_and(|leader| partition.in_sync.contains(&leader)) {
         return false;
     }
     partition.leader = None;
-    if let Some(leader) = first_of(rules.image, &partition.in_sync) {
+    if let Some(leader) = first_live(context.image, &partition.in_sync) {
         partition.leader = Some(leader);
-    } else if let Some(leader) = first_of(rules.image, &partition.eligible) {
+    } else if let Some(leader) = first_live(context.image, &partition.eligible) {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
-    } else if rules.topic.config.is_unclean_election_enabled && !must_read_logs(rules.image, partition) {
-        return lead_uncleanly(rules.image, partition);
+    } else if context.topic.config.is_unclean_election_enabled && !must_read_logs(context.image, partition) {
+        return elect_any_replica(context.image, partition);
     }
     false
 }
@@ -130,10 +134,10 @@ fn is_new(partition: &Partition, broker: BrokerId) -> bool {
 
 /// Drops witnesses that are suspect or no longer needed. None is needed if the leader commits alone, or
 /// unclean elections are enabled.
-fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
-    let is_needed = partition.in_sync.len() < rules.min_in_sync()
-        && rules.min_in_sync() > 1
-        && !rules.topic.config.is_unclean_election_enabled
+fn prune_witnesses(context: ReconcileContext<'_>, partition: &mut Partition) {
+    let is_needed = partition.in_sync.len() < context.min_in_sync()
+        && context.min_in_sync() > 1
+        && !context.topic.config.is_unclean_election_enabled
         && !mutant::is_on(Mutant::WitnessFirst);
     let Partition { witnesses, replicas, suspects, .. } = partition;
     witnesses.retain(|id| is_needed && replicas.contains(id) && !suspects.contains(id));
@@ -143,12 +147,12 @@ fn dismiss_witnesses(rules: Rules<'_>, partition: &mut Partition) {
 ///
 /// Suspect replicas come last, the one with the oldest report first. A damaged replica reports itself again
 /// when elected, so the next one gets its turn.
-fn lead_uncleanly(image: &Image, partition: &mut Partition) -> bool {
+fn elect_any_replica(image: &Image, partition: &mut Partition) -> bool {
     let suspects = &partition.suspects;
     let mut trusted: Vec<_> =
         partition.replicas.iter().copied().filter(|id| !suspects.contains(id)).collect();
     trusted.sort_by_key(|id| is_new(partition, *id));
-    let Some(leader) = first_of(image, &trusted).or_else(|| first_of(image, suspects)) else {
+    let Some(leader) = first_live(image, &trusted).or_else(|| first_live(image, suspects)) else {
         return false;
     };
     accept_loss(partition, leader);
@@ -165,7 +169,7 @@ fn accept_loss(partition: &mut Partition, leader: BrokerId) {
 }
 
 /// Returns the first live candidate. Draining and relieved brokers come last.
-fn first_of(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
+fn first_live(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
     let first = |is_fit: &dyn Fn(BrokerId) -> bool| candidates.iter().copied().find(|id| is_fit(*id));
     first(&|id| image.is_unfenced(id)).or_else(|| first(&|id| image.is_active(id)))
 }
@@ -181,13 +185,13 @@ pub(super) fn changes(
         let mut changed: Vec<_> =
             topic.partitions.iter().filter_map(|partition| change(topic, partition)).collect();
         successors.choose(topic, &mut changed);
-        changed_in(topic.id, changed)
+        partitions_record(topic.id, changed)
     };
     image.topics().filter_map(of_topic).collect()
 }
 
 /// Returns the record for a topic's changed partitions, if there are any.
-pub(super) fn changed_in(id: TopicId, partitions: Vec<Partition>) -> Option<Record> {
+pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Option<Record> {
     (!partitions.is_empty()).then_some(Record::PartitionsChanged { id, partitions })
 }
 
@@ -198,7 +202,7 @@ pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (
         let is_asked = partitions.is_empty() || partitions.contains(&id);
         let preferred = preferred_leader(image, partition).filter(|_| is_asked)?;
         let draft = Partition { leader: Some(preferred), ..partition.clone() };
-        settle(Rules::new(image, topic), partition, draft)
+        reconcile(ReconcileContext::new(image, topic), partition, draft)
     });
     let count = |record: &Record| match record {
         Record::PartitionsChanged { partitions, .. } => partitions.len() as u32,
@@ -225,12 +229,12 @@ pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Rec
     match before.leader {
         Some(leader) if before.lacks_witness(image) => accept_loss(&mut draft, leader),
         Some(leader) => return Err(Refusal::HasLeader { partition: image.partition_name(id), leader }),
-        None => _ = lead_uncleanly(image, &mut draft),
+        None => _ = elect_any_replica(image, &mut draft),
     }
-    let changed = settle(Rules::new(image, topic), before, draft);
+    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
     let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
-    Ok(changed_in(id.topic, vec![changed]).into_iter().collect())
+    Ok(partitions_record(id.topic, vec![changed]).into_iter().collect())
 }
 
 /// Elects this replica even if it lacks committed records. A partition's only replica gets a new leader
@@ -254,8 +258,9 @@ pub(super) fn elect_replica(
     let leaderless = Partition { leader: None, ..Partition::clone(before) };
     let mut draft = leaderless.clone();
     accept_loss(&mut draft, leader);
-    let changed = settle(Rules::new(image, topic), &leaderless, draft).filter(|it| it.leader == Some(leader));
+    let changed = reconcile(ReconcileContext::new(image, topic), &leaderless, draft)
+        .filter(|it| it.leader == Some(leader));
     let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
-    Ok(changed_in(id.topic, vec![changed]).into_iter().collect())
+    Ok(partitions_record(id.topic, vec![changed]).into_iter().collect())
 }

@@ -44,7 +44,7 @@ pub enum Input {
     /// The image has changed. Cheap to repeat.
     Image(std::sync::Arc<Image>),
     /// A proposal was rejected, or its outcome is unknown. It may need a retry.
-    NotDone {
+    Failed {
         /// The broker that it was about.
         broker: BrokerId,
     },
@@ -66,7 +66,7 @@ pub enum Action {
 
 /// A failed proposal is retried after the session timeout divided by this, so that immediate rejections cause
 /// no busy loop.
-const RESTS_OF_A_SESSION: u32 = 8;
+const RETRIES_PER_SESSION: u32 = 8;
 
 /// Sessions of all registered brokers.
 #[derive(Debug)]
@@ -81,9 +81,9 @@ struct Session {
     epoch: u64,
     ends: Time,
     /// The proposed state, until the image shows it.
-    asked: Option<BrokerState>,
+    requested: Option<BrokerState>,
     /// The earliest time to retry a failed proposal.
-    rests_until: Time,
+    retry_at: Time,
 }
 
 impl Liveness {
@@ -96,11 +96,11 @@ impl Liveness {
         predecessor: Option<(BrokerId, Time)>,
     ) -> Liveness {
         let mut liveness = Liveness { session, image: Default::default(), sessions: BTreeMap::new() };
-        liveness.follow(now, image);
-        if let Some((broker, heard)) = predecessor
+        liveness.on_image(now, image);
+        if let Some((broker, last_contact)) = predecessor
             && let Some(known) = liveness.sessions.get_mut(&broker)
         {
-            known.ends = known.ends.min(heard + session);
+            known.ends = known.ends.min(last_contact + session);
         }
         liveness
     }
@@ -110,24 +110,24 @@ impl Liveness {
         self.sessions.get(&broker).map(|session| session.ends)
     }
 
-    fn follow(&mut self, now: Time, image: std::sync::Arc<Image>) {
-        let (ends, rests_until) = (now + self.session, now);
+    fn on_image(&mut self, now: Time, image: std::sync::Arc<Image>) {
+        let (ends, retry_at) = (now + self.session, now);
         self.sessions.retain(|id, _| image.broker(*id).is_some());
         for broker in image.brokers() {
-            let fresh = Session { epoch: broker.epoch, ends, asked: None, rests_until };
+            let fresh = Session { epoch: broker.epoch, ends, requested: None, retry_at };
             let session = self.sessions.entry(broker.id).or_insert(fresh);
             if session.epoch != broker.epoch {
                 *session = fresh;
             }
-            if session.asked == Some(broker.state) {
-                session.asked = None;
+            if session.requested == Some(broker.state) {
+                session.requested = None;
             }
         }
         self.image = image;
     }
 
     /// Ignores a heartbeat whose broker epoch differs from the one in the image.
-    fn hear(&mut self, now: Time, heartbeat: Heartbeat, actions: &mut Vec<Action>) {
+    fn on_heartbeat(&mut self, now: Time, heartbeat: Heartbeat, actions: &mut Vec<Action>) {
         let Heartbeat { broker, epoch, is_caught_up, wants_drain, level, .. } = heartbeat;
         let Some(known) = self.image.broker(broker).filter(|known| known.epoch == epoch) else { return };
         if known.known_level() < level {
@@ -153,8 +153,8 @@ impl Liveness {
             BrokerState::Relieved => BrokerState::Relieved,
             _ => return,
         };
-        if session.asked != Some(wanted) && session.rests_until <= now {
-            session.asked = Some(wanted);
+        if session.requested != Some(wanted) && session.retry_at <= now {
+            session.requested = Some(wanted);
             actions.push(propose(broker, epoch, wanted));
         }
     }
@@ -171,9 +171,9 @@ impl Liveness {
         }
         for (broker, session) in &mut self.sessions {
             let is_fenced = self.image.broker(*broker).is_none_or(|known| known.state == BrokerState::Fenced);
-            let is_due = session.ends.max(session.rests_until) <= now;
-            if is_due && !is_fenced && session.asked != Some(BrokerState::Fenced) {
-                session.asked = Some(BrokerState::Fenced);
+            let is_due = session.ends.max(session.retry_at) <= now;
+            if is_due && !is_fenced && session.requested != Some(BrokerState::Fenced) {
+                session.requested = Some(BrokerState::Fenced);
                 actions.push(propose(*broker, session.epoch, BrokerState::Fenced));
             }
         }
@@ -207,12 +207,12 @@ impl Reactive for Liveness {
 
     fn handle(&mut self, now: Time, input: Input, actions: &mut Vec<Action>) {
         match input {
-            Input::Heartbeat(heartbeat) => self.hear(now, heartbeat, actions),
-            Input::Image(image) => self.follow(now, image),
-            Input::NotDone { broker } => {
+            Input::Heartbeat(heartbeat) => self.on_heartbeat(now, heartbeat, actions),
+            Input::Image(image) => self.on_image(now, image),
+            Input::Failed { broker } => {
                 if let Some(session) = self.sessions.get_mut(&broker) {
-                    session.asked = None;
-                    session.rests_until = now + self.session / RESTS_OF_A_SESSION;
+                    session.requested = None;
+                    session.retry_at = now + self.session / RETRIES_PER_SESSION;
                 }
             }
             Input::TimePassed => {}
@@ -225,8 +225,8 @@ impl Reactive for Liveness {
             return None;
         }
         let is_open = |(id, session): &(&BrokerId, &Session)| {
-            session.asked != Some(BrokerState::Fenced) && self.image.is_active(**id)
+            session.requested != Some(BrokerState::Fenced) && self.image.is_active(**id)
         };
-        self.sessions.iter().filter(is_open).map(|(_, session)| session.ends.max(session.rests_until)).min()
+        self.sessions.iter().filter(is_open).map(|(_, session)| session.ends.max(session.retry_at)).min()
     }
 }

@@ -98,7 +98,7 @@ impl Controller {
     }
 
     /// Adds records to the pending image, so that later decisions see them.
-    fn expect(&mut self, records: &[Record]) {
+    fn add_pending(&mut self, records: &[Record]) {
         if records.is_empty() {
             return;
         }
@@ -254,7 +254,7 @@ impl Replicated for Controller {
         request: Request,
     ) -> Result<Decision<Record, Response>, Refusal> {
         let decision = self.decide_on_latest(now, random, request)?;
-        self.expect(&decision.records);
+        self.add_pending(&decision.records);
         Ok(decision)
     }
 

@@ -27,7 +27,7 @@ struct Candidate<'a> {
     /// The subset placed by this instance, which all belong to one topic.
     new_leaderships: u32,
     /// A random value, so that small topics do not all land on the broker with the lowest id.
-    lot: u64,
+    tie_breaker: u64,
 }
 
 impl<'a> Placement<'a> {
@@ -46,13 +46,13 @@ impl<'a> Placement<'a> {
             replicas: replicas.get(&broker.id).copied().unwrap_or(0),
             leaderships: leaderships.get(&broker.id).copied().unwrap_or(0),
             new_leaderships: 0,
-            lot: random.next_u64(),
+            tie_breaker: random.next_u64(),
         };
         Placement { candidates: image.brokers().map(candidate).collect(), placed: 0 }
     }
 
     /// The most replicas any broker would hold after what was placed so far.
-    pub fn heaviest(&self) -> u32 {
+    pub fn max_replicas(&self) -> u32 {
         self.candidates.iter().map(|candidate| candidate.replicas).max().unwrap_or(0)
     }
 
@@ -62,7 +62,9 @@ impl<'a> Placement<'a> {
         // leaderships of a stopped broker could move only within its group.
         if self.placed == self.candidates.len() {
             self.placed = 0;
-            self.candidates.iter_mut().for_each(|it| it.lot = SplitMix64::new(it.lot).next_u64());
+            self.candidates
+                .iter_mut()
+                .for_each(|it| it.tie_breaker = SplitMix64::new(it.tie_breaker).next_u64());
         }
         self.placed += 1;
         let mut chosen: Vec<usize> = Vec::new();
@@ -72,7 +74,7 @@ impl<'a> Placement<'a> {
         }
         let leader = *chosen.iter().min_by_key(|at| {
             let candidate = &self.candidates[**at];
-            (candidate.state, candidate.new_leaderships, candidate.leaderships, candidate.lot)
+            (candidate.state, candidate.new_leaderships, candidate.leaderships, candidate.tie_breaker)
         })?;
         chosen.retain(|at| *at != leader);
         chosen.insert(0, leader);
@@ -121,7 +123,7 @@ impl<'a> Placement<'a> {
         let on_rack = |rack: &str| chosen.iter().filter(|at| self.candidates[**at].rack == rack).count();
         (0..self.candidates.len()).filter(|at| !chosen.contains(at)).min_by_key(|at| {
             let candidate = &self.candidates[*at];
-            (candidate.state, on_rack(candidate.rack), candidate.replicas, candidate.lot)
+            (candidate.state, on_rack(candidate.rack), candidate.replicas, candidate.tie_breaker)
         })
     }
 }

@@ -19,7 +19,7 @@ use crate::machine::Reactive;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
     /// How long a broker must be unfenced before it gets leaderships back.
-    pub rest: Duration,
+    pub delay: Duration,
     /// The pause after each batch of elections, and after a change of the image.
     pub interval: Duration,
     /// The most partitions per batch; at least 1.
@@ -32,7 +32,7 @@ pub enum Input {
     /// The image has changed. Cheap to repeat.
     Image(Arc<Image>),
     /// The last proposal succeeded or failed.
-    Answered,
+    Completed,
     /// The deadline has passed.
     TimePassed,
 }
@@ -50,26 +50,27 @@ pub struct PreferredLeaders {
     pace: Pace,
     image: Arc<Image>,
     /// The epoch of each unfenced broker, and since when this controller has seen it continuously unfenced.
-    there: BTreeMap<BrokerId, (u64, Time)>,
+    unfenced_since: BTreeMap<BrokerId, (u64, Time)>,
     /// When to check next; `None` if the last check found nothing and the image has not changed since.
-    look_at: Option<Time>,
-    is_asked: bool,
+    check_at: Option<Time>,
+    is_in_flight: bool,
 }
 
 impl PreferredLeaders {
     /// Creates the state for a newly active controller. Every broker's waiting time starts now.
     pub fn new(now: Time, pace: Pace, image: Arc<Image>) -> PreferredLeaders {
         assert!(pace.partitions_max > 0, "it would never end");
-        let (there, look_at) = (BTreeMap::new(), None);
-        let mut preferred = PreferredLeaders { pace, image: Arc::default(), there, look_at, is_asked: false };
-        preferred.follow(now, image);
+        let (unfenced_since, check_at) = (BTreeMap::new(), None);
+        let mut preferred =
+            PreferredLeaders { pace, image: Arc::default(), unfenced_since, check_at, is_in_flight: false };
+        preferred.on_image(now, image);
         preferred
     }
 
-    fn follow(&mut self, now: Time, image: Arc<Image>) {
+    fn on_image(&mut self, now: Time, image: Arc<Image>) {
         let unfenced = image.brokers().filter(|broker| broker.state == BrokerState::Unfenced);
-        self.there = unfenced
-            .map(|broker| match self.there.get(&broker.id) {
+        self.unfenced_since = unfenced
+            .map(|broker| match self.unfenced_since.get(&broker.id) {
                 Some((epoch, since)) if *epoch == broker.epoch => (broker.id, (*epoch, *since)),
                 _ => (broker.id, (broker.epoch, now)),
             })
@@ -77,16 +78,18 @@ impl PreferredLeaders {
         self.image = image;
         // Frequent image changes must not postpone the check.
         let next = now + self.pace.interval;
-        self.look_at = Some(self.look_at.map_or(next, |at| at.min(next)));
+        self.check_at = Some(self.check_at.map_or(next, |at| at.min(next)));
     }
 
-    fn look(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn check(&mut self, now: Time, actions: &mut Vec<Action>) {
         let (mut ready, mut next) = (Vec::new(), None::<Time>);
         for topic in self.image.topics() {
             for partition in topic.partitions.iter().filter(|partition| !partition.is_reassigning()) {
                 let preferred = leadership::preferred_leader(&self.image, partition);
-                let Some((_, since)) = preferred.and_then(|broker| self.there.get(&broker)) else { continue };
-                let due = *since + self.pace.rest;
+                let Some((_, since)) = preferred.and_then(|broker| self.unfenced_since.get(&broker)) else {
+                    continue;
+                };
+                let due = *since + self.pace.delay;
                 if due > now {
                     next = Some(next.map_or(due, |next| next.min(due)));
                 } else if ready.len() < self.pace.partitions_max {
@@ -95,11 +98,11 @@ impl PreferredLeaders {
             }
         }
         if ready.is_empty() {
-            self.look_at = next;
+            self.check_at = next;
             return;
         }
-        self.look_at = Some(now + self.pace.interval);
-        self.is_asked = true;
+        self.check_at = Some(now + self.pace.interval);
+        self.is_in_flight = true;
         actions.push(Action::Propose(Request::ElectPreferred { partitions: ready }));
     }
 }
@@ -110,16 +113,16 @@ impl Reactive for PreferredLeaders {
 
     fn handle(&mut self, now: Time, input: Input, actions: &mut Vec<Action>) {
         match input {
-            Input::Image(image) => self.follow(now, image),
-            Input::Answered => self.is_asked = false,
+            Input::Image(image) => self.on_image(now, image),
+            Input::Completed => self.is_in_flight = false,
             Input::TimePassed => {}
         }
-        if !self.is_asked && self.look_at.is_some_and(|at| at <= now) {
-            self.look(now, actions);
+        if !self.is_in_flight && self.check_at.is_some_and(|at| at <= now) {
+            self.check(now, actions);
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.look_at.filter(|_| !self.is_asked)
+        self.check_at.filter(|_| !self.is_in_flight)
     }
 }

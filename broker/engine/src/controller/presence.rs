@@ -15,23 +15,23 @@ use crate::mutant::{self, Mutant};
 
 /// A new process at the registered address is usually a restart. The old process then counts as dead after
 /// the session timeout divided by this, which spans more than one heartbeat interval.
-const MISSED_AFTER_PART: u32 = 3;
+const RESTART_TIMEOUT_DIVISOR: u32 = 3;
 
 /// The last heartbeat of each broker.
 #[derive(Debug, Clone)]
 pub struct Presence {
     session: Duration,
-    alive: BTreeMap<BrokerId, Alive>,
+    alive: BTreeMap<BrokerId, LiveProcess>,
 }
 
 /// A process that sent a heartbeat.
 #[derive(Debug, Clone, Copy)]
-struct Alive {
+struct LiveProcess {
     /// Its broker epoch.
     epoch: u64,
     last: Time,
     /// The times of the first and the last attempt by another process to take its place.
-    asked: Option<(Time, Time)>,
+    challenged: Option<(Time, Time)>,
 }
 
 impl Presence {
@@ -47,8 +47,8 @@ impl Presence {
             return;
         }
         let before = self.alive.get(&broker).filter(|before| before.epoch == epoch);
-        let asked = before.and_then(|before| before.asked);
-        self.alive.insert(broker, Alive { epoch, last: now, asked });
+        let challenged = before.and_then(|before| before.challenged);
+        self.alive.insert(broker, LiveProcess { epoch, last: now, challenged });
     }
 
     /// Returns the client address of the broker's registered process, if it is alive. `at` is the peer
@@ -67,15 +67,20 @@ impl Presence {
         let known = image.broker(broker)?;
         let alive = self.alive.get_mut(&broker).filter(|alive| alive.epoch == known.epoch)?;
         let since =
-            alive.asked.filter(|(_, last)| now < *last + self.session).map_or(now, |(since, _)| since);
-        alive.asked = Some((since, now));
+            alive.challenged.filter(|(_, last)| now < *last + self.session).map_or(now, |(since, _)| since);
+        alive.challenged = Some((since, now));
         let is_successor = (known.peer_host.as_str(), known.peer_port) == at && alive.last <= since;
-        let missed_after = if is_successor { self.session / MISSED_AFTER_PART } else { self.session };
+        let missed_after = if is_successor { self.session / RESTART_TIMEOUT_DIVISOR } else { self.session };
         (now < alive.last + missed_after).then(|| format!("{}:{}", known.host, known.port))
     }
 
     /// Rejects a registration if another process with this broker id is alive.
-    pub fn refuse(&mut self, now: Time, image: &Image, request: &RegisterBroker) -> Option<Refusal> {
+    pub fn reject_duplicate(
+        &mut self,
+        now: Time,
+        image: &Image,
+        request: &RegisterBroker,
+    ) -> Option<Refusal> {
         let broker = request.broker;
         if image.broker(broker)?.incarnation == request.incarnation || mutant::is_on(Mutant::OneProcess) {
             return None;

@@ -26,7 +26,7 @@ use crate::mutant::{self, Mutant};
 
 /// A Raft term. At most one node leads in it, and never again after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Leadership(pub u64);
+pub struct RaftTerm(pub u64);
 
 /// Matches a response to its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +36,7 @@ pub struct ProposalId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
     /// The term of the last applied entry of any kind.
-    pub leadership: Leadership,
+    pub leadership: RaftTerm,
     /// The serial of the last decision applied in that term; 0 before the first.
     pub serial: u64,
 }
@@ -45,7 +45,7 @@ pub struct Position {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The term in which it was decided.
-    pub leadership: Leadership,
+    pub leadership: RaftTerm,
     /// Numbers the decisions of a term, from 1. Never reused.
     pub serial: u64,
     /// The serial of the preceding decision, which this one depends on; 0 for the first of a term.
@@ -58,7 +58,7 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// Raft reports that this node is the leader.
-    Leads(Leadership),
+    Leads(RaftTerm),
     /// Raft reports that this node is not the leader.
     Follows,
     /// A request arrived.
@@ -71,18 +71,18 @@ pub enum Input {
         request: Request,
     },
     /// Raft rejected an entry without appending it: it is in no log and never will be.
-    NotTaken {
+    AppendRejected {
         /// The term in which it was decided.
-        leadership: Leadership,
+        leadership: RaftTerm,
         /// Its serial.
         serial: u64,
     },
     /// The outcome of an append is unknown. No later entry of that term may depend on it.
-    Lost(Leadership),
+    Lost(RaftTerm),
     /// The next entry of the log is committed.
     Committed {
         /// The term in which Raft appended it.
-        leadership: Leadership,
+        leadership: RaftTerm,
         /// The decision in it; `None` for Raft's own entries.
         entry: Option<Entry>,
     },
@@ -101,19 +101,19 @@ pub enum Action {
     /// Append this entry to the log, after all earlier ones.
     Append(Entry),
     /// Publish the changed image.
-    Show(Arc<Image>),
+    Publish(Arc<Image>),
     /// Respond to a request.
-    Answer {
+    Respond {
         /// The request's id.
         proposal: ProposalId,
         /// The outcome.
-        result: Result<Response, NotDone>,
+        result: Result<Response, ProposalError>,
     },
 }
 
 /// Why a change was not made, or may not have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotDone {
+pub enum ProposalError {
     /// The controller rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -122,7 +122,7 @@ pub enum NotDone {
     NotActive,
     /// The decision will certainly never take effect. A retry is safe.
     #[error("the change was not made: the leadership it was decided in has ended")]
-    NotMade,
+    NotApplied,
     /// The decision may have taken effect. Check the image before a retry.
     #[error("it is not known whether the change was made")]
     Unknown,
@@ -136,7 +136,7 @@ pub struct Proposals {
     active: Option<Active>,
     /// The last term in which this node led. Its entries may still be in flight, so the node must not restart
     /// that term and reuse their serials.
-    led: Leadership,
+    last_led_term: RaftTerm,
     /// Responses that wait for a commit, in log order.
     waiting: VecDeque<Waiting>,
 }
@@ -144,9 +144,9 @@ pub struct Proposals {
 /// This node's state while it is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Active {
-    leadership: Leadership,
+    leadership: RaftTerm,
     /// The last serial assigned.
-    given: u64,
+    last_serial: u64,
     /// The serial that the next decision depends on.
     latest: u64,
     /// Decisions pause until this serial is applied: the pending state was discarded, but entries up to here
@@ -159,7 +159,7 @@ struct Waiting {
     proposal: ProposalId,
     /// The decision that has to be applied first.
     decision: Position,
-    answer: Result<Response, Refusal>,
+    outcome: Result<Response, Refusal>,
 }
 
 impl Proposals {
@@ -179,7 +179,7 @@ impl Proposals {
     }
 
     /// Returns the term in which this node is the active controller, if it is.
-    pub fn deciding(&self) -> Option<Leadership> {
+    pub fn deciding(&self) -> Option<RaftTerm> {
         let active = self.active?;
         let is_own_term_applied =
             self.applied.leadership == active.leadership || mutant::is_on(Mutant::DecideAfterOwnTerm);
@@ -209,7 +209,9 @@ impl Proposals {
             Input::Propose { proposal, now, request } => {
                 actions.extend(self.propose(proposal, now, random, request));
             }
-            Input::NotTaken { leadership, serial } => self.not_taken(leadership, serial, actions),
+            Input::AppendRejected { leadership, serial } => {
+                self.on_append_rejected(leadership, serial, actions)
+            }
             Input::Lost(leadership) => {
                 if self.active.is_some_and(|active| active.leadership == leadership) {
                     self.follow();
@@ -222,13 +224,13 @@ impl Proposals {
     }
 
     /// Raft may report leadership repeatedly and late. A term older than the applied one has ended.
-    fn lead(&mut self, leadership: Leadership) {
-        if leadership < self.applied.leadership || leadership <= self.led {
+    fn lead(&mut self, leadership: RaftTerm) {
+        if leadership < self.applied.leadership || leadership <= self.last_led_term {
             return;
         }
         self.follow();
-        self.led = leadership;
-        self.active = Some(Active { leadership, given: 0, latest: 0, decide_from: 0 });
+        self.last_led_term = leadership;
+        self.active = Some(Active { leadership, last_serial: 0, latest: 0, decide_from: 0 });
     }
 
     fn follow(&mut self) {
@@ -244,9 +246,9 @@ impl Proposals {
         request: Request,
     ) -> Vec<Action> {
         let Some(leadership) = self.deciding() else {
-            return vec![Action::Answer { proposal, result: Err(NotDone::NotActive) }];
+            return vec![Action::Respond { proposal, result: Err(ProposalError::NotActive) }];
         };
-        let (records, answer) = match self.controller.decide(now, random, request) {
+        let (records, outcome) = match self.controller.decide(now, random, request) {
             Ok(decision) => (decision.records, Ok(decision.response)),
             Err(refusal) => (Vec::new(), Err(refusal)),
         };
@@ -256,23 +258,23 @@ impl Proposals {
         let active = self.active.as_mut().expect("it decides");
         if records.is_empty() && self.applied.serial == active.latest {
             // The response depends on no pending decision.
-            return vec![Action::Answer { proposal, result: answer.map_err(NotDone::Refused) }];
+            return vec![Action::Respond { proposal, result: outcome.map_err(ProposalError::Refused) }];
         }
         let mut actions = Vec::new();
         if !records.is_empty() {
-            active.given += 1;
-            let entry = Entry { leadership, serial: active.given, after: active.latest, records };
-            active.latest = active.given;
+            active.last_serial += 1;
+            let entry = Entry { leadership, serial: active.last_serial, after: active.latest, records };
+            active.latest = active.last_serial;
             actions.push(Action::Append(entry));
         }
         let decision = Position { leadership, serial: active.latest };
-        self.waiting.push_back(Waiting { proposal, decision, answer });
+        self.waiting.push_back(Waiting { proposal, decision, outcome });
         actions
     }
 
     /// Fails the rejected entry and all later ones, which depend on it and will be ignored if they commit.
     /// Earlier entries may still be applied, and decisions pause until they are.
-    fn not_taken(&mut self, leadership: Leadership, serial: u64, actions: &mut Vec<Action>) {
+    fn on_append_rejected(&mut self, leadership: RaftTerm, serial: u64, actions: &mut Vec<Action>) {
         let at = Position { leadership, serial };
         let first = self.waiting.partition_point(|waiting| waiting.decision < at);
         if self.waiting.get(first).is_none_or(|waiting| waiting.decision != at) {
@@ -282,7 +284,7 @@ impl Proposals {
         let behind = self.waiting.split_off(first);
         let (never, others): (VecDeque<_>, VecDeque<_>) =
             behind.into_iter().partition(|waiting| waiting.decision.leadership == leadership);
-        actions.extend(never.into_iter().map(|waiting| waiting.fails(NotDone::NotMade)));
+        actions.extend(never.into_iter().map(|waiting| waiting.into_failure(ProposalError::NotApplied)));
         self.waiting.extend(others);
         let Some(active) = self.active.as_mut().filter(|active| active.leadership == leadership) else {
             return;
@@ -296,11 +298,11 @@ impl Proposals {
 
     fn committed(
         &mut self,
-        leadership: Leadership,
+        leadership: RaftTerm,
         entry: Option<Entry>,
         actions: &mut Vec<Action>,
     ) -> Result<(), Conflict> {
-        self.reach(leadership, actions);
+        self.advance_term(leadership, actions);
         let Some(entry) = entry else { return Ok(()) };
         if entry.leadership != leadership || entry.after != self.applied.serial {
             return Ok(());
@@ -312,16 +314,16 @@ impl Proposals {
             self.controller.apply(record)?;
         }
         self.applied.serial = entry.serial;
-        actions.push(Action::Show(self.controller.image().clone()));
+        actions.push(Action::Publish(self.controller.image().clone()));
         while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.decision <= self.applied) {
-            actions.push(waiting.answered());
+            actions.push(waiting.into_response());
         }
         Ok(())
     }
 
     /// Advances to a new term. All entries of older terms are applied by now, so requests that still wait for
     /// one have failed.
-    fn reach(&mut self, leadership: Leadership, actions: &mut Vec<Action>) {
+    fn advance_term(&mut self, leadership: RaftTerm, actions: &mut Vec<Action>) {
         if leadership <= self.applied.leadership {
             assert!(leadership == self.applied.leadership, "leaderships do not decrease along the log");
             return;
@@ -331,7 +333,7 @@ impl Proposals {
             self.follow();
         }
         while let Some(waiting) = self.waiting.pop_front_if(|w| w.decision.leadership < leadership) {
-            actions.push(waiting.fails(NotDone::NotMade));
+            actions.push(waiting.into_failure(ProposalError::NotApplied));
         }
     }
 
@@ -343,23 +345,23 @@ impl Proposals {
         self.follow();
         self.controller = Controller::with_image(image);
         self.applied = position;
-        actions.push(Action::Show(self.controller.image().clone()));
+        actions.push(Action::Publish(self.controller.image().clone()));
         while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.decision <= position) {
-            actions.push(waiting.fails(NotDone::Unknown));
+            actions.push(waiting.into_failure(ProposalError::Unknown));
         }
     }
 
-    fn serial_applied(&self, leadership: Leadership) -> u64 {
+    fn serial_applied(&self, leadership: RaftTerm) -> u64 {
         if self.applied.leadership == leadership { self.applied.serial } else { 0 }
     }
 }
 
 impl Waiting {
-    fn answered(self) -> Action {
-        Action::Answer { proposal: self.proposal, result: self.answer.map_err(NotDone::Refused) }
+    fn into_response(self) -> Action {
+        Action::Respond { proposal: self.proposal, result: self.outcome.map_err(ProposalError::Refused) }
     }
 
-    fn fails(self, why: NotDone) -> Action {
-        Action::Answer { proposal: self.proposal, result: Err(why) }
+    fn into_failure(self, why: ProposalError) -> Action {
+        Action::Respond { proposal: self.proposal, result: Err(why) }
     }
 }

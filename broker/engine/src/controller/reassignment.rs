@@ -3,7 +3,7 @@
 use quire_protocol::{BrokerId, limits};
 
 use super::image::{Image, Partition, Topic};
-use super::leadership::{Rules, changed_in, settle};
+use super::leadership::{ReconcileContext, partitions_record, reconcile};
 use super::records::Record;
 use super::{Reassign, Refusal, topics};
 
@@ -13,19 +13,19 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, 
     let draft = match &request.replicas {
         Some(target) => {
             check_target(image, topic, before, target)?;
-            grown(before, target)
+            with_target(before, target)
         }
         None if !before.is_reassigning() => return Ok(Vec::new()),
-        None => given_up(before),
+        None => cancelled(before),
     };
-    let changed = settle(Rules::new(image, topic), before, draft);
+    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
     if let Some(after) = &changed
         && before.leader.is_some()
         && after.leader.is_none()
     {
         return Err(Refusal::NobodyToLead { partition: image.partition_name(request.partition) });
     }
-    Ok(changed_in(topic.id, changed.into_iter().collect()).into_iter().collect())
+    Ok(partitions_record(topic.id, changed.into_iter().collect()).into_iter().collect())
 }
 
 /// Completes a reassignment if all target replicas are in sync.
@@ -42,7 +42,7 @@ pub(super) fn complete(partition: &mut Partition) {
 
 /// Returns the partition with both current and target replicas. Replicas that an earlier reassignment was
 /// adding still count as added, so that a cancellation removes them.
-fn grown(before: &Partition, target: &[BrokerId]) -> Partition {
+fn with_target(before: &Partition, target: &[BrokerId]) -> Partition {
     let has = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let removing: Vec<_> = before.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
     // Once a replica is no longer listed as added, only `suspects` shows that it has not caught up.
@@ -58,7 +58,7 @@ fn grown(before: &Partition, target: &[BrokerId]) -> Partition {
 }
 
 /// Returns the partition with the replicas that it had before the reassignment.
-fn given_up(before: &Partition) -> Partition {
+fn cancelled(before: &Partition) -> Partition {
     let stays = |id: &BrokerId| !before.adding.contains(id);
     Partition {
         replicas: before.replicas.iter().copied().filter(stays).collect(),

@@ -68,8 +68,8 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
     let mut draft = Draft::new(image, without, usage);
     let before = draft.loads.clone();
     draft.vacate(without);
-    while draft.even_replicas() | draft.even_bytes() {}
-    while draft.even_leaders() {}
+    while draft.balance_replicas() | draft.balance_bytes() {}
+    while draft.balance_leaders() {}
     Plan { moves: draft.moves(), stuck: draft.stuck(without), before, after: draft.loads }
 }
 
@@ -77,14 +77,14 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
 struct Draft<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.
-    takers: Vec<BrokerId>,
+    destinations: Vec<BrokerId>,
     /// The partitions that can move, topic by topic.
-    partitions: Vec<Placed>,
+    partitions: Vec<PartitionDraft>,
     topics: Vec<TopicDraft>,
     loads: BTreeMap<BrokerId, Load>,
 }
 
-struct Placed {
+struct PartitionDraft {
     id: TopicPartition,
     /// Its position in `Draft::topics`.
     topic: usize,
@@ -113,7 +113,7 @@ struct Route {
 impl<'a> Draft<'a> {
     fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Draft<'a> {
         let mut loads: BTreeMap<_, _> = image.brokers().map(|broker| (broker.id, Load::default())).collect();
-        let takers =
+        let destinations =
             loads.keys().copied().filter(|id| image.is_unfenced(*id) && !without.contains(id)).collect();
         let (mut partitions, mut topics) = (Vec::new(), Vec::new());
         for topic in image.topics() {
@@ -126,7 +126,7 @@ impl<'a> Draft<'a> {
                     *load = Load { replicas: load.replicas + 1, bytes: load.bytes + bytes };
                 }
                 if !partition.is_reassigning() {
-                    partitions.push(Placed {
+                    partitions.push(PartitionDraft {
                         id,
                         topic: topics.len(),
                         replicas: partition.replicas.clone(),
@@ -141,7 +141,7 @@ impl<'a> Draft<'a> {
                 replicas,
             });
         }
-        Draft { image, takers, partitions, topics, loads }
+        Draft { image, destinations, partitions, topics, loads }
     }
 
     /// Moves replicas off the brokers that leave, and off racks that hold more of their partition than necessary.
@@ -150,8 +150,8 @@ impl<'a> Draft<'a> {
             let mut holders = self.partitions[at].replicas.clone();
             holders.sort_by_key(|id| !without.contains(id));
             for from in holders {
-                let Placed { replicas, topic, .. } = &self.partitions[at];
-                let free = self.takers.iter().filter(|id| !replicas.contains(id));
+                let PartitionDraft { replicas, topic, .. } = &self.partitions[at];
+                let free = self.destinations.iter().filter(|id| !replicas.contains(id));
                 let best = free.map(|to| Route { from, to: *to }).min_by_key(|route| {
                     let of_topic = self.topics[*topic].replicas.of(route.to);
                     (self.rack_cost(at, *route), of_topic, self.loads[&route.to].replicas)
@@ -165,7 +165,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns whether anything moved.
-    fn even_replicas(&mut self) -> bool {
+    fn balance_replicas(&mut self) -> bool {
         let mut has_moved = false;
         for topic in 0..self.topics.len() {
             while let Some((at, route)) = self.step_of_topic(topic) {
@@ -194,7 +194,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Exchanges large replicas for small ones, which keeps the counts. Returns whether anything moved.
-    fn even_bytes(&mut self) -> bool {
+    fn balance_bytes(&mut self) -> bool {
         let mut has_moved = false;
         while let Some(((large, small), route)) =
             self.find_route(|id| self.loads[&id].bytes, |it| self.exchange(it))
@@ -237,20 +237,21 @@ impl<'a> Draft<'a> {
     }
 
     /// Changes preferred leaders among the replicas that partitions have. Returns whether any changed.
-    fn even_leaders(&mut self) -> bool {
-        let leaders = |partitions: &[Placed]| Tally::count(partitions.iter().map(|it| it.replicas[0]));
+    fn balance_leaders(&mut self) -> bool {
+        let leaders =
+            |partitions: &[PartitionDraft]| Tally::count(partitions.iter().map(|it| it.replicas[0]));
         let (mut all, mut has_changed) = (leaders(&self.partitions), false);
         for topic in &self.topics {
             let partitions = &mut self.partitions[topic.partitions.clone()];
             let mut own = leaders(partitions);
-            for Placed { replicas, .. } in partitions {
-                let able = (1..replicas.len()).filter(|slot| self.takers.contains(&replicas[*slot]));
+            for PartitionDraft { replicas, .. } in partitions {
+                let able = (1..replicas.len()).filter(|slot| self.destinations.contains(&replicas[*slot]));
                 let Some(slot) = able.min_by_key(|it| (own.of(replicas[*it]), all.of(replicas[*it]))) else {
                     continue;
                 };
                 let (from, to) = (replicas[0], replicas[slot]);
                 let is_better = (own.of(from), all.of(from)) > (own.of(to) + 1, all.of(to) + 1);
-                if is_better || !self.takers.contains(&from) {
+                if is_better || !self.destinations.contains(&from) {
                     replicas.swap(0, slot);
                     own.shift(Route { from, to });
                     all.shift(Route { from, to });
@@ -269,7 +270,7 @@ impl<'a> Draft<'a> {
         step: impl Fn(Route) -> Option<T>,
     ) -> Option<(T, Route)> {
         let mut sorted: Vec<_> =
-            self.takers.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
+            self.destinations.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
         sorted.sort_unstable();
         sorted.iter().rev().find_map(|(most, _, from)| {
             let lighter = sorted.iter().take_while(|(least, ..)| least + 2 <= *most);
@@ -302,7 +303,7 @@ impl<'a> Draft<'a> {
     }
 
     fn shift(&mut self, at: usize, route: Route) {
-        let Placed { replicas, topic, bytes, .. } = &mut self.partitions[at];
+        let PartitionDraft { replicas, topic, bytes, .. } = &mut self.partitions[at];
         replicas.iter_mut().filter(|id| **id == route.from).for_each(|id| *id = route.to);
         self.topics[*topic].replicas.shift(route);
         let from = self.loads.entry(route.from).or_default();
@@ -312,7 +313,7 @@ impl<'a> Draft<'a> {
     }
 
     fn moves(&self) -> Vec<Move> {
-        let moved = |placed: &Placed| {
+        let moved = |placed: &PartitionDraft| {
             let from = &self.image.partition(placed.id)?.replicas;
             (*from != placed.replicas).then(|| Move {
                 partition: placed.id,
@@ -325,8 +326,9 @@ impl<'a> Draft<'a> {
 
     /// Internal topics shrink when a broker is removed, if all remaining brokers serve: see [`super::removal`].
     fn stuck(&self, without: &BTreeSet<BrokerId>) -> Vec<Arc<str>> {
-        let can_shrink = !self.takers.is_empty() && self.takers.len() + without.len() == self.loads.len();
-        let is_left = |placed: &Placed| placed.replicas.iter().any(|id| without.contains(id));
+        let can_shrink =
+            !self.destinations.is_empty() && self.destinations.len() + without.len() == self.loads.len();
+        let is_left = |placed: &PartitionDraft| placed.replicas.iter().any(|id| without.contains(id));
         let left = self.topics.iter().filter(|it| self.partitions[it.partitions.clone()].iter().any(is_left));
         left.map(|topic| Arc::clone(&topic.name))
             .filter(|name| !(can_shrink && is_internal_topic(name)))

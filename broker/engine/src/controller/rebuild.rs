@@ -43,7 +43,7 @@ pub enum Obstacle {
 }
 
 /// A broker that can accept replicas.
-struct Taker {
+struct Destination {
     replicas: u32,
     /// `None` if it did not report its disk.
     spare_bytes: Option<u64>,
@@ -60,7 +60,7 @@ impl Absences {
 
 /// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are rebuilt at once. Those with the fewest in-sync replicas go first.
 pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
-    let mut takers = takers(image, usage);
+    let mut destinations = destinations(image, usage);
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
     let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
     // Nor do copies that wait for a witness, which may never return.
@@ -75,11 +75,11 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
         for (slot, broker) in partition.target().enumerate().filter(|(_, id)| lost.contains(id)) {
             let taken = match partition.leader {
                 Some(_) if partition.lacks_witness(image) => Err(Obstacle::NoWitness),
-                Some(_) => take(image, &mut takers, &target, usage.bytes(id)),
+                Some(_) => reserve(image, &mut destinations, &target, usage.bytes(id)),
                 None => Err(Obstacle::NoLeader),
             };
             match taken {
-                Ok(taker) => target[slot] = taker,
+                Ok(destination) => target[slot] = destination,
                 Err(obstacle) => *plan.blocked.entry((broker, obstacle)).or_default() += 1,
             }
         }
@@ -104,33 +104,34 @@ fn copying_to<'a>(image: &'a Image, partition: &'a Partition) -> impl Iterator<I
 }
 
 /// Returns the unfenced brokers, with their spare space reduced by the copies in progress.
-fn takers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Taker> {
+fn destinations(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Destination> {
     let counts = image.replica_counts();
-    let taker = |broker: BrokerId| {
+    let destination = |broker: BrokerId| {
         let arriving = partitions(image).filter(|(_, it)| copying_to(image, it).any(|id| id == broker));
         let promised = arriving.map(|(id, _)| usage.bytes(id)).fold(0, u64::saturating_add);
         let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
-        (broker, Taker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
+        (broker, Destination { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
     };
-    image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(taker).collect()
+    image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(destination).collect()
 }
 
 /// Reserves a replica on the broker with the fewest replicas that has space, preferring racks without a live
 /// replica.
-fn take(
+fn reserve(
     image: &Image,
-    takers: &mut BTreeMap<BrokerId, Taker>,
+    destinations: &mut BTreeMap<BrokerId, Destination>,
     replicas: &[BrokerId],
     bytes: u64,
 ) -> Result<BrokerId, Obstacle> {
     let rack = |id: BrokerId| image.broker(id).map(|broker| broker.rack.as_str());
     let on_rack = |id| replicas.iter().filter(|it| image.is_active(**it) && rack(**it) == rack(id)).count();
-    let mut free = takers.iter_mut().filter(|(id, _)| !replicas.contains(id)).peekable();
+    let mut free = destinations.iter_mut().filter(|(id, _)| !replicas.contains(id)).peekable();
     free.peek().ok_or(Obstacle::NoBroker)?;
     let fitting =
         free.filter(|(_, it)| it.spare_bytes > Some(bytes) && it.replicas < limits::BROKER_PARTITIONS_MAX);
-    let (id, taker) = fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(Obstacle::NoSpace)?;
-    taker.replicas += 1;
-    taker.spare_bytes = taker.spare_bytes.map(|spare| spare - bytes);
+    let (id, destination) =
+        fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(Obstacle::NoSpace)?;
+    destination.replicas += 1;
+    destination.spare_bytes = destination.spare_bytes.map(|spare| spare - bytes);
     Ok(*id)
 }

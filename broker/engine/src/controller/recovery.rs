@@ -70,9 +70,9 @@ pub fn recover(image: &Image, survivor: BrokerId) -> Option<Recovery> {
     });
     let mut topics = Vec::new();
     for topic in image.topics() {
-        let (topic, told) = recover_topic(topic, survivor);
+        let (topic, report) = recover_topic(topic, survivor);
         recovered.topics.insert(topic.id, Arc::new(topic));
-        topics.push(told);
+        topics.push(report);
     }
     Some(Recovery { image: recovered, removed, topics })
 }
@@ -104,7 +104,7 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         topic.config =
             Arc::new(config.expect("the settings were accepted, and one replica is always enough"));
     }
-    let told = RecoveredTopic {
+    let report = RecoveredTopic {
         name: before.name.clone(),
         partitions: before.partitions.len() as u32,
         behind,
@@ -112,7 +112,7 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         replicas: before.replicas,
         min_in_sync,
     };
-    (topic, told)
+    (topic, report)
 }
 
 /// Whether the metadata says that a broker's replica has every acknowledged record.

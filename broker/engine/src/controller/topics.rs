@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::image::{Image, Partition, Topic};
-use super::leadership::{self, Rules, settle};
+use super::leadership::{self, ReconcileContext, reconcile};
 use super::placement::Placement;
 use super::records::Record;
 use super::settings::{self, Settings};
@@ -39,7 +39,7 @@ pub(super) fn create(
     let mut settings = Settings::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
     let (config, notes) = settings.finish()?;
-    let id = draw_id(image, random);
+    let id = random_topic_id(image, random);
     let partitions = assign(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
     Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
@@ -62,7 +62,7 @@ pub(super) fn alter(
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.after(&records);
-        records.extend(resettled(&after, topic.id));
+        records.extend(reconcile_topic(&after, topic.id));
     }
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
@@ -103,11 +103,12 @@ pub(super) fn hold(
 
 /// Reconciles a topic's partitions with its new settings. A lower `min.insync.replicas` may clear the
 /// eligible replicas, and enabling unclean elections may elect a leader.
-fn resettled(after: &Image, id: TopicId) -> Option<Record> {
+fn reconcile_topic(after: &Image, id: TopicId) -> Option<Record> {
     let topic = after.topic(id)?;
-    let settled =
-        |partition: &Arc<Partition>| settle(Rules::new(after, topic), partition, Partition::clone(partition));
-    leadership::changed_in(id, topic.partitions.iter().filter_map(settled).collect())
+    let settled = |partition: &Arc<Partition>| {
+        reconcile(ReconcileContext::new(after, topic), partition, Partition::clone(partition))
+    };
+    leadership::partitions_record(id, topic.partitions.iter().filter_map(settled).collect())
 }
 
 /// A partition and its topic.
@@ -220,8 +221,8 @@ fn assign(
         .collect::<Option<Vec<_>>>()
         .filter(|placed| placed.iter().all(|assignment| assignment.replicas.len() == replicas as usize))
         .ok_or(Refusal::ReplicaCount { given: replicas, brokers })?;
-    if placement.heaviest() > limits::BROKER_PARTITIONS_MAX {
-        let (given, max) = (placement.heaviest(), limits::BROKER_PARTITIONS_MAX);
+    if placement.max_replicas() > limits::BROKER_PARTITIONS_MAX {
+        let (given, max) = (placement.max_replicas(), limits::BROKER_PARTITIONS_MAX);
         return Err(Refusal::BrokerPartitions { given, max });
     }
     Ok(assignments)
@@ -229,7 +230,7 @@ fn assign(
 
 /// Returns a random id that no existing or recently deleted topic has, outside the range reserved for the
 /// broker's own logs.
-fn draw_id(image: &Image, random: &mut dyn Random) -> TopicId {
+fn random_topic_id(image: &Image, random: &mut dyn Random) -> TopicId {
     loop {
         let id = TopicId(random.next_id());
         let is_reserved = id.0[..8] == [0; 8];

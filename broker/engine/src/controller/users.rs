@@ -80,7 +80,7 @@ fn change_user(
             User { expires_at: Some(issued.expires_at), certified_at: now, ..user }
         }
         (Some(user), UserChange::SetPassword(password)) => User { password: Some(password), ..user },
-        (Some(user), UserChange::Seen) if !user.is_seen_anew(now) => return Ok(Vec::new()),
+        (Some(user), UserChange::Seen) if !user.needs_seen_update(now) => return Ok(Vec::new()),
         (Some(user), UserChange::Seen) => User { seen_at: Some(now), ..user },
         (Some(user), UserChange::Revoke(series)) => User { series, expires_at: None, password: None, ..user },
         (Some(_), UserChange::Delete) if is_administrator => {
@@ -98,10 +98,10 @@ fn change_user(
 }
 
 fn check_new(image: &Image, name: &str) -> Result<(), Refusal> {
-    let is_spelled = name.len() <= limits::USER_NAME_BYTES_MAX
+    let is_valid = name.len() <= limits::USER_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
-    if !is_spelled {
+    if !is_valid {
         let why =
             "a user's name has 1 to 64 ASCII letters, digits and - _ . @, and begins with a letter or digit";
         return Err(Refusal::InvalidUser { why });

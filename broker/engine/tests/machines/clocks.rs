@@ -36,7 +36,8 @@ fn image_with_fenced(unfenced: u32, fenced: u32) -> Image {
         };
         let unfence = (id <= unfenced).then_some(Request::UnfenceBroker { broker, epoch: 1 });
         for request in [Some(Request::RegisterBroker(registration)), unfence].into_iter().flatten() {
-            let decision = controller.decide(Timestamp(0), &mut random, request).expect("it is not refused");
+            let decision =
+                controller.decide(Timestamp(0), &mut random, request).expect("the request is valid");
             decision.records.iter().for_each(|record| controller.apply(record).expect("it fits"));
         }
     }
@@ -59,7 +60,7 @@ fn verdicts(ahead_ms: &[i64]) -> Vec<ClockVerdict> {
 }
 
 #[test]
-fn the_clock_that_differs_from_most_is_wrong_and_no_other_is() {
+fn only_the_clock_that_differs_from_the_majority_is_wrong() {
     use ClockVerdict::{Right, Wrong};
     assert_eq!(verdicts(&[0, 29_000, 10 * DAY_MS]), [Right, Right, Wrong { ahead_ms: 10 * DAY_MS - 29_000 }]);
     assert_eq!(
@@ -79,7 +80,7 @@ fn where_no_time_has_a_majority_every_clock_is_wrong() {
 }
 
 #[test]
-fn no_clock_is_judged_before_every_broker_had_the_time_to_send_its_own() {
+fn verdicts_wait_one_session_for_missing_clocks() {
     let image = image(3);
     let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
     let mut shows = |ms: u64, id: u32, ahead: i64| {
@@ -135,32 +136,32 @@ fn a_jump_of_all_clocks_makes_none_wrong() {
 #[test]
 fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
     let mut clock = WallClock::new(ClockVerdict::Pending);
-    assert_eq!(clock.look(at(0), Timestamp(NOON)), None);
+    assert_eq!(clock.sample(at(0), Timestamp(NOON)), None);
     assert!(!clock.is_trusted(at(0)));
-    clock.judged(at(0), ClockVerdict::Right);
+    clock.on_verdict(at(0), ClockVerdict::Right);
     assert!(clock.is_trusted(at(1)));
     // The clock jumps forward and back.
-    assert_eq!(clock.look(at(1000), Timestamp(NOON + 1000 + DAY_MS)), Some(DAY_MS));
+    assert_eq!(clock.sample(at(1000), Timestamp(NOON + 1000 + DAY_MS)), Some(DAY_MS));
     assert!(!clock.is_trusted(at(1000)));
-    assert_eq!(clock.look(at(2000), Timestamp(NOON + 2000)), Some(-DAY_MS));
-    clock.judged(at(1500), ClockVerdict::Right);
+    assert_eq!(clock.sample(at(2000), Timestamp(NOON + 2000)), Some(-DAY_MS));
+    clock.on_verdict(at(1500), ClockVerdict::Right);
     assert!(!clock.is_trusted(at(2000)), "that was said of what it showed before");
-    clock.judged(at(2000), ClockVerdict::Right);
+    clock.on_verdict(at(2000), ClockVerdict::Right);
     assert!(clock.is_trusted(at(2001)));
-    clock.judged(at(3000), ClockVerdict::Wrong { ahead_ms: DAY_MS });
+    clock.on_verdict(at(3000), ClockVerdict::Wrong { ahead_ms: DAY_MS });
     assert!(!clock.is_trusted(at(3001)));
 }
 
 /// Regression: a leader whose clock had just jumped back gave the first records of an empty log append times
 /// of days ago, and the next leader deleted them as expired.
 #[test]
-fn what_is_written_after_a_jump_back_is_not_stamped_as_old() {
+fn timestamps_do_not_follow_a_backward_jump() {
     let mut clock = WallClock::new(ClockVerdict::Pending);
     let mut stamp = |ms: u64, ahead: i64, verdict: Option<ClockVerdict>| {
         let wall = Timestamp(NOON + ms as i64 + ahead);
-        clock.look(at(ms), wall);
-        let stamped = clock.lead(at(ms)).stamp(at(ms), wall);
-        verdict.into_iter().for_each(|verdict| clock.judged(at(ms), verdict));
+        clock.sample(at(ms), wall);
+        let stamped = clock.timestamp_floor(at(ms)).stamp(at(ms), wall);
+        verdict.into_iter().for_each(|verdict| clock.on_verdict(at(ms), verdict));
         stamped.0 - NOON - ms as i64
     };
     assert_eq!(stamp(0, 0, Some(ClockVerdict::Right)), 0);
@@ -174,13 +175,13 @@ fn what_is_written_after_a_jump_back_is_not_stamped_as_old() {
 /// Regression: a broker's clock jumped back right after startup. It led before its clock was compared, and
 /// the next leader deleted its records as expired.
 #[test]
-fn what_is_written_before_the_first_verdict_is_not_stamped_as_old_either() {
+fn timestamps_do_not_follow_a_backward_jump_before_the_first_verdict() {
     let mut clock = WallClock::new(ClockVerdict::Pending);
     let mut stamp = |ms: u64, ahead: i64, verdict: Option<ClockVerdict>| {
         let wall = Timestamp(NOON + ms as i64 + ahead);
-        clock.look(at(ms), wall);
-        let stamped = clock.lead(at(ms)).stamp(at(ms), wall);
-        verdict.into_iter().for_each(|verdict| clock.judged(at(ms), verdict));
+        clock.sample(at(ms), wall);
+        let stamped = clock.timestamp_floor(at(ms)).stamp(at(ms), wall);
+        verdict.into_iter().for_each(|verdict| clock.on_verdict(at(ms), verdict));
         stamped.0 - NOON - ms as i64
     };
     assert_eq!(stamp(0, -3 * DAY_MS, None), -3 * DAY_MS);
@@ -195,10 +196,10 @@ fn what_is_written_before_the_first_verdict_is_not_stamped_as_old_either() {
 #[test]
 fn a_standalone_broker_waits_after_its_clock_jumped() {
     let mut clock = WallClock::new(ClockVerdict::Alone);
-    clock.look(at(0), Timestamp(NOON));
+    clock.sample(at(0), Timestamp(NOON));
     assert!(clock.is_trusted(at(0)));
-    assert_eq!(clock.look(at(5000), Timestamp(NOON + 14_000)), None, "a small step is none");
-    assert!(clock.look(at(6000), Timestamp(NOON + DAY_MS)).is_some());
+    assert_eq!(clock.sample(at(5000), Timestamp(NOON + 14_000)), None, "a small step is none");
+    assert!(clock.sample(at(6000), Timestamp(NOON + DAY_MS)).is_some());
     let rest = limits::CLOCK_JUMP_REST;
     assert!(!clock.is_trusted(at(6000)) && !clock.is_trusted(at(5999) + rest));
     assert!(clock.is_trusted(at(6000) + rest));
@@ -208,7 +209,7 @@ fn a_standalone_broker_waits_after_its_clock_jumped() {
 fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
     let is_trusted = |since_ms: i64| {
         let mut clock = WallClock::new(ClockVerdict::Alone);
-        clock.look(at(0), Timestamp(NOON));
+        clock.sample(at(0), Timestamp(NOON));
         let is_doubted = clock.remember(at(0), Timestamp(NOON), Timestamp(NOON - since_ms));
         assert_eq!(clock.is_trusted(at(1)), !is_doubted);
         assert!(clock.is_trusted(at(0) + limits::CLOCK_JUMP_REST));
@@ -222,7 +223,7 @@ fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
 /// Regression: a broker started with a clock eight days behind, and led until it was relieved a session
 /// later. After a restart only the append times gave the age of its records, and retention deleted them.
 #[test]
-fn a_broker_that_starts_with_a_clock_that_is_behind_stamps_by_the_time_of_the_others() {
+fn clock_that_starts_behind_uses_the_time_of_the_other_brokers() {
     let (right, behind) = (Timestamp(1_700_000_000_000), Timestamp(1_699_300_000_000));
     let image = image_with_fenced(2, 1);
     let mut clocks = Clocks::new(at(0), Duration::from_secs(1), Duration::from_secs(3));
@@ -230,39 +231,39 @@ fn a_broker_that_starts_with_a_clock_that_is_behind_stamps_by_the_time_of_the_ot
     clocks.compare(at(0), &image, BrokerId(2), right);
 
     let mut wall = WallClock::new(ClockVerdict::Pending);
-    wall.look(at(0), behind);
-    wall.judged(at(0), clocks.compare(at(0), &image, BrokerId(3), behind));
+    wall.sample(at(0), behind);
+    wall.on_verdict(at(0), clocks.compare(at(0), &image, BrokerId(3), behind));
     let later = Timestamp(behind.0 + 50);
-    wall.look(at(50), later);
-    assert_eq!(wall.lead(at(50)).stamp(at(50), later), Timestamp(right.0 + 50));
+    wall.sample(at(50), later);
+    assert_eq!(wall.timestamp_floor(at(50)).stamp(at(50), later), Timestamp(right.0 + 50));
     assert!(!wall.is_trusted(at(50)));
 }
 
 #[test]
-fn records_wait_for_the_first_verdict_that_tells_the_time() {
+fn appends_wait_for_the_first_conclusive_clock_verdict() {
     let behind = ClockVerdict::Wrong { ahead_ms: -DAY_MS };
     let started = || {
         let mut clock = WallClock::new(ClockVerdict::Pending);
-        clock.look(at(0), Timestamp(NOON - DAY_MS));
+        clock.sample(at(0), Timestamp(NOON - DAY_MS));
         assert!(clock.awaits_verdict());
         clock
     };
     assert!(!WallClock::new(ClockVerdict::Alone).awaits_verdict());
     for verdict in [ClockVerdict::Alone, ClockVerdict::Uncompared, ClockVerdict::Right, behind] {
         let mut clock = started();
-        clock.judged(at(0), verdict);
-        clock.judged(at(100), ClockVerdict::Pending);
+        clock.on_verdict(at(0), verdict);
+        clock.on_verdict(at(100), ClockVerdict::Pending);
         assert!(!clock.awaits_verdict(), "{verdict:?}");
     }
 
     let mut jumped = started();
-    jumped.look(at(50), Timestamp(NOON - 2 * DAY_MS));
-    jumped.judged(at(0), behind);
+    jumped.sample(at(50), Timestamp(NOON - 2 * DAY_MS));
+    jumped.on_verdict(at(0), behind);
     assert!(jumped.awaits_verdict(), "the verdict is about a time that the clock no longer shows");
 
     let mut pending = started();
     for ms in [0, 5_000, 3_600_000] {
-        pending.judged(at(ms), ClockVerdict::Pending);
+        pending.on_verdict(at(ms), ClockVerdict::Pending);
         assert!(
             pending.awaits_verdict(),
             "controllers may change many times, and sessions may be long: {ms}"

@@ -69,28 +69,28 @@ fn commit(
 ) -> Result<Response, Refusal> {
     let decision = decide(controller, random, request)?;
     for record in &decision.records {
-        controller.apply(record).expect("what was decided fits");
+        controller.apply(record).expect("decided records apply");
     }
     Ok(decision.response)
 }
 
 #[test]
-fn the_script_says_what_it_said() {
+fn script_output_matches_the_recording() {
     let (mut controller, mut random) = (Controller::new(), SplitMix64::new(42));
     let mut script = String::new();
     for (title, request) in script_requests() {
-        writeln!(script, "# {title}").expect("strings take everything");
+        writeln!(script, "# {title}").expect("writing to a string cannot fail");
         match decide(&mut controller, &mut random, request) {
-            Err(refusal) => writeln!(script, "refused: {refusal}").expect("strings take everything"),
+            Err(refusal) => writeln!(script, "refused: {refusal}").expect("writing to a string cannot fail"),
             Ok(decision) => {
                 for record in &decision.records {
-                    writeln!(script, "record: {record:?}").expect("strings take everything");
-                    controller.apply(record).expect("what was decided fits");
+                    writeln!(script, "record: {record:?}").expect("writing to a string cannot fail");
+                    controller.apply(record).expect("decided records apply");
                 }
-                writeln!(script, "answer: {:?}", decision.response).expect("strings take everything");
+                writeln!(script, "answer: {:?}", decision.response).expect("writing to a string cannot fail");
             }
         }
-        writeln!(script).expect("strings take everything");
+        writeln!(script).expect("writing to a string cannot fail");
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/controller.txt");
     if std::env::var_os("RECORD").is_some() {
@@ -198,7 +198,7 @@ fn discarded_decisions_leave_no_trace() {
 }
 
 #[test]
-fn checking_only_changes_nothing() {
+fn validate_only_changes_nothing() {
     let (mut controller, mut random) = controller(1, 1);
     let request = CreateTopic { validate_only: true, ..create("flights", 3) };
     let decision =
@@ -254,7 +254,7 @@ fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
 }
 
 #[test]
-fn a_deleted_topic_is_remembered_until_every_holder_confirmed() {
+fn deleted_topic_is_tracked_until_every_broker_confirms() {
     let (mut controller, mut random) = controller(2, 1);
     let request = CreateTopic { replicas: Some(2), ..create("flights", 1) };
     commit(&mut controller, &mut random, Request::CreateTopic(request)).expect("two brokers hold it");
@@ -273,7 +273,7 @@ fn a_deleted_topic_is_remembered_until_every_holder_confirmed() {
 }
 
 #[test]
-fn who_holds_a_topic_is_known_partition_by_partition() {
+fn logs_on_disk_are_tracked_per_broker_and_partition() {
     let (mut controller, mut random) = controller(1, 1);
     let Ok(Response::Topic(topic)) =
         commit(&mut controller, &mut random, Request::CreateTopic(create("flights", 2)))
@@ -318,7 +318,7 @@ fn who_holds_a_topic_is_known_partition_by_partition() {
 }
 
 #[test]
-fn a_record_that_does_not_fit_changes_nothing() {
+fn conflicting_record_leaves_the_image_unchanged() {
     let mut image = Image::default();
     let id = TopicId([9; 16]);
     let stray = Record::TopicPartitionsAdded { id, partitions: Vec::new() };
@@ -327,7 +327,7 @@ fn a_record_that_does_not_fit_changes_nothing() {
 }
 
 #[test]
-fn foreign_bytes_are_refused_and_records_survive_their_encoding() {
+fn records_round_trip_and_malformed_ones_are_rejected() {
     assert_eq!(Record::decode(&[]), Err(DecodeError::Unknown));
     assert!(matches!(Record::decode(&[0xff; 9]), Err(DecodeError::Malformed(_))));
     let confirmed = Record::TopicDeletionConfirmed { id: TopicId([1; 16]), broker: BrokerId(3) };

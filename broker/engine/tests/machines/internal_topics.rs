@@ -48,8 +48,8 @@ impl Cluster {
 
     fn commit(&mut self, request: Request) {
         let decision = self.controller.decide(Timestamp(1_000), &mut self.random, request);
-        for record in decision.expect("it is not refused").records {
-            self.controller.apply(&record).expect("what was decided fits");
+        for record in decision.expect("the request is valid").records {
+            self.controller.apply(&record).expect("decided records apply");
         }
     }
 
@@ -67,7 +67,7 @@ impl Cluster {
                 asked += 1;
                 self.commit(request);
                 let image = Arc::clone(self.controller.image());
-                inputs = vec![Input::Image(image), Input::Answered];
+                inputs = vec![Input::Image(image), Input::Completed];
             }
             if inputs.is_empty() {
                 let Some(deadline) = self.internal.deadline() else { return asked };

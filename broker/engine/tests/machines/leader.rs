@@ -65,7 +65,7 @@ fn advance(to: u64) -> Action {
 }
 
 #[test]
-fn what_survived_the_start_is_committed_at_once() {
+fn records_on_disk_commit_when_leadership_starts() {
     assert_eq!(start(Sync::Always, 1, 7, 4).1, [advance(7)]);
     assert_eq!(start(Sync::Always, 1, 7, 7).1, []);
 }
@@ -80,7 +80,7 @@ fn nothing_is_committed_before_the_sync_that_covers_it() {
 }
 
 #[test]
-fn under_interval_what_is_appended_is_committed() {
+fn appended_records_commit_at_once_with_interval_sync() {
     let (mut leader, _) = start(Sync::Interval, 1, 0, 0);
     assert_eq!(handle(&mut leader, &[appended(3), durable(3), appended(4)]), [advance(3), advance(4)]);
     assert_eq!(leader.replicas_on_disk(Offset(3)), 1);
@@ -97,7 +97,7 @@ fn too_few_in_sync_replicas_commit_nothing() {
 }
 
 #[test]
-fn a_failed_sync_ends_the_leadership_once_and_for_all() {
+fn failed_sync_resigns_once_and_permanently() {
     let (mut leader, _) = start(Sync::Always, 1, 0, 0);
     let resign = Action::Resign { why: ResignReason::SyncFailed };
     assert_eq!(handle(&mut leader, &[appended(3), Input::SyncFailed, Input::SyncFailed]), [resign]);
@@ -105,7 +105,7 @@ fn a_failed_sync_ends_the_leadership_once_and_for_all() {
 }
 
 #[test]
-fn a_stricter_mode_takes_nothing_back() {
+fn stricter_sync_mode_does_not_lower_the_high_watermark() {
     let (mut leader, _) = start(Sync::Interval, 1, 0, 0);
     assert_eq!(handle(&mut leader, &[appended(6)]), [advance(6)]);
     let stricter = reconfigured(Sync::Always, 1);
@@ -115,7 +115,7 @@ fn a_stricter_mode_takes_nothing_back() {
 
 #[test]
 #[should_panic(expected = "log only grows")]
-fn a_log_that_shrinks_is_a_defect() {
+fn shrinking_log_panics() {
     let (mut leader, _) = start(Sync::Always, 1, 5, 5);
     handle(&mut leader, &[appended(4)]);
 }

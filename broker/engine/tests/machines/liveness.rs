@@ -17,24 +17,24 @@ const ONE: BrokerId = BrokerId(1);
 const TWO: BrokerId = BrokerId(2);
 
 /// A controller with two brokers, and their sessions.
-struct Watched {
+struct Harness {
     controller: Controller,
     random: SplitMix64,
     liveness: Liveness,
 }
 
-impl Watched {
+impl Harness {
     /// Starts the sessions at time zero.
-    fn new() -> Watched {
+    fn new() -> Harness {
         let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
         for broker in [ONE, TWO] {
             commit(&mut controller, &mut random, registration(broker, 1));
         }
         let image = Arc::clone(controller.image());
-        Watched { controller, random, liveness: Liveness::new(Time::ZERO, SESSION, image, None) }
+        Harness { controller, random, liveness: Liveness::new(Time::ZERO, SESSION, image, None) }
     }
 
-    fn give(&mut self, at: Duration, input: Input) -> Vec<Request> {
+    fn handle(&mut self, at: Duration, input: Input) -> Vec<Request> {
         let mut actions = Vec::new();
         self.liveness.handle(Time::after_origin(at), input, &mut actions);
         actions.into_iter().map(|Action::Propose { request, .. }| request).collect()
@@ -42,7 +42,7 @@ impl Watched {
 
     fn beat(&mut self, at: Duration, broker: BrokerId) -> Vec<Request> {
         let heartbeat = self.heartbeat(broker);
-        self.give(at, Input::Heartbeat(heartbeat))
+        self.handle(at, Input::Heartbeat(heartbeat))
     }
 
     fn heartbeat(&self, broker: BrokerId) -> Heartbeat {
@@ -62,7 +62,7 @@ impl Watched {
     fn commit(&mut self, at: Duration, request: Request) -> Vec<Request> {
         commit(&mut self.controller, &mut self.random, request);
         let image = Arc::clone(self.controller.image());
-        self.give(at, Input::Image(image))
+        self.handle(at, Input::Image(image))
     }
 
     fn image(&self) -> &Image {
@@ -107,9 +107,9 @@ fn registration(broker: BrokerId, incarnation: u8) -> Request {
 }
 
 fn commit(controller: &mut Controller, random: &mut SplitMix64, request: Request) {
-    let decision = controller.decide(Timestamp(1_000), random, request).expect("it is not refused");
+    let decision = controller.decide(Timestamp(1_000), random, request).expect("the request is valid");
     for record in &decision.records {
-        controller.apply(record).expect("what was decided fits");
+        controller.apply(record).expect("decided records apply");
     }
 }
 
@@ -118,180 +118,188 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 #[test]
-fn who_is_heard_is_unfenced_once_and_who_falls_silent_is_fenced_once() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.deadline(), None, "nobody who is fenced can be fenced");
-    watched.unfence_all();
-    assert_eq!(watched.beat(seconds(5), ONE), []);
-    assert_eq!(watched.deadline(), Some(seconds(8)));
-    assert_eq!(watched.give(seconds(8) - Duration::from_nanos(1), Input::TimePassed), []);
-    let fence = watched.fence(TWO);
-    assert_eq!(watched.give(seconds(8), Input::TimePassed), slice::from_ref(&fence));
-    assert_eq!(watched.give(seconds(9), Input::TimePassed), [], "it is asked for already");
-    assert_eq!(watched.commit(seconds(9), fence), []);
-    assert_eq!(watched.deadline(), Some(seconds(13)));
-    assert_eq!(watched.beat(seconds(10), TWO), [watched.unfence(TWO)], "it is back");
+fn heartbeat_unfences_once_and_session_expiry_fences_once() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.deadline(), None, "nobody who is fenced can be fenced");
+    harness.unfence_all();
+    assert_eq!(harness.beat(seconds(5), ONE), []);
+    assert_eq!(harness.deadline(), Some(seconds(8)));
+    assert_eq!(harness.handle(seconds(8) - Duration::from_nanos(1), Input::TimePassed), []);
+    let fence = harness.fence(TWO);
+    assert_eq!(harness.handle(seconds(8), Input::TimePassed), slice::from_ref(&fence));
+    assert_eq!(harness.handle(seconds(9), Input::TimePassed), [], "it is asked for already");
+    assert_eq!(harness.commit(seconds(9), fence), []);
+    assert_eq!(harness.deadline(), Some(seconds(13)));
+    assert_eq!(harness.beat(seconds(10), TWO), [harness.unfence(TWO)], "it is back");
 }
 
 #[test]
-fn a_new_controller_gives_everybody_a_whole_session() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let image = Arc::clone(watched.controller.image());
-    watched.liveness = Liveness::new(Time::after_origin(seconds(100)), SESSION, image, None);
-    assert_eq!(watched.deadline(), Some(seconds(108)));
-    assert_eq!(watched.give(seconds(107), Input::TimePassed), []);
-    let both = [watched.fence(ONE), watched.fence(TWO)];
-    assert_eq!(watched.give(seconds(108), Input::TimePassed), both);
+fn new_controller_gives_every_broker_a_full_session() {
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let image = Arc::clone(harness.controller.image());
+    harness.liveness = Liveness::new(Time::after_origin(seconds(100)), SESSION, image, None);
+    assert_eq!(harness.deadline(), Some(seconds(108)));
+    assert_eq!(harness.handle(seconds(107), Input::TimePassed), []);
+    let both = [harness.fence(ONE), harness.fence(TWO)];
+    assert_eq!(harness.handle(seconds(108), Input::TimePassed), both);
 }
 
 #[test]
-fn the_controller_before_has_a_session_from_when_it_was_last_heard_of() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let image = Arc::clone(watched.controller.image());
-    let heard = |at| Some((TWO, Time::after_origin(at)));
+fn previous_controllers_session_runs_from_its_last_message() {
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let image = Arc::clone(harness.controller.image());
+    let last_contact = |at| Some((TWO, Time::after_origin(at)));
     let now = Time::after_origin(seconds(100));
-    watched.liveness = Liveness::new(now, SESSION, Arc::clone(&image), heard(seconds(95)));
-    assert_eq!(watched.give(seconds(102), Input::TimePassed), []);
-    assert_eq!(watched.give(seconds(103), Input::TimePassed), [watched.fence(TWO)]);
-    assert_eq!(watched.deadline(), Some(seconds(108)), "the others have a whole one");
+    harness.liveness = Liveness::new(now, SESSION, Arc::clone(&image), last_contact(seconds(95)));
+    assert_eq!(harness.handle(seconds(102), Input::TimePassed), []);
+    assert_eq!(harness.handle(seconds(103), Input::TimePassed), [harness.fence(TWO)]);
+    assert_eq!(harness.deadline(), Some(seconds(108)), "the others have a whole one");
 
-    watched.liveness = Liveness::new(now, SESSION, image, heard(seconds(95)));
-    assert_eq!(watched.beat(seconds(101), TWO), []);
-    assert_eq!(watched.give(seconds(108), Input::TimePassed), [watched.fence(ONE)], "it only handed over");
+    harness.liveness = Liveness::new(now, SESSION, image, last_contact(seconds(95)));
+    assert_eq!(harness.beat(seconds(101), TWO), []);
+    assert_eq!(harness.handle(seconds(108), Input::TimePassed), [harness.fence(ONE)], "it only handed over");
 }
 
 #[test]
-fn a_request_that_comes_to_nothing_is_made_again_after_a_rest_and_never_in_a_loop() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    watched.beat(seconds(6), ONE);
-    let fence = watched.fence(TWO);
+fn failed_fencing_is_retried_with_backoff() {
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    harness.beat(seconds(6), ONE);
+    let fence = harness.fence(TWO);
     let mut now = seconds(8);
-    assert_eq!(watched.give(now, Input::TimePassed), slice::from_ref(&fence));
+    assert_eq!(harness.handle(now, Input::TimePassed), slice::from_ref(&fence));
     for _ in 0..5 {
-        assert_eq!(watched.give(now, Input::NotDone { broker: TWO }), []);
-        assert_eq!(watched.give(now, Input::TimePassed), []);
-        assert_eq!(watched.deadline(), Some(now + seconds(1)));
+        assert_eq!(harness.handle(now, Input::Failed { broker: TWO }), []);
+        assert_eq!(harness.handle(now, Input::TimePassed), []);
+        assert_eq!(harness.deadline(), Some(now + seconds(1)));
         now += seconds(1);
-        assert_eq!(watched.give(now, Input::TimePassed), slice::from_ref(&fence));
-        assert_eq!(watched.beat(now, ONE), []);
+        assert_eq!(harness.handle(now, Input::TimePassed), slice::from_ref(&fence));
+        assert_eq!(harness.beat(now, ONE), []);
     }
-    watched.give(now, Input::NotDone { broker: TWO });
-    assert_eq!(watched.beat(now, TWO), []);
-    assert_eq!(watched.deadline(), Some(now + SESSION), "it spoke before it was fenced");
+    harness.handle(now, Input::Failed { broker: TWO });
+    assert_eq!(harness.beat(now, TWO), []);
+    assert_eq!(harness.deadline(), Some(now + SESSION), "it spoke before it was fenced");
 }
 
 #[test]
-fn an_unfencing_that_comes_to_nothing_is_asked_for_by_a_later_heartbeat() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.beat(seconds(1), ONE), [watched.unfence(ONE)]);
-    assert_eq!(watched.give(seconds(1), Input::NotDone { broker: ONE }), []);
-    assert_eq!(watched.beat(seconds(1), ONE), []);
-    assert_eq!(watched.beat(seconds(2), ONE), [watched.unfence(ONE)]);
+fn failed_unfencing_is_retried_on_a_later_heartbeat() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.beat(seconds(1), ONE), [harness.unfence(ONE)]);
+    assert_eq!(harness.handle(seconds(1), Input::Failed { broker: ONE }), []);
+    assert_eq!(harness.beat(seconds(1), ONE), []);
+    assert_eq!(harness.beat(seconds(2), ONE), [harness.unfence(ONE)]);
 }
 
 #[test]
-fn an_earlier_registration_or_one_that_is_behind_counts_for_nothing() {
-    let mut watched = Watched::new();
-    let behind = Heartbeat { is_caught_up: false, ..watched.heartbeat(ONE) };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(behind)), []);
-    let earlier = watched.heartbeat(ONE);
-    watched.commit(seconds(2), registration(ONE, 2));
-    assert_eq!(watched.give(seconds(3), Input::Heartbeat(earlier)), []);
-    assert_eq!(watched.beat(seconds(3), ONE), [watched.unfence(ONE)]);
+fn stale_or_lagging_heartbeat_does_not_unfence() {
+    let mut harness = Harness::new();
+    let behind = Heartbeat { is_caught_up: false, ..harness.heartbeat(ONE) };
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(behind)), []);
+    let earlier = harness.heartbeat(ONE);
+    harness.commit(seconds(2), registration(ONE, 2));
+    assert_eq!(harness.handle(seconds(3), Input::Heartbeat(earlier)), []);
+    assert_eq!(harness.beat(seconds(3), ONE), [harness.unfence(ONE)]);
 }
 
 #[test]
 fn a_broker_that_wants_to_stop_is_drained_again_with_every_heartbeat() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let stopping = Heartbeat { wants_drain: true, ..watched.heartbeat(ONE) };
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let stopping = Heartbeat { wants_drain: true, ..harness.heartbeat(ONE) };
     let drain = Request::DrainBroker { broker: ONE, epoch: stopping.epoch };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(stopping)), slice::from_ref(&drain));
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(stopping)), []);
-    watched.commit(seconds(1), drain.clone());
-    assert_eq!(watched.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Draining));
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(stopping)), [drain]);
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(stopping)), slice::from_ref(&drain));
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(stopping)), []);
+    harness.commit(seconds(1), drain.clone());
+    assert_eq!(harness.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Draining));
+    assert_eq!(harness.handle(seconds(2), Input::Heartbeat(stopping)), [drain]);
 }
 
 /// Regression: a broker with a full disk kept its leaderships and rejected records, while others had space.
 #[test]
 fn a_broker_that_cannot_write_is_relieved_until_it_can() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let full = Heartbeat { cannot_write: true, ..watched.heartbeat(ONE) };
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(ONE) };
     let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), [], "it is asked for already");
-    watched.commit(seconds(1), relieve.clone());
-    assert_eq!(watched.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Relieved));
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), [], "it is asked for already");
+    harness.commit(seconds(1), relieve.clone());
+    assert_eq!(harness.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Relieved));
     let again = slice::from_ref(&relieve);
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), again, "others may take over by now");
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), [], "nothing has changed since");
-    watched.commit(seconds(2), registration(TWO, 2));
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), again);
-    let unfence = watched.unfence(ONE);
-    assert_eq!(watched.beat(seconds(3), ONE), slice::from_ref(&unfence), "there is space again");
-    watched.commit(seconds(3), unfence);
-    assert_eq!(watched.beat(seconds(4), ONE), []);
+    assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), again, "others may take over by now");
+    assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), [], "nothing has changed since");
+    harness.commit(seconds(2), registration(TWO, 2));
+    assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), again);
+    let unfence = harness.unfence(ONE);
+    assert_eq!(harness.beat(seconds(3), ONE), slice::from_ref(&unfence), "there is space again");
+    harness.commit(seconds(3), unfence);
+    assert_eq!(harness.beat(seconds(4), ONE), []);
 
     // Heartbeats do not undo an operator's drain.
-    watched.commit(seconds(4), Request::DrainBroker { broker: ONE, epoch: full.epoch });
-    assert_eq!(watched.give(seconds(5), Input::Heartbeat(full)), []);
-    assert_eq!(watched.beat(seconds(6), ONE), []);
+    harness.commit(seconds(4), Request::DrainBroker { broker: ONE, epoch: full.epoch });
+    assert_eq!(harness.handle(seconds(5), Input::Heartbeat(full)), []);
+    assert_eq!(harness.beat(seconds(6), ONE), []);
 }
 
 /// A controller of level 0 treats a relieved broker as draining, so that it would never lead again.
 #[test]
 fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let full = Heartbeat { cannot_write: true, ..watched.heartbeat(ONE) };
-    let roll_back = |watched: &mut Watched, at, incarnation| {
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(ONE) };
+    let roll_back = |harness: &mut Harness, at, incarnation| {
         let Request::RegisterBroker(current) = registration(TWO, incarnation) else { unreachable!() };
-        watched.commit(at, Request::RegisterBroker(RegisterBroker { level: Level(0), ..current }));
+        harness.commit(at, Request::RegisterBroker(RegisterBroker { level: Level(0), ..current }));
     };
-    roll_back(&mut watched, seconds(1), 2);
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), []);
+    roll_back(&mut harness, seconds(1), 2);
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), []);
 
     // A broker of level 1 registers no level, but sends its clock.
     let level = Level::of_heartbeat(Some(Timestamp(0)));
-    let with_clock = Heartbeat { level, is_caught_up: false, ..watched.heartbeat(TWO) };
+    let with_clock = Heartbeat { level, is_caught_up: false, ..harness.heartbeat(TWO) };
     let announce = Request::AnnounceLevel { broker: TWO, epoch: with_clock.epoch, level: Level(1) };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(with_clock)), slice::from_ref(&announce));
-    watched.commit(seconds(1), announce);
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(with_clock)), []);
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), slice::from_ref(&announce));
+    harness.commit(seconds(1), announce);
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), []);
 
     let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
-    assert_eq!(watched.give(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
-    watched.commit(seconds(1), relieve);
-    roll_back(&mut watched, seconds(2), 3);
-    let unfence = watched.unfence(ONE);
-    assert_eq!(watched.give(seconds(2), Input::Heartbeat(full)), [unfence], "another broker was rolled back");
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
+    harness.commit(seconds(1), relieve);
+    roll_back(&mut harness, seconds(2), 3);
+    let unfence = harness.unfence(ONE);
+    assert_eq!(
+        harness.handle(seconds(2), Input::Heartbeat(full)),
+        [unfence],
+        "another broker was rolled back"
+    );
 }
 
 /// Regression: a broker whose clock was ten days ahead stayed leader, and gave records that time.
 #[test]
 fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
-    let mut watched = Watched::new();
-    watched.unfence_all();
-    let shows = |watched: &Watched, clock| Input::Heartbeat(Heartbeat { clock, ..watched.heartbeat(ONE) });
-    let wrong = shows(&watched, ClockVerdict::Wrong { ahead_ms: 864_000_000 });
-    let unjudged = shows(&watched, ClockVerdict::Pending);
-    assert_eq!(watched.give(seconds(1), unjudged.clone()), []);
-    let relieve = Request::RelieveBroker { broker: ONE, epoch: watched.epoch(ONE) };
-    assert_eq!(watched.give(seconds(1), wrong), slice::from_ref(&relieve));
-    watched.commit(seconds(1), relieve.clone());
-    assert_eq!(watched.give(seconds(2), unjudged), [relieve], "a new controller has not compared clocks yet");
-    let unfence = watched.unfence(ONE);
-    assert_eq!(watched.beat(seconds(3), ONE), [unfence]);
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    let shows = |harness: &Harness, clock| Input::Heartbeat(Heartbeat { clock, ..harness.heartbeat(ONE) });
+    let wrong = shows(&harness, ClockVerdict::Wrong { ahead_ms: 864_000_000 });
+    let unjudged = shows(&harness, ClockVerdict::Pending);
+    assert_eq!(harness.handle(seconds(1), unjudged.clone()), []);
+    let relieve = Request::RelieveBroker { broker: ONE, epoch: harness.epoch(ONE) };
+    assert_eq!(harness.handle(seconds(1), wrong), slice::from_ref(&relieve));
+    harness.commit(seconds(1), relieve.clone());
+    assert_eq!(
+        harness.handle(seconds(2), unjudged),
+        [relieve],
+        "a new controller has not compared clocks yet"
+    );
+    let unfence = harness.unfence(ONE);
+    assert_eq!(harness.beat(seconds(3), ONE), [unfence]);
 }
 
 /// Its machine may be suspended, and no other broker could lead.
 #[test]
-fn the_only_broker_is_not_fenced_for_its_silence() {
+fn sole_broker_is_never_fenced() {
     let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
     commit(&mut controller, &mut random, registration(ONE, 1));
     commit(&mut controller, &mut random, Request::UnfenceBroker { broker: ONE, epoch: 1 });

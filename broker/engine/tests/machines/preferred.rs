@@ -12,7 +12,7 @@ use quire_engine::{SplitMix64, Time};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicPartition};
 
 const PACE: Pace =
-    Pace { rest: Duration::from_secs(60), interval: Duration::from_secs(1), partitions_max: 2 };
+    Pace { delay: Duration::from_secs(60), interval: Duration::from_secs(1), partitions_max: 2 };
 const ONE: BrokerId = BrokerId(1);
 const TWO: BrokerId = BrokerId(2);
 
@@ -40,12 +40,12 @@ impl Cluster {
 
     fn commit(&mut self, request: Request) {
         let decision = self.controller.decide(Timestamp(1_000), &mut self.random, request);
-        for record in decision.expect("it is not refused").records {
-            self.controller.apply(&record).expect("what was decided fits");
+        for record in decision.expect("the request is valid").records {
+            self.controller.apply(&record).expect("decided records apply");
         }
     }
 
-    fn give(&mut self, at: Duration, input: Input) -> Vec<Request> {
+    fn handle(&mut self, at: Duration, input: Input) -> Vec<Request> {
         let mut actions = Vec::new();
         self.preferred.handle(Time::after_origin(at), input, &mut actions);
         actions.into_iter().map(|Action::Propose(request)| request).collect()
@@ -53,7 +53,7 @@ impl Cluster {
 
     fn show(&mut self, at: Duration) -> Vec<Request> {
         let image = Arc::clone(self.controller.image());
-        self.give(at, Input::Image(image))
+        self.handle(at, Input::Image(image))
     }
 
     /// Fences broker 1, and brings it back into every ISR.
@@ -124,56 +124,56 @@ fn elect(partitions: &[TopicPartition]) -> Vec<Request> {
 }
 
 #[test]
-fn a_broker_that_came_back_leads_again_after_its_rest_a_few_partitions_at_a_time() {
+fn preferred_leader_returns_after_its_delay_in_small_batches() {
     let mut cluster = Cluster::new();
     cluster.show(seconds(0));
     let of_one = cluster.of_one();
     assert_eq!(of_one.len(), 3, "brokers are preferred equally often");
-    assert_eq!(cluster.give(seconds(1), Input::TimePassed), []);
+    assert_eq!(cluster.handle(seconds(1), Input::TimePassed), []);
     assert_eq!(cluster.deadline(), None, "nothing is to be given back, so nothing is looked for");
 
     cluster.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(100));
     cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(200));
-    assert_eq!(cluster.give(seconds(201), Input::TimePassed), [], "it is not in sync yet");
+    assert_eq!(cluster.handle(seconds(201), Input::TimePassed), [], "it is not in sync yet");
     for id in cluster.partitions() {
         cluster.catch_up(id);
     }
     assert_eq!(cluster.led_by(ONE), 0);
     assert_eq!(cluster.show(seconds(210)), []);
-    assert_eq!(cluster.give(seconds(211), Input::TimePassed), []);
+    assert_eq!(cluster.handle(seconds(211), Input::TimePassed), []);
     assert_eq!(cluster.deadline(), Some(seconds(260)), "its rest is over a minute after it came back");
-    assert_eq!(cluster.give(seconds(260) - Duration::from_nanos(1), Input::TimePassed), []);
+    assert_eq!(cluster.handle(seconds(260) - Duration::from_nanos(1), Input::TimePassed), []);
 
-    let first = cluster.give(seconds(260), Input::TimePassed);
+    let first = cluster.handle(seconds(260), Input::TimePassed);
     assert_eq!(first, elect(&of_one[..2]));
-    assert_eq!(cluster.give(seconds(265), Input::TimePassed), [], "one request at a time");
+    assert_eq!(cluster.handle(seconds(265), Input::TimePassed), [], "one request at a time");
     first.into_iter().for_each(|request| cluster.commit(request));
     cluster.show(seconds(265));
-    let second = cluster.give(seconds(266), Input::Answered);
+    let second = cluster.handle(seconds(266), Input::Completed);
     assert_eq!(second, elect(&of_one[2..]));
     second.into_iter().for_each(|request| cluster.commit(request));
     assert_eq!(cluster.led_by(ONE), 3);
     cluster.show(seconds(267));
-    assert_eq!(cluster.give(seconds(268), Input::Answered), []);
+    assert_eq!(cluster.handle(seconds(268), Input::Completed), []);
     assert_eq!(cluster.deadline(), None);
 }
 
 #[test]
-fn a_request_that_came_to_nothing_is_made_again_and_not_in_a_loop() {
+fn failed_preferred_election_is_retried_after_the_interval() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     cluster.show(seconds(0));
-    let asked = cluster.give(seconds(60), Input::TimePassed);
+    let asked = cluster.handle(seconds(60), Input::TimePassed);
     assert_eq!(asked.len(), 1);
-    assert_eq!(cluster.give(seconds(60), Input::Answered), []);
+    assert_eq!(cluster.handle(seconds(60), Input::Completed), []);
     assert_eq!(cluster.deadline(), Some(seconds(61)));
-    assert_eq!(cluster.give(seconds(61), Input::TimePassed), asked);
+    assert_eq!(cluster.handle(seconds(61), Input::TimePassed), asked);
 }
 
 #[test]
-fn nothing_is_given_to_who_drains_or_is_away_nor_where_replicas_move() {
+fn preferred_election_skips_draining_and_fenced_brokers_and_reassignments() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     let moved = cluster.of_one()[0];
@@ -184,20 +184,20 @@ fn nothing_is_given_to_who_drains_or_is_away_nor_where_replicas_move() {
     cluster.show(seconds(0));
     let others = cluster.of_one();
     let others: Vec<_> = others.into_iter().filter(|id| *id != moved).collect();
-    assert_eq!(cluster.give(seconds(60), Input::TimePassed), elect(&others));
-    cluster.give(seconds(60), Input::Answered);
+    assert_eq!(cluster.handle(seconds(60), Input::TimePassed), elect(&others));
+    cluster.handle(seconds(60), Input::Completed);
 
     cluster.commit(Request::DrainBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(61));
-    assert_eq!(cluster.give(seconds(200), Input::TimePassed), []);
+    assert_eq!(cluster.handle(seconds(200), Input::TimePassed), []);
     cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(201));
-    assert_eq!(cluster.give(seconds(260), Input::TimePassed), [], "whoever drained has just come");
-    assert_eq!(cluster.give(seconds(261), Input::TimePassed), elect(&others));
+    assert_eq!(cluster.handle(seconds(260), Input::TimePassed), [], "whoever drained has just come");
+    assert_eq!(cluster.handle(seconds(261), Input::TimePassed), elect(&others));
 }
 
 #[test]
-fn a_cluster_that_changes_all_the_time_puts_nothing_off() {
+fn frequent_image_changes_do_not_postpone_the_election() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     cluster.show(seconds(0));

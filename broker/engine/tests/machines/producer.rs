@@ -98,7 +98,7 @@ fn forgotten(id: u64, expected: u32, found: u32) -> Result<Verdict, Refusal> {
 }
 
 #[test]
-fn a_batch_sent_again_is_answered_with_where_it_is() {
+fn duplicate_batch_gets_its_original_offset() {
     let mut partition = Partition::new();
     for (base, count) in [(0, 5), (5, 1), (6, 10)] {
         assert_eq!(partition.produce(batch(1, 0, base, count)), Ok(Verdict::Append));
@@ -115,7 +115,7 @@ fn a_batch_sent_again_is_answered_with_where_it_is() {
 }
 
 #[test]
-fn a_gap_is_refused_and_what_was_skipped_may_still_come() {
+fn sequence_gap_is_rejected_and_the_missing_batch_is_still_accepted() {
     let mut partition = Partition::new();
     assert_eq!(partition.produce(batch(1, 0, 0, 5)), Ok(Verdict::Append));
     assert_eq!(partition.produce(batch(1, 0, 6, 1)), out_of_order(1, 5, 6));
@@ -124,7 +124,7 @@ fn a_gap_is_refused_and_what_was_skipped_may_still_come() {
 }
 
 #[test]
-fn what_fell_out_of_the_window_is_an_error_and_no_duplicate() {
+fn batch_older_than_the_window_is_an_error_not_a_duplicate() {
     let mut partition = Partition::new();
     (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 5, 1));
@@ -133,7 +133,7 @@ fn what_fell_out_of_the_window_is_an_error_and_no_duplicate() {
 }
 
 #[test]
-fn a_later_epoch_begins_anew_and_shuts_out_the_earlier() {
+fn new_producer_epoch_restarts_at_zero_and_fences_the_old_one() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 5));
     assert_eq!(partition.produce(batch(1, 1, 5, 1)), out_of_order(1, 0, 5), "not in the middle");
@@ -145,7 +145,7 @@ fn a_later_epoch_begins_anew_and_shuts_out_the_earlier() {
 }
 
 #[test]
-fn an_unknown_producer_begins_at_zero() {
+fn unknown_producer_must_start_at_sequence_zero() {
     let mut partition = Partition::new();
     let unknown = Err(Refusal::UnknownProducer { producer: ProducerId(1), found: Sequence(9) });
     assert_eq!(partition.produce(batch(1, 0, 9, 1)), unknown);
@@ -153,7 +153,7 @@ fn an_unknown_producer_begins_at_zero() {
 }
 
 #[test]
-fn numbers_go_on_at_zero_after_the_largest() {
+fn sequences_wrap_around() {
     let mut partition = Partition::new();
     let last = i32::MAX as u32 - 2;
     partition.append(batch(1, 0, last - 10, 10));
@@ -166,7 +166,7 @@ fn numbers_go_on_at_zero_after_the_largest() {
 
 /// The batches of one write are checked before any is appended. If the write fails, all can be retried.
 #[test]
-fn batches_that_are_about_to_be_appended_count_and_are_withdrawn_together() {
+fn pending_batches_count_and_roll_back_together() {
     let mut states = ProducerStates::new(LIMITS);
     let admit = |states: &mut ProducerStates, batch| states.admit(&batch, Unknown::Refused);
     assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(Verdict::Append));
@@ -184,7 +184,7 @@ fn batches_that_are_about_to_be_appended_count_and_are_withdrawn_together() {
 }
 
 #[test]
-fn what_is_cut_off_was_never_appended() {
+fn truncated_batches_can_be_appended_again() {
     let mut partition = Partition::new();
     (0..3).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
     let _ = partition.produce(batch(2, 0, 0, 1));
@@ -198,7 +198,7 @@ fn what_is_cut_off_was_never_appended() {
 
 /// A deposed leader may truncate a producer's whole window. The next expected sequence is still known.
 #[test]
-fn a_whole_window_can_be_cut_off() {
+fn truncating_a_whole_window_keeps_the_next_sequence() {
     let mut partition = Partition::new();
     (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
     assert_eq!(partition.states.truncate(Offset(2)), Truncated::Exact);
@@ -209,7 +209,7 @@ fn a_whole_window_can_be_cut_off() {
 }
 
 #[test]
-fn what_is_cut_off_beyond_the_window_asks_for_the_log() {
+fn truncation_beyond_the_window_needs_a_rebuild() {
     let mut partition = Partition::new();
     (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Rebuild);
@@ -219,7 +219,7 @@ fn what_is_cut_off_beyond_the_window_asks_for_the_log() {
 /// Regression: a whole window was truncated, and then the batch before it, which was no longer cached. The
 /// expected sequence stayed too high, and a batch was appended after a gap.
 #[test]
-fn a_second_cut_below_the_window_asks_for_the_log() {
+fn second_truncation_below_the_window_needs_a_rebuild() {
     let mut partition = Partition::new();
     (0..4).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
@@ -228,7 +228,7 @@ fn a_second_cut_below_the_window_asks_for_the_log() {
 
 /// A zombie's old producer epoch stays fenced, even if the first batch of the new epoch was truncated.
 #[test]
-fn an_epoch_outlives_the_batch_that_began_it() {
+fn producer_epoch_survives_truncation_of_its_first_batch() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 1));
     let _ = partition.produce(batch(1, 1, 0, 1));
@@ -267,7 +267,7 @@ fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_s
 
 /// Regression: an idle Kafka producer was rejected after ten minutes, which is fatal for most Kafka clients.
 #[test]
-fn a_producer_of_kafkas_clients_goes_on_where_nothing_is_known_of_it() {
+fn unknown_kafka_producer_may_start_at_any_sequence() {
     let mut partition = Partition::new();
     let produce = |partition: &mut Partition, batch| partition.produce_as(batch, Unknown::Appended);
     assert_eq!(produce(&mut partition, batch(1, 3, 700, 5)), Ok(Verdict::Append));
@@ -285,7 +285,7 @@ fn a_producer_of_kafkas_clients_goes_on_where_nothing_is_known_of_it() {
 
 /// A client that gets a sequence error bumps its epoch, and resends every unacknowledged batch.
 #[test]
-fn batches_behind_one_that_was_refused_wait_for_it() {
+fn batches_after_a_rejected_one_are_postponed() {
     let why = ErrorCode::NotEnoughReplicas;
     let postponed = |expected, found| {
         let (expected, found) = (Sequence(expected), Sequence(found));
@@ -317,7 +317,7 @@ fn batches_behind_one_that_was_refused_wait_for_it() {
 
 /// Regression: the 1,025th short-lived client blocked a partition for ten minutes.
 #[test]
-fn a_new_producer_takes_the_place_of_the_one_that_wrote_longest_ago() {
+fn new_producer_evicts_the_least_recently_active_one() {
     let mut partition = Partition::new();
     // Clocks may be wrong, so eviction goes by log order.
     for (id, now) in [(3, 900), (1, 0), (0, 10), (2, 5)] {
@@ -334,7 +334,7 @@ fn a_new_producer_takes_the_place_of_the_one_that_wrote_longest_ago() {
 }
 
 #[test]
-fn as_many_producers_as_may_be_remembered_fit_a_snapshot() {
+fn maximum_producer_state_fits_a_snapshot() {
     let limits = ProducerLimits::default();
     let mut states = ProducerStates::new(limits);
     let mut end = 0;
@@ -364,7 +364,7 @@ fn as_many_producers_as_may_be_remembered_fit_a_snapshot() {
 
 /// The leader's clock was ten days ahead while the producers wrote.
 #[test]
-fn producers_of_a_clock_that_was_ahead_age_from_when_it_is_right() {
+fn future_timestamps_expire_from_when_the_clock_is_corrected() {
     const DAY_MS: i64 = 24 * 3600 * 1000;
     let mut partition = Partition::new();
     partition.now = 10 * DAY_MS;
@@ -378,7 +378,7 @@ fn producers_of_a_clock_that_was_ahead_age_from_when_it_is_right() {
 }
 
 #[test]
-fn a_snapshot_of_the_first_version_is_read_for_ever() {
+fn version_1_snapshot_still_decodes() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(0x0102, 3, 0, 5));
     let _ = partition.produce(batch(0x0102, 3, 5, 2));
@@ -397,7 +397,7 @@ fn a_snapshot_of_the_first_version_is_read_for_ever() {
 /// With the rule disabled a duplicate is appended, which the simulator must detect.
 #[cfg(feature = "mutants")]
 #[test]
-fn the_rule_can_be_left_out() {
+fn dedupe_mutant_appends_a_duplicate() {
     use quire_engine::mutant::{self, Mutant};
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 1));
@@ -542,7 +542,7 @@ proptest! {
 
     /// A client with at most one window in flight can always retry, whatever restarts.
     #[test]
-    fn whatever_may_be_sent_again_is_remembered(counts in proptest::collection::vec(1u32..5, 1..40), behind in 0usize..50) {
+    fn every_batch_in_the_window_is_deduplicated(counts in proptest::collection::vec(1u32..5, 1..40), behind in 0usize..50) {
         let mut partition = Partition::new();
         let mut client = Client::default();
         for count in counts {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quire_engine::controller::proposals::{
-    Action, Entry, Input, Leadership, NotDone, Position, ProposalId, Proposals,
+    Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
 use quire_engine::controller::{CreateTopic, Image, Refusal, RegisterBroker, Request, Response};
 use quire_engine::{Random, SplitMix64};
@@ -47,7 +47,7 @@ impl Single {
     /// Returns a node that is the active controller in term 1, with one broker.
     fn active() -> Single {
         let mut single = Single::new();
-        single.give(Input::Leads(Leadership(1)));
+        single.give(Input::Leads(RaftTerm(1)));
         single.commit(1, None);
         let entry = single.append(register(1, 1));
         single.commit(1, Some(entry));
@@ -73,7 +73,7 @@ impl Single {
     }
 
     fn commit(&mut self, leadership: u64, entry: Option<Entry>) -> Vec<Action> {
-        self.give(Input::Committed { leadership: Leadership(leadership), entry })
+        self.give(Input::Committed { leadership: RaftTerm(leadership), entry })
     }
 
     fn names(&self) -> Vec<String> {
@@ -81,40 +81,40 @@ impl Single {
     }
 }
 
-fn answers(actions: Vec<Action>) -> Vec<(u64, Result<Response, NotDone>)> {
+fn answers(actions: Vec<Action>) -> Vec<(u64, Result<Response, ProposalError>)> {
     let answer = |action| match action {
-        Action::Answer { proposal, result } => Some((proposal.0, result)),
+        Action::Respond { proposal, result } => Some((proposal.0, result)),
         _ => None,
     };
     actions.into_iter().filter_map(answer).collect()
 }
 
-fn fails(proposal: u64, why: NotDone) -> Action {
-    Action::Answer { proposal: ProposalId(proposal), result: Err(why) }
+fn fails(proposal: u64, why: ProposalError) -> Action {
+    Action::Respond { proposal: ProposalId(proposal), result: Err(why) }
 }
 
 #[test]
-fn a_leader_decides_once_an_entry_of_its_own_leadership_is_applied() {
+fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
     let mut single = Single::new();
-    assert_eq!(single.propose(register(1, 1)), [fails(1, NotDone::NotActive)]);
-    assert_eq!(single.give(Input::Leads(Leadership(3))), []);
-    assert_eq!(single.propose(register(1, 1)), [fails(2, NotDone::NotActive)]);
+    assert_eq!(single.propose(register(1, 1)), [fails(1, ProposalError::NotActive)]);
+    assert_eq!(single.give(Input::Leads(RaftTerm(3))), []);
+    assert_eq!(single.propose(register(1, 1)), [fails(2, ProposalError::NotActive)]);
     single.commit(2, None);
-    assert_eq!(single.propose(register(1, 1)), [fails(3, NotDone::NotActive)]);
+    assert_eq!(single.propose(register(1, 1)), [fails(3, ProposalError::NotActive)]);
     single.commit(3, None);
-    assert_eq!(single.machine.deciding(), Some(Leadership(3)));
+    assert_eq!(single.machine.deciding(), Some(RaftTerm(3)));
     let entry = single.append(register(1, 1));
-    assert_eq!((entry.leadership, entry.serial, entry.after), (Leadership(3), 1, 0));
+    assert_eq!((entry.leadership, entry.serial, entry.after), (RaftTerm(3), 1, 0));
     assert_eq!(single.machine.image().brokers().len(), 0, "nothing is applied before it is committed");
     let done =
-        Action::Answer { proposal: ProposalId(4), result: Ok(Response::BrokerRegistered { epoch: 1 }) };
+        Action::Respond { proposal: ProposalId(4), result: Ok(Response::BrokerRegistered { epoch: 1 }) };
     let actions = single.commit(3, Some(entry));
-    assert_eq!(actions, [Action::Show(single.machine.image().clone()), done]);
+    assert_eq!(actions, [Action::Publish(single.machine.image().clone()), done]);
     assert_eq!(single.machine.image().brokers().len(), 1);
 }
 
 #[test]
-fn requests_see_what_is_pending_and_are_answered_after_it() {
+fn requests_see_pending_records_and_respond_after_their_commit() {
     let mut single = Single::active();
     let flights = single.append(create("flights"));
     assert_eq!(single.propose(create("flights")), [], "the refusal rests on a change that is not made yet");
@@ -122,44 +122,53 @@ fn requests_see_what_is_pending_and_are_answered_after_it() {
     assert_eq!((orders.after, orders.serial), (flights.serial, flights.serial + 1));
     let answered = answers(single.commit(1, Some(flights)));
     let exists = Refusal::TopicExists { name: "flights".into() };
-    assert!(matches!(&answered[..], [(2, Ok(_)), (3, Err(NotDone::Refused(refusal)))] if *refusal == exists));
+    assert!(
+        matches!(&answered[..], [(2, Ok(_)), (3, Err(ProposalError::Refused(refusal)))] if *refusal == exists)
+    );
     assert!(matches!(answers(single.commit(1, Some(orders)))[..], [(4, Ok(_))]));
-    assert!(matches!(answers(single.propose(create("orders")))[..], [(5, Err(NotDone::Refused(_)))]));
+    assert!(matches!(answers(single.propose(create("orders")))[..], [(5, Err(ProposalError::Refused(_)))]));
 }
 
 #[test]
-fn what_was_decided_in_a_leadership_that_ended_is_made_or_certainly_not() {
+fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
     let mut single = Single::active();
     let (flights, orders) = (single.append(create("flights")), single.append(create("orders")));
     assert_eq!(single.give(Input::Follows), [], "nobody knows yet");
-    assert_eq!(single.propose(create("late")), [fails(4, NotDone::NotActive)]);
+    assert_eq!(single.propose(create("late")), [fails(4, ProposalError::NotActive)]);
     assert!(matches!(answers(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
-    assert_eq!(single.commit(2, None), [fails(3, NotDone::NotMade)], "the log went on without it");
+    assert_eq!(single.commit(2, None), [fails(3, ProposalError::NotApplied)], "the log went on without it");
     assert_eq!(single.commit(2, Some(orders)), [], "a late entry is ignored");
     assert_eq!(single.names(), ["flights"]);
 }
 
 #[test]
-fn a_leadership_is_over_once_another_is_seen_whatever_the_log_says_of_it() {
+fn term_ends_once_a_later_one_is_applied() {
     let mut single = Single::active();
     single.append(create("flights"));
     single.commit(2, None);
     assert_eq!(single.machine.deciding(), None);
-    single.give(Input::Leads(Leadership(1)));
+    single.give(Input::Leads(RaftTerm(1)));
     assert_eq!(single.machine.deciding(), None);
-    single.give(Input::Leads(Leadership(2)));
+    single.give(Input::Leads(RaftTerm(2)));
     single.give(Input::Follows);
-    single.give(Input::Leads(Leadership(2)));
+    single.give(Input::Leads(RaftTerm(2)));
     assert_eq!(single.machine.deciding(), None, "its serials may be under way");
 }
 
 #[test]
-fn a_refused_entry_takes_those_behind_it_along_and_none_before_it() {
+fn rejected_append_fails_later_entries_but_not_earlier_ones() {
     let mut single = Single::active();
     let entries: Vec<_> = ["a", "b", "c"].map(|name| single.append(create(name))).into();
-    let refused = Input::NotTaken { leadership: Leadership(1), serial: entries[1].serial };
-    assert_eq!(single.give(refused), [fails(3, NotDone::NotMade), fails(4, NotDone::NotMade)]);
-    assert_eq!(single.propose(create("d")), [fails(5, NotDone::NotActive)], "a is forgotten and may come");
+    let refused = Input::AppendRejected { leadership: RaftTerm(1), serial: entries[1].serial };
+    assert_eq!(
+        single.give(refused),
+        [fails(3, ProposalError::NotApplied), fails(4, ProposalError::NotApplied)]
+    );
+    assert_eq!(
+        single.propose(create("d")),
+        [fails(5, ProposalError::NotActive)],
+        "a is forgotten and may come"
+    );
     single.commit(1, Some(entries[0].clone()));
     assert_eq!(single.commit(1, Some(entries[2].clone())), [], "it rests on one that never came");
     let next = single.append(create("b"));
@@ -172,10 +181,11 @@ fn a_refused_entry_takes_those_behind_it_along_and_none_before_it() {
 /// Regression: two consecutive entries were rejected, and the leader decided a new request in between. It
 /// attributed the second rejection to that request, and reported a failure for a change that took effect.
 #[test]
-fn a_second_refusal_is_about_what_was_forgotten_with_the_first() {
+fn second_rejected_append_does_not_fail_a_newer_decision() {
     let mut single = Single::active();
     let (first, second) = (single.append(create("a")), single.append(create("b")));
-    let refused = |entry: &Entry| Input::NotTaken { leadership: entry.leadership, serial: entry.serial };
+    let refused =
+        |entry: &Entry| Input::AppendRejected { leadership: entry.leadership, serial: entry.serial };
     single.give(refused(&first));
     let third = single.append(create("c"));
     assert_eq!(single.give(refused(&second)), []);
@@ -183,16 +193,16 @@ fn a_second_refusal_is_about_what_was_forgotten_with_the_first() {
 }
 
 #[test]
-fn a_snapshot_leaves_open_what_became_of_what_it_covers() {
+fn snapshot_makes_the_outcome_of_covered_proposals_unknown() {
     let mut single = Single::active();
     let ahead = Single::active();
     single.append(create("flights"));
-    let position = Position { leadership: Leadership(2), serial: 5 };
+    let position = Position { leadership: RaftTerm(2), serial: 5 };
     let installed = Input::Installed { position, image: ahead.machine.image().clone() };
     let actions = single.give(installed);
-    assert_eq!(actions, [Action::Show(ahead.machine.image().clone()), fails(2, NotDone::Unknown)]);
+    assert_eq!(actions, [Action::Publish(ahead.machine.image().clone()), fails(2, ProposalError::Unknown)]);
     assert_eq!(single.machine.applied(), position);
-    let old = Position { leadership: Leadership(1), serial: 9 };
+    let old = Position { leadership: RaftTerm(1), serial: 9 };
     assert_eq!(single.give(Input::Installed { position: old, image: Arc::default() }), []);
 }
 
@@ -200,9 +210,9 @@ const NODES: u64 = 3;
 
 /// How an append can fail.
 #[derive(Debug)]
-enum Answer {
-    NotTaken(Entry),
-    Lost(Leadership),
+enum AppendFailure {
+    AppendRejected(Entry),
+    Lost(RaftTerm),
 }
 
 struct Node {
@@ -212,22 +222,22 @@ struct Node {
     random: SplitMix64,
     /// Undelivered leadership changes, which arrive in order. Append failures arrive in any order.
     news: VecDeque<Input>,
-    answers: Vec<Answer>,
+    answers: Vec<AppendFailure>,
 }
 
 /// A model of the Raft cluster.
 struct World {
     random: SplitMix64,
     nodes: Vec<Node>,
-    committed: Vec<(Leadership, Option<Entry>)>,
+    committed: Vec<(RaftTerm, Option<Entry>)>,
     /// The leader's uncommitted entries, which commit one by one while it leads.
     uncommitted: VecDeque<Option<Entry>>,
     leader: usize,
-    leadership: Leadership,
+    leadership: RaftTerm,
     asked: u64,
     /// The decision that each request produced.
     decided: BTreeMap<ProposalId, Position>,
-    answered: BTreeMap<ProposalId, Result<Response, NotDone>>,
+    answered: BTreeMap<ProposalId, Result<Response, ProposalError>>,
     /// The decisions that took effect on any node.
     effective: BTreeSet<Position>,
 }
@@ -247,7 +257,7 @@ impl World {
             committed: Vec::new(),
             uncommitted: VecDeque::new(),
             leader: 0,
-            leadership: Leadership(0),
+            leadership: RaftTerm(0),
             asked: 0,
             decided: BTreeMap::new(),
             answered: BTreeMap::new(),
@@ -286,8 +296,8 @@ impl World {
         let is_leader = self.leader == node;
         let (fate, leadership) = (self.below(20), entry.leadership);
         match fate {
-            0 => self.nodes[node].answers.push(Answer::NotTaken(entry)),
-            1 => self.nodes[node].answers.push(Answer::Lost(leadership)),
+            0 => self.nodes[node].answers.push(AppendFailure::AppendRejected(entry)),
+            1 => self.nodes[node].answers.push(AppendFailure::Lost(leadership)),
             // Raft does not check the term inside an entry.
             _ if is_leader => {
                 self.uncommitted.push_back(Some(entry.clone()));
@@ -298,7 +308,7 @@ impl World {
                     self.uncommitted.swap(len - 1, len - 2);
                 }
             }
-            _ => self.nodes[node].answers.push(Answer::NotTaken(entry)),
+            _ => self.nodes[node].answers.push(AppendFailure::AppendRejected(entry)),
         }
     }
 
@@ -318,8 +328,8 @@ impl World {
                     self.decided.insert(proposal, decision);
                     self.append(node, entry);
                 }
-                Action::Show(_) => {}
-                Action::Answer { proposal, result } => {
+                Action::Publish(_) => {}
+                Action::Respond { proposal, result } => {
                     if self.answered.insert(proposal, result).is_some() {
                         return Err(format!("{proposal:?} is answered twice"));
                     }
@@ -343,15 +353,17 @@ impl World {
         Ok(true)
     }
 
-    fn tell(&mut self, node: usize) -> Result<bool, String> {
+    fn deliver(&mut self, node: usize) -> Result<bool, String> {
         if self.nodes[node].answers.is_empty() || self.chance(50) {
             let Some(news) = self.nodes[node].news.pop_front() else { return Ok(false) };
             return self.give(node, news).map(|()| true);
         }
         let which = self.below(self.nodes[node].answers.len() as u64) as usize;
         let input = match self.nodes[node].answers.swap_remove(which) {
-            Answer::NotTaken(entry) => Input::NotTaken { leadership: entry.leadership, serial: entry.serial },
-            Answer::Lost(leadership) => Input::Lost(leadership),
+            AppendFailure::AppendRejected(entry) => {
+                Input::AppendRejected { leadership: entry.leadership, serial: entry.serial }
+            }
+            AppendFailure::Lost(leadership) => Input::Lost(leadership),
         };
         self.give(node, input).map(|()| true)
     }
@@ -403,7 +415,7 @@ impl World {
                 Ok(())
             }
             60..85 => self.apply_next(node).map(drop),
-            85..95 => self.tell(node).map(drop),
+            85..95 => self.deliver(node).map(drop),
             95..98 => {
                 self.elect(node);
                 Ok(())
@@ -421,7 +433,7 @@ impl World {
         self.elect(0);
         self.committed.extend(self.uncommitted.drain(..).map(|entry| (self.leadership, entry)));
         for node in 0..NODES as usize {
-            while self.tell(node)? || self.apply_next(node)? || !self.nodes[node].news.is_empty() {}
+            while self.deliver(node)? || self.apply_next(node)? || !self.nodes[node].news.is_empty() {}
         }
         let deciding: Vec<_> = self.nodes.iter().map(|node| node.machine.deciding()).collect();
         if deciding != [Some(self.leadership), None, None] {
@@ -447,7 +459,7 @@ impl World {
                 Ok(_) if decision.is_some() && !is_effective => {
                     return Err(format!("{proposal:?} was answered and is not there"));
                 }
-                Err(NotDone::NotMade | NotDone::NotActive) if is_effective => {
+                Err(ProposalError::NotApplied | ProposalError::NotActive) if is_effective => {
                     return Err(format!("{proposal:?} is there and was answered {result:?}"));
                 }
                 Ok(Response::Topic(topic)) if image.topic(topic.id).is_none() => {
@@ -474,17 +486,17 @@ fn run(seed: u64) -> Result<World, String> {
 }
 
 #[test]
-fn answers_are_true_and_every_node_has_the_same_history_whatever_the_log_does() {
+fn responses_are_accurate_and_nodes_agree_under_log_faults() {
     let (mut made, mut lost, mut unknown, mut refused) = (0, 0, 0, 0);
     for seed in 0..300 {
         let world = run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         for result in world.answered.values() {
             match result {
                 Ok(_) => made += 1,
-                Err(NotDone::NotMade) => lost += 1,
-                Err(NotDone::Unknown) => unknown += 1,
-                Err(NotDone::Refused(_)) => refused += 1,
-                Err(NotDone::NotActive) => {}
+                Err(ProposalError::NotApplied) => lost += 1,
+                Err(ProposalError::Unknown) => unknown += 1,
+                Err(ProposalError::Refused(_)) => refused += 1,
+                Err(ProposalError::NotActive) => {}
             }
         }
     }
@@ -505,7 +517,7 @@ fn a_seed_replays_its_run() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn rules_left_out_are_noticed() {
+fn mutants_are_detected() {
     use quire_engine::mutant::{self, Mutant};
     for rule in [Mutant::DecideOnPending, Mutant::DecideAfterOwnTerm] {
         mutant::set(Some(rule));

@@ -50,7 +50,7 @@ fn leader(in_sync: &[u32], min: u32, end: u64, high_watermark: u64) -> Leader {
     Leader::start(at(0), start, &mut Vec::new())
 }
 
-fn tell(leader: &mut Leader, ms: u64, input: LeaderInput) -> Vec<LeaderAction> {
+fn leader_input(leader: &mut Leader, ms: u64, input: LeaderInput) -> Vec<LeaderAction> {
     let mut actions = Vec::new();
     leader.handle(at(ms), input, &mut actions);
     actions
@@ -69,7 +69,7 @@ fn follow(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, 
 
 /// Connects a follower whose log is a prefix of the leader's, up to `end`.
 fn joins(leader: &mut Leader, ms: u64, follower: u32, end: u64) {
-    let actions = tell(leader, ms, follow(follower, Some(4), end, Some((4, end))));
+    let actions = leader_input(leader, ms, follow(follower, Some(4), end, Some((4, end))));
     assert_eq!(actions, [accepted(end)]);
 }
 
@@ -103,28 +103,28 @@ fn reconfigured(membership: Membership, min_insync_replicas: u32) -> LeaderInput
 }
 
 #[test]
-fn committed_is_what_every_in_sync_replica_has_on_disk_and_told_in_this_leadership() {
+fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch() {
     let mut leader = leader(&[0, 1, 2], 2, 8, 3);
     assert_eq!(leader.high_watermark(), Offset(3));
     assert!(!leader.is_settled(), "the last leader may have shown more");
     joins(&mut leader, 1, 1, 8);
     joins(&mut leader, 1, 2, 8);
-    assert_eq!(tell(&mut leader, 2, progress(1, 8)), [], "one was not heard yet");
+    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [], "one was not heard yet");
     let behind = LeaderInput::Progress { follower: BrokerId(2), broker_epoch: 12, ends: ends(8, 6) };
-    assert_eq!(tell(&mut leader, 3, behind), [advance(6)]);
+    assert_eq!(leader_input(&mut leader, 3, behind), [advance(6)]);
     assert!(!leader.is_settled());
-    assert_eq!(tell(&mut leader, 4, progress(2, 8)), [advance(8)]);
+    assert_eq!(leader_input(&mut leader, 4, progress(2, 8)), [advance(8)]);
     assert!(leader.is_settled());
     assert_eq!(leader.replicas_on_disk(Offset(8)), 3);
 }
 
 #[test]
-fn a_follower_is_admitted_in_its_leadership_and_registration_alone() {
+fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
     let mut leader = leader(&[0, 1, 2], 2, 8, 3);
     let refusal = |leader: &mut Leader, change: &dyn Fn(&mut Follow)| {
         let LeaderInput::Follow(mut asked) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
         change(&mut asked);
-        match tell(leader, 1, LeaderInput::Follow(asked)).as_slice() {
+        match leader_input(leader, 1, LeaderInput::Follow(asked)).as_slice() {
             [LeaderAction::Answer(FollowAnswer::Refused(why))] => *why,
             other => panic!("{other:?}"),
         }
@@ -137,9 +137,9 @@ fn a_follower_is_admitted_in_its_leadership_and_registration_alone() {
 }
 
 #[test]
-fn a_log_that_parts_from_the_leaders_is_told_where() {
+fn leader_responds_with_the_diverging_epoch_and_offset() {
     let mut leader = leader(&[0, 1, 2], 2, 20, 3);
-    let answer = |leader: &mut Leader, input| match tell(leader, 1, input).as_slice() {
+    let answer = |leader: &mut Leader, input| match leader_input(leader, 1, input).as_slice() {
         [LeaderAction::Answer(answer)] => *answer,
         other => panic!("{other:?}"),
     };
@@ -150,158 +150,165 @@ fn a_log_that_parts_from_the_leaders_is_told_where() {
     assert_eq!(answer(&mut leader, follow(1, Some(4), 15, Some((2, 9)))), diverging(2, 9), "unknown epoch");
     assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(0), "it has nothing");
-    tell(&mut leader, 2, LeaderInput::Trimmed { start: Offset(3) });
+    leader_input(&mut leader, 2, LeaderInput::Trimmed { start: Offset(3) });
     assert_eq!(answer(&mut leader, follow(1, Some(1), 2, None)), accepted(3), "gone: it begins anew");
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(3));
 }
 
 /// KAFKA-7128: a new leader whose high watermark lags must not add a follower that has only reached it.
 #[test]
-fn who_joins_has_everything_from_before_the_leadership() {
+fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
     let mut leader = leader(&[0, 1], 2, 8, 3);
     joins(&mut leader, 1, 2, 3);
-    assert_eq!(tell(&mut leader, 2, progress(2, 5)), [], "beyond the high watermark, and not enough");
-    assert_eq!(tell(&mut leader, 3, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader_input(&mut leader, 2, progress(2, 5)), [], "beyond the high watermark, and not enough");
+    assert_eq!(leader_input(&mut leader, 3, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a broker led with an empty log from an older copy of its data directory. A lagging follower
 /// joined the ISR before it reported that the leader lacked records. So it was elected next, and the complete
 /// replica truncated them.
 #[test]
-fn who_joins_has_told_how_far_it_is() {
+fn follower_joins_the_isr_only_after_reporting_progress() {
     let mut leader = leader(&[0], 2, 0, 0);
-    let actions = tell(&mut leader, 1, follow(1, Some(3), 7, None));
+    let actions = leader_input(&mut leader, 1, follow(1, Some(3), 7, None));
     assert_eq!(actions, [accepted(0)], "it has everything that the leader knows of, and may know better");
-    assert_eq!(tell(&mut leader, 2, LeaderInput::TimePassed), []);
-    assert_eq!(tell(&mut leader, 3, progress(1, 0)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader_input(&mut leader, 2, LeaderInput::TimePassed), []);
+    assert_eq!(leader_input(&mut leader, 3, progress(1, 0)), [propose(1, 1, &[0, 1])]);
 }
 
 /// Regression: retention had emptied a log under `sync = interval`, and a follower that had to reset to its
 /// end counted as caught up. Elected before the reset, it would have reused committed offsets.
 #[test]
-fn who_is_to_begin_anew_has_nothing_until_it_has() {
+fn follower_that_must_reset_has_no_progress_until_it_does() {
     let mut leader = leader(&[0, 1], 2, 8, 8);
     let interval = LeaderInput::Reconfigured {
         membership: membership(1, &[0, 1]),
         sync: Sync::Interval,
         min_insync_replicas: 2,
     };
-    tell(&mut leader, 1, interval);
-    tell(&mut leader, 1, LeaderInput::Trimmed { start: Offset(8) });
-    assert_eq!(tell(&mut leader, 2, follow(2, Some(1), 3, None)), [accepted(8)], "nothing is proposed");
+    leader_input(&mut leader, 1, interval);
+    leader_input(&mut leader, 1, LeaderInput::Trimmed { start: Offset(8) });
+    assert_eq!(
+        leader_input(&mut leader, 2, follow(2, Some(1), 3, None)),
+        [accepted(8)],
+        "nothing is proposed"
+    );
     assert_eq!(leader.progress_of(BrokerId(2)), Some(Progress::default()));
     assert_eq!(
-        tell(&mut leader, 3, follow(2, Some(1), 8, None)),
+        leader_input(&mut leader, 3, follow(2, Some(1), 8, None)),
         [accepted(8)],
         "what it has there is its own"
     );
-    assert_eq!(tell(&mut leader, 4, follow(2, None, 8, None)), [accepted(8)]);
-    assert_eq!(tell(&mut leader, 5, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader_input(&mut leader, 4, follow(2, None, 8, None)), [accepted(8)]);
+    assert_eq!(leader_input(&mut leader, 5, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a follower's uncommitted records happened to end at the leader's log start. It applied the
 /// high watermark to them and served them to readers (simulator seed 0xeb2).
 #[test]
-fn who_ends_where_the_leaders_log_begins_believes_only_what_was_committed() {
+fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_committed() {
     let begins_there = |log_start| FollowerInput::Accepted {
         from: Offset(7),
         high_watermark: Offset(9),
         log_start: Offset(log_start),
     };
     let mut dubious = follower(7, 5, false);
-    hear(&mut dubious, FollowerInput::LinkUp);
+    follower_input(&mut dubious, FollowerInput::LinkUp);
     let restart = FollowerAction::Restart { at: Offset(7), is_committed: false };
-    assert_eq!(hear(&mut dubious, begins_there(7)), [restart]);
-    assert_eq!(hear(&mut dubious, FollowerInput::Restarted { at: Offset(7) }), [asks(None, 7)]);
-    assert_eq!(hear(&mut dubious, begins_there(7)), [FollowerAction::Report(ends(7, 7))]);
+    assert_eq!(follower_input(&mut dubious, begins_there(7)), [restart]);
+    assert_eq!(
+        follower_input(&mut dubious, FollowerInput::Restarted { at: Offset(7) }),
+        [follow_request(None, 7)]
+    );
+    assert_eq!(follower_input(&mut dubious, begins_there(7)), [FollowerAction::Report(ends(7, 7))]);
     for (high_watermark, log_start) in [(7, 7), (5, 6)] {
         let mut certain = follower(7, high_watermark, false);
-        hear(&mut certain, FollowerInput::LinkUp);
-        let actions = hear(&mut certain, begins_there(log_start));
+        follower_input(&mut certain, FollowerInput::LinkUp);
+        let actions = follower_input(&mut certain, begins_there(log_start));
         assert_eq!(actions.first(), Some(&FollowerAction::Report(ends(7, 7))), "{actions:?}");
     }
 }
 
 #[test]
-fn a_proposed_replica_counts_until_its_proposal_is_settled() {
+fn proposed_replica_holds_back_commits_until_the_isr_change_is_settled() {
     let mut leader = leader(&[0], 1, 8, 8);
     joins(&mut leader, 1, 1, 8);
-    assert_eq!(tell(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
-    assert_eq!(tell(&mut leader, 3, LeaderInput::Appended { end: Offset(10) }), []);
+    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader_input(&mut leader, 3, LeaderInput::Appended { end: Offset(10) }), []);
     assert_eq!(
-        tell(&mut leader, 3, LeaderInput::LocalDurable { end: Offset(10) }),
+        leader_input(&mut leader, 3, LeaderInput::LocalDurable { end: Offset(10) }),
         [],
         "maybe it is in sync"
     );
     // The outcome is unknown, so the replica still counts and is proposed again.
-    assert_eq!(tell(&mut leader, 4, answered(1, ProposalOutcome::Unknown)), []);
+    assert_eq!(leader_input(&mut leader, 4, answered(1, ProposalOutcome::Unknown)), []);
     let retry = 4 + limits::IN_SYNC_RETRY_INTERVAL.as_millis() as u64;
     assert_eq!(leader.deadline(), Some(at(retry)));
-    assert_eq!(tell(&mut leader, retry, LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
-    assert_eq!(tell(&mut leader, retry + 1, answered(2, ProposalOutcome::Refused)), []);
+    assert_eq!(leader_input(&mut leader, retry, LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
+    assert_eq!(leader_input(&mut leader, retry + 1, answered(2, ProposalOutcome::Refused)), []);
     assert_eq!(leader.high_watermark(), Offset(8), "the first may be taken yet");
     // The partition epoch advanced without the change, so it can no longer be applied.
     let settled = reconfigured(membership(2, &[0]), 1);
-    assert_eq!(tell(&mut leader, retry + 2, settled), [advance(10)]);
-    assert_eq!(tell(&mut leader, retry + 3, answered(1, ProposalOutcome::Refused)), [], "late");
+    assert_eq!(leader_input(&mut leader, retry + 2, settled), [advance(10)]);
+    assert_eq!(leader_input(&mut leader, retry + 3, answered(1, ProposalOutcome::Refused)), [], "late");
 }
 
 #[test]
-fn a_laggard_leaves_after_its_time_and_not_before() {
+fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     let mut leader = leader(&[0, 1, 2], 2, 8, 8);
     for follower in [1, 2] {
         joins(&mut leader, 1, follower, 8);
-        tell(&mut leader, 2, progress(follower, 8));
+        leader_input(&mut leader, 2, progress(follower, 8));
     }
     assert_eq!(leader.deadline(), None, "whoever has everything does not lag");
-    tell(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
-    tell(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
-    tell(&mut leader, 101, progress(1, 9));
+    leader_input(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
+    leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
+    leader_input(&mut leader, 101, progress(1, 9));
     assert_eq!(leader.deadline(), Some(at(1100)));
-    assert_eq!(tell(&mut leader, 1099, LeaderInput::TimePassed), []);
-    assert_eq!(tell(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader_input(&mut leader, 1099, LeaderInput::TimePassed), []);
+    assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
-    assert_eq!(tell(&mut leader, 1101, answered(1, taken)), [advance(9)]);
-    assert_eq!(tell(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
+    assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [advance(9)]);
+    assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
 }
 
 /// Regression: below min ISR the high watermark stands still, so a dead follower had every committed record.
 /// It rejoined the ISR as often as it was removed, hundreds of times per second.
 #[test]
-fn a_laggard_that_has_all_that_is_committed_does_not_come_back_before_it_keeps_up() {
+fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     let mut leader = leader(&[0, 1, 2], 3, 8, 8);
     for follower in [1, 2] {
         joins(&mut leader, 1, follower, 8);
-        tell(&mut leader, 2, progress(follower, 8));
+        leader_input(&mut leader, 2, progress(follower, 8));
     }
-    tell(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
-    tell(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
-    tell(&mut leader, 101, progress(1, 9));
-    assert_eq!(tell(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
+    leader_input(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
+    leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
+    leader_input(&mut leader, 101, progress(1, 9));
+    assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
-    assert_eq!(tell(&mut leader, 1101, answered(1, taken)), [], "it is gone, whatever it had");
-    assert_eq!(tell(&mut leader, 1102, progress(1, 9)), []);
+    assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [], "it is gone, whatever it had");
+    assert_eq!(leader_input(&mut leader, 1102, progress(1, 9)), []);
     assert_eq!(leader.deadline(), None);
-    assert_eq!(tell(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
+    assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
     let taken = ProposalOutcome::Taken(membership(3, &[0, 1, 2]));
-    assert_eq!(tell(&mut leader, 1201, answered(2, taken)), [advance(9)]);
+    assert_eq!(leader_input(&mut leader, 1201, answered(2, taken)), [advance(9)]);
 }
 
 #[test]
-fn too_few_in_sync_commit_nothing_and_one_of_an_older_registration_does_not_count() {
+fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     let mut leader = leader(&[0], 2, 8, 3);
     assert!(!leader.has_enough_replicas());
     joins(&mut leader, 1, 1, 8);
-    assert_eq!(tell(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
-    assert_eq!(tell(&mut leader, 3, answered(1, taken)), [advance(8)]);
+    assert_eq!(leader_input(&mut leader, 3, answered(1, taken)), [advance(8)]);
     // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
     restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true });
-    tell(&mut leader, 4, reconfigured(restarted, 2));
-    tell(&mut leader, 5, LeaderInput::Appended { end: Offset(9) });
-    tell(&mut leader, 5, LeaderInput::LocalDurable { end: Offset(9) });
-    assert_eq!(tell(&mut leader, 6, progress(1, 9)), [], "it says so in an earlier life");
+    leader_input(&mut leader, 4, reconfigured(restarted, 2));
+    leader_input(&mut leader, 5, LeaderInput::Appended { end: Offset(9) });
+    leader_input(&mut leader, 5, LeaderInput::LocalDurable { end: Offset(9) });
+    assert_eq!(leader_input(&mut leader, 6, progress(1, 9)), [], "it says so in an earlier life");
 }
 
 /// Returns a follower in epoch 5 with `end` records.
@@ -320,13 +327,13 @@ fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
     Follower::start(start, &mut Vec::new())
 }
 
-fn hear(follower: &mut Follower, input: FollowerInput) -> Vec<FollowerAction> {
+fn follower_input(follower: &mut Follower, input: FollowerInput) -> Vec<FollowerAction> {
     let mut actions = Vec::new();
     follower.handle(at(0), input, &mut actions);
     actions
 }
 
-fn asks(last_epoch: Option<u32>, end: u64) -> FollowerAction {
+fn follow_request(last_epoch: Option<u32>, end: u64) -> FollowerAction {
     let last_epoch = last_epoch.map(LeaderEpoch);
     FollowerAction::Follow { leader_epoch: EPOCH, last_epoch, end: Offset(end) }
 }
@@ -337,27 +344,27 @@ fn is_accepted(from: u64, high_watermark: u64) -> FollowerInput {
 }
 
 #[test]
-fn a_follower_cuts_before_it_publishes_anything() {
+fn follower_truncates_before_it_advances_its_high_watermark() {
     let mut follower = follower(10, 4, true);
     let watermarks = FollowerInput::Watermarks { high_watermark: Offset(9), log_start: Offset::ZERO };
-    assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(4), 10)]);
-    assert_eq!(hear(&mut follower, watermarks), [], "it does not know yet what it has in common");
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(4), 10)]);
+    assert_eq!(follower_input(&mut follower, watermarks), [], "it does not know yet what it has in common");
     let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
     let diverging = FollowerInput::Diverging { leader: end(3, 7), own: Some(end(3, 6)) };
     let cut = FollowerAction::Truncate { to: Offset(6), is_committed: false };
-    assert_eq!(hear(&mut follower, diverging), [cut]);
+    assert_eq!(follower_input(&mut follower, diverging), [cut]);
     assert!(follower.is_cutting());
-    assert_eq!(hear(&mut follower, watermarks), []);
+    assert_eq!(follower_input(&mut follower, watermarks), []);
     let truncated = FollowerInput::Truncated { ends: ends(6, 6), last_epoch: Some(LeaderEpoch(3)) };
-    assert_eq!(hear(&mut follower, truncated), [asks(Some(3), 6)]);
+    assert_eq!(follower_input(&mut follower, truncated), [follow_request(Some(3), 6)]);
     assert_eq!(
-        hear(&mut follower, is_accepted(6, 9)),
+        follower_input(&mut follower, is_accepted(6, 9)),
         [FollowerAction::Report(ends(6, 6)), FollowerAction::AdvanceHighWatermark { to: Offset(6) }]
     );
     let appended = FollowerInput::Appended { end: Offset(8), last_epoch: LeaderEpoch(5) };
-    assert_eq!(hear(&mut follower, appended), [], "nothing is on disk yet");
+    assert_eq!(follower_input(&mut follower, appended), [], "nothing is on disk yet");
     assert_eq!(
-        hear(&mut follower, FollowerInput::LocalDurable { end: Offset(8) }),
+        follower_input(&mut follower, FollowerInput::LocalDurable { end: Offset(8) }),
         [FollowerAction::Report(ends(8, 8))]
     );
 }
@@ -366,13 +373,13 @@ fn a_follower_cuts_before_it_publishes_anything() {
 /// when it first followed. The leader responded with that epoch's end, and the follower truncated committed
 /// records (simulator seed 0x12).
 #[test]
-fn a_follower_that_lost_its_link_asks_with_the_leadership_that_wrote_its_last_record() {
+fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
     let mut follower = follower(10, 10, true);
-    hear(&mut follower, FollowerInput::LinkUp);
-    hear(&mut follower, is_accepted(10, 10));
-    hear(&mut follower, FollowerInput::Appended { end: Offset(12), last_epoch: LeaderEpoch(5) });
-    assert_eq!(hear(&mut follower, FollowerInput::LinkDown), []);
-    assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(5), 12)]);
+    follower_input(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, is_accepted(10, 10));
+    follower_input(&mut follower, FollowerInput::Appended { end: Offset(12), last_epoch: LeaderEpoch(5) });
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkDown), []);
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(5), 12)]);
 }
 
 /// Regression: retention had emptied a partition. A new replica copied nothing, was elected, and started a
@@ -382,56 +389,79 @@ fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() 
     let accepted =
         || FollowerInput::Accepted { from: Offset(10), high_watermark: Offset(10), log_start: Offset(10) };
     let mut follower = follower(10, 10, true);
-    hear(&mut follower, FollowerInput::LinkUp);
-    hear(&mut follower, accepted());
+    follower_input(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, accepted());
     let reset = FollowerAction::Restart { at: Offset(10), is_committed: false };
-    assert_eq!(hear(&mut follower, FollowerInput::Unfitting), [reset]);
-    assert_eq!(hear(&mut follower, FollowerInput::Restarted { at: Offset(10) }), [asks(None, 10)]);
-    hear(&mut follower, accepted());
-    let again = hear(&mut follower, FollowerInput::Unfitting);
-    assert_eq!(again, [FollowerAction::Distrust, asks(None, 0)], "a log that was reset takes any chain");
+    assert_eq!(follower_input(&mut follower, FollowerInput::Unfitting), [reset]);
+    assert_eq!(
+        follower_input(&mut follower, FollowerInput::Restarted { at: Offset(10) }),
+        [follow_request(None, 10)]
+    );
+    follower_input(&mut follower, accepted());
+    let again = follower_input(&mut follower, FollowerInput::Unfitting);
+    assert_eq!(
+        again,
+        [FollowerAction::Distrust, follow_request(None, 0)],
+        "a log that was reset takes any chain"
+    );
 }
 
 #[test]
-fn what_is_counted_on_is_not_dropped_before_the_controller_knows() {
+fn follower_does_not_reset_while_the_metadata_relies_on_it() {
     let mut follower = follower(10, 10, true);
-    hear(&mut follower, FollowerInput::LinkUp);
-    hear(&mut follower, is_accepted(10, 10));
+    follower_input(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, is_accepted(10, 10));
     // It must report an empty log, or the leader would add it to the ISR again at once.
-    assert_eq!(hear(&mut follower, FollowerInput::Unfitting), [FollowerAction::Distrust, asks(None, 0)]);
-    assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow], "it is counted on still");
+    assert_eq!(
+        follower_input(&mut follower, FollowerInput::Unfitting),
+        [FollowerAction::Distrust, follow_request(None, 0)]
+    );
+    assert_eq!(
+        follower_input(&mut follower, is_accepted(2, 10)),
+        [FollowerAction::Unfollow],
+        "it is counted on still"
+    );
     let counted = |is_counted| FollowerInput::Reconfigured {
         sync: Sync::Always,
         is_counted,
         void_before: LeaderEpoch(0),
     };
     // It may have left and rejoined the ISR since, without seeing it.
-    assert_eq!(hear(&mut follower, counted(true)), [FollowerAction::Distrust, asks(None, 0)]);
-    assert_eq!(hear(&mut follower, counted(true)), [], "it has asked already");
-    assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow, FollowerAction::Distrust]);
-    assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(None, 0)]);
-    assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow]);
-    assert_eq!(hear(&mut follower, counted(false)), [asks(None, 0)]);
+    assert_eq!(
+        follower_input(&mut follower, counted(true)),
+        [FollowerAction::Distrust, follow_request(None, 0)]
+    );
+    assert_eq!(follower_input(&mut follower, counted(true)), [], "it has asked already");
+    assert_eq!(
+        follower_input(&mut follower, is_accepted(2, 10)),
+        [FollowerAction::Unfollow, FollowerAction::Distrust]
+    );
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 0)]);
+    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow]);
+    assert_eq!(follower_input(&mut follower, counted(false)), [follow_request(None, 0)]);
     let restart = FollowerAction::Restart { at: Offset(2), is_committed: true };
-    assert_eq!(hear(&mut follower, is_accepted(2, 10)), [restart]);
-    assert_eq!(hear(&mut follower, FollowerInput::Restarted { at: Offset(2) }), [asks(None, 2)]);
-    assert_eq!(hear(&mut follower, is_accepted(2, 10)), [FollowerAction::Report(ends(2, 2))]);
+    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [restart]);
+    assert_eq!(
+        follower_input(&mut follower, FollowerInput::Restarted { at: Offset(2) }),
+        [follow_request(None, 2)]
+    );
+    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Report(ends(2, 2))]);
 }
 
 #[test]
-fn a_follower_behind_the_leaders_log_start_begins_anew_there() {
+fn follower_behind_the_leaders_log_start_resets_to_it() {
     let mut follower = follower(3, 3, false);
-    hear(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, FollowerInput::LinkUp);
     let restart = FollowerAction::Restart { at: Offset(7), is_committed: false };
-    assert_eq!(hear(&mut follower, is_accepted(7, 9)), [restart]);
-    assert_eq!(hear(&mut follower, FollowerInput::LinkDown), [], "that goes on");
-    assert_eq!(hear(&mut follower, FollowerInput::Restarted { at: Offset(7) }), []);
-    assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(None, 7)]);
+    assert_eq!(follower_input(&mut follower, is_accepted(7, 9)), [restart]);
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkDown), [], "that goes on");
+    assert_eq!(follower_input(&mut follower, FollowerInput::Restarted { at: Offset(7) }), []);
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 7)]);
 }
 
 /// Regression: a leader was restored from an older copy, and its followers truncated acknowledged records.
 #[test]
-fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
+fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
     let lacks = |from| [FollowerAction::Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
     let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
     let diverging = |shared| FollowerInput::Diverging { leader: end(4, shared), own: Some(end(4, 10)) };
@@ -441,8 +471,8 @@ fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
         void_before: LeaderEpoch(void_before),
     };
     let mut follower = follower(10, 8, true);
-    hear(&mut follower, FollowerInput::LinkUp);
-    assert_eq!(hear(&mut follower, diverging(7)), lacks(7));
+    follower_input(&mut follower, FollowerInput::LinkUp);
+    assert_eq!(follower_input(&mut follower, diverging(7)), lacks(7));
     assert!(!follower.is_cutting());
     // It retries: the leader may have the records by now, or an unclean election may have given them up.
     let again = |follower: &mut Follower, ms| {
@@ -451,89 +481,93 @@ fn a_leader_that_lacks_what_was_committed_is_reported_and_not_followed() {
         actions
     };
     assert_eq!(again(&mut follower, 499), []);
-    assert_eq!(again(&mut follower, 500), [asks(Some(4), 10)]);
+    assert_eq!(again(&mut follower, 500), [follow_request(Some(4), 10)]);
     // Accepting this would reset the log and discard all its records.
-    assert_eq!(hear(&mut follower, is_accepted(2, 2)), lacks(2));
-    hear(&mut follower, reconfigured(4));
-    assert_eq!(again(&mut follower, 2000), [asks(Some(4), 10)]);
-    assert_eq!(hear(&mut follower, diverging(7)), lacks(7), "what it knows is of that leadership, or later");
-    hear(&mut follower, reconfigured(5));
-    assert_eq!(again(&mut follower, 4000), [asks(Some(4), 10)]);
+    assert_eq!(follower_input(&mut follower, is_accepted(2, 2)), lacks(2));
+    follower_input(&mut follower, reconfigured(4));
+    assert_eq!(again(&mut follower, 2000), [follow_request(Some(4), 10)]);
+    assert_eq!(
+        follower_input(&mut follower, diverging(7)),
+        lacks(7),
+        "what it knows is of that leadership, or later"
+    );
+    follower_input(&mut follower, reconfigured(5));
+    assert_eq!(again(&mut follower, 4000), [follow_request(Some(4), 10)]);
     let cut = FollowerAction::Truncate { to: Offset(7), is_committed: true };
-    assert_eq!(hear(&mut follower, diverging(7)), [cut], "an unclean election came after it");
+    assert_eq!(follower_input(&mut follower, diverging(7)), [cut], "an unclean election came after it");
 }
 
 #[test]
-fn a_leader_that_knows_none_of_the_followers_leaderships_lacks_all_its_records() {
+fn leader_without_any_of_the_followers_epochs_lacks_all_its_records() {
     let mut follower = follower(10, 8, true);
-    hear(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, FollowerInput::LinkUp);
     let leader = EpochEnd { epoch: LeaderEpoch(2), end: Offset(20) };
     let lacks = FollowerAction::LeaderLacks { from: Offset::ZERO };
     let diverging = FollowerInput::Diverging { leader, own: None };
-    assert_eq!(hear(&mut follower, diverging), [FollowerAction::Unfollow, lacks]);
+    assert_eq!(follower_input(&mut follower, diverging), [FollowerAction::Unfollow, lacks]);
 }
 
 #[test]
-fn a_failed_disk_ends_it() {
+fn follower_stops_after_a_disk_failure() {
     let mut follower = follower(3, 3, true);
-    hear(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, FollowerInput::LinkUp);
     assert_eq!(
-        hear(&mut follower, FollowerInput::Failed),
+        follower_input(&mut follower, FollowerInput::Failed),
         [FollowerAction::Distrust, FollowerAction::Unfollow]
     );
-    assert_eq!(hear(&mut follower, FollowerInput::LinkUp), []);
+    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), []);
 }
 
 /// Regression: a damaged frame lay at the truncation point, and the replica stayed out of the ISR until its
 /// broker was restarted.
 #[test]
-fn a_log_that_can_not_be_cut_begins_anew() {
+fn failed_truncation_resets_the_log() {
     let mut follower = follower(9, 3, true);
-    hear(&mut follower, FollowerInput::LinkUp);
+    follower_input(&mut follower, FollowerInput::LinkUp);
     let parts = FollowerInput::Diverging {
         leader: EpochEnd { epoch: LeaderEpoch(4), end: Offset(5) },
         own: Some(EpochEnd { epoch: LeaderEpoch(4), end: Offset(9) }),
     };
     let truncate = FollowerAction::Truncate { to: Offset(5), is_committed: false };
-    assert_eq!(hear(&mut follower, parts), [truncate]);
-    assert_eq!(hear(&mut follower, FollowerInput::Damaged), [], "the cut is under way");
+    assert_eq!(follower_input(&mut follower, parts), [truncate]);
+    assert_eq!(follower_input(&mut follower, FollowerInput::Damaged), [], "the cut is under way");
     assert_eq!(
-        hear(&mut follower, FollowerInput::CutFailed),
-        [FollowerAction::Unfollow, FollowerAction::Distrust, asks(None, 0)]
+        follower_input(&mut follower, FollowerInput::CutFailed),
+        [FollowerAction::Unfollow, FollowerAction::Distrust, follow_request(None, 0)]
     );
     let counted =
         FollowerInput::Reconfigured { sync: Sync::Always, is_counted: false, void_before: LeaderEpoch(0) };
-    hear(&mut follower, counted);
+    follower_input(&mut follower, counted);
     let restart = FollowerAction::Restart { at: Offset(2), is_committed: true };
-    assert_eq!(hear(&mut follower, is_accepted(2, 5)), [restart]);
+    assert_eq!(follower_input(&mut follower, is_accepted(2, 5)), [restart]);
 }
 
 /// Regression: a damaged replica reported an empty log, and so was reset by a leader restored from an older
 /// copy.
 #[test]
-fn a_damaged_follower_resets_its_log_only_for_a_leader_that_has_what_it_committed() {
+fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
     let diverging = |epoch, end| FollowerInput::Diverging {
         leader: EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) },
         own: Some(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(10) }),
     };
     let damaged = || {
         let mut follower = follower(10, 8, false);
-        hear(&mut follower, FollowerInput::Damaged);
-        assert_eq!(hear(&mut follower, FollowerInput::LinkUp), [asks(Some(4), 10)]);
+        follower_input(&mut follower, FollowerInput::Damaged);
+        assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(4), 10)]);
         follower
     };
     let lacks = FollowerAction::LeaderLacks { from: Offset(7) };
-    assert_eq!(hear(&mut damaged(), diverging(4, 7)), [FollowerAction::Unfollow, lacks]);
+    assert_eq!(follower_input(&mut damaged(), diverging(4, 7)), [FollowerAction::Unfollow, lacks]);
 
     let mut follower = damaged();
     assert_eq!(
-        hear(&mut follower, diverging(3, 9)),
-        [asks(Some(3), 9)],
+        follower_input(&mut follower, diverging(3, 9)),
+        [follow_request(Some(3), 9)],
         "it compares, and truncates nothing"
     );
-    assert_eq!(hear(&mut follower, is_accepted(9, 8)), [asks(None, 0)]);
+    assert_eq!(follower_input(&mut follower, is_accepted(9, 8)), [follow_request(None, 0)]);
     let restart = FollowerAction::Restart { at: Offset::ZERO, is_committed: true };
-    assert_eq!(hear(&mut follower, is_accepted(0, 8)), [restart]);
+    assert_eq!(follower_input(&mut follower, is_accepted(0, 8)), [restart]);
 }
 
 /// A log, reduced to the leader epoch of each record.
@@ -581,7 +615,7 @@ fn histories() -> impl Strategy<Value = (History, History)> {
 proptest! {
     /// However two logs diverge, a few round trips find exactly their longest common prefix (invariant 4).
     #[test]
-    fn a_follower_is_cut_where_it_parts_from_its_leader((ours, theirs) in histories()) {
+    fn follower_truncates_exactly_to_the_divergence_point((ours, theirs) in histories()) {
         let shared = ours.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
         let mut leader = leader(&[0, 1, 2], 2, ours.len() as u64, 0);
         let mut log = theirs.clone();
@@ -598,20 +632,20 @@ proptest! {
             void_before: LeaderEpoch(0),
         };
         let mut follower = Follower::start(start, &mut Vec::new());
-        let mut actions = hear(&mut follower, FollowerInput::LinkUp);
+        let mut actions = follower_input(&mut follower, FollowerInput::LinkUp);
         for _ in 0..20 {
             let Some(action) = actions.first().copied() else { break };
             actions = match action {
                 FollowerAction::Follow { last_epoch, end, .. } => {
                     let known = last_epoch.and_then(|epoch| end_of(&ours, epoch.0)).map(|k| (k.epoch.0, k.end.0));
                     let asked = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
-                    match tell(&mut leader, 1, asked).first() {
+                    match leader_input(&mut leader, 1, asked).first() {
                         Some(LeaderAction::Answer(FollowAnswer::Accepted { from })) => {
-                            hear(&mut follower, is_accepted(from.0, 0))
+                            follower_input(&mut follower, is_accepted(from.0, 0))
                         }
                         Some(LeaderAction::Answer(FollowAnswer::Diverging(at))) => {
                             let own = end_of(&log, at.epoch.0);
-                            hear(&mut follower, FollowerInput::Diverging { leader: *at, own })
+                            follower_input(&mut follower, FollowerInput::Diverging { leader: *at, own })
                         }
                         other => panic!("{other:?}"),
                     }
@@ -619,12 +653,12 @@ proptest! {
                 FollowerAction::Truncate { to, .. } => {
                     log.truncate(to.0 as usize);
                     let end = log.len() as u64;
-                    hear(&mut follower, FollowerInput::Truncated { ends: ends(end, end), last_epoch: last(&log) })
+                    follower_input(&mut follower, FollowerInput::Truncated { ends: ends(end, end), last_epoch: last(&log) })
                 }
                 FollowerAction::Restart { at, .. } => {
                     prop_assert_eq!(at, Offset::ZERO);
                     log.clear();
-                    hear(&mut follower, FollowerInput::Restarted { at })
+                    follower_input(&mut follower, FollowerInput::Restarted { at })
                 }
                 FollowerAction::Report(_) => break,
                 other => panic!("{other:?}"),
@@ -637,7 +671,7 @@ proptest! {
     /// For any order of events, committed records are on every replica that the controller may count as in
     /// sync, and on at least min ISR replicas (invariant 7).
     #[test]
-    fn what_is_committed_is_safe_on_the_maximal_in_sync_replicas(
+    fn committed_records_are_on_the_maximal_isr(
         steps in prop::collection::vec((0u8..9, 0u32..3, 0u64..4, 1u64..400), 0..80),
     ) {
         let mut leader = leader(&[0, 1, 2], 2, 0, 0);
@@ -688,7 +722,7 @@ proptest! {
                 _ => LeaderInput::TimePassed,
             };
             // Track every proposal, because each may still be applied.
-            let actions = tell(&mut leader, now, input);
+            let actions = leader_input(&mut leader, now, input);
             for action in &actions {
                 if let LeaderAction::Propose(proposal) = action {
                     sent.push(proposal.clone());

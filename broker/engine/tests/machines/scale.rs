@@ -10,9 +10,9 @@ const PARTITIONS: u32 = 10_000;
 const SNAPSHOT_BYTES_EACH: usize = 32;
 
 fn commit(controller: &mut Controller, random: &mut SplitMix64, request: Request) -> Vec<Record> {
-    let records = controller.decide(Timestamp(1_000), random, request).expect("it is not refused").records;
+    let records = controller.decide(Timestamp(1_000), random, request).expect("the request is valid").records;
     for record in &records {
-        controller.apply(record).expect("what was decided fits");
+        controller.apply(record).expect("decided records apply");
     }
     records
 }
@@ -43,7 +43,7 @@ fn led_by(image: &Image, broker: BrokerId) -> usize {
 }
 
 #[test]
-fn a_snapshot_is_small_and_comes_back_the_same() {
+fn snapshot_is_small_and_round_trips() {
     let (controller, _) = cluster();
     let bytes = controller.image().encode_snapshot();
     let most = SNAPSHOT_BYTES_EACH * PARTITIONS as usize;

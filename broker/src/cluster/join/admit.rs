@@ -26,14 +26,14 @@ use crate::tls::seal::{SealKey, UnsealError};
 use crate::tls::token;
 
 /// The metadata operations that admitting a broker needs.
-pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the cluster's certificate authority, encrypted.
     fn authority(&self) -> Option<Arc<[u8]>>;
 
     /// Redeems the token with this secret hash, and returns the new broker id. A retry by the same `redeemer`
     /// gets the same id.
     fn redeem(&self, hash: [u8; 32], redeemer: [u8; 32])
-    -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
+    -> BoxFuture<'static, Result<BrokerId, RedeemError>>;
 
     /// Returns the id for a member that has proved the shared secret: that of the broker registered with
     /// `address`, or else a new one. Requests with the same `hash` and `redeemer` get the same id.
@@ -42,7 +42,7 @@ pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
         hash: [u8; 32],
         redeemer: [u8; 32],
         address: HostPort,
-    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>>;
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>>;
 
     /// Returns the peer addresses of the cluster's brokers.
     fn seeds(&self) -> Vec<Seed>;
@@ -50,7 +50,7 @@ pub(crate) trait JoinBook: fmt::Debug + Send + Sync + 'static {
 
 /// Why a token could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotRedeemed {
+pub(crate) enum RedeemError {
     #[error("the token has expired; make a new one with 'quire cluster token'")]
     Expired,
     #[error("the token was used by another broker; make a new one with 'quire cluster token'")]
@@ -65,29 +65,29 @@ pub(crate) enum NotRedeemed {
 
 /// Admits brokers to the cluster.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct JoinServer {
     cluster_id: String,
     seal_key: Option<SealKey>,
     /// The shared secret, which admits members without a token.
     secret: Option<JoinSecret>,
-    book: Arc<dyn JoinBook>,
-    budget: Mutex<Budget>,
+    store: Arc<dyn JoinStore>,
+    budget: Mutex<RateLimiter>,
     /// A separate limit for requests that prove the shared secret, so that other hosts cannot keep a member
     /// from rejoining.
-    members_budget: Mutex<Budget>,
+    members_budget: Mutex<RateLimiter>,
 }
 
 /// A token bucket for join requests. Secrets are too long to guess anyway; this bounds the load on the
 /// metadata log.
 #[derive(Debug)]
-struct Budget {
+struct RateLimiter {
     left: u32,
     since: Instant,
 }
 
-impl Budget {
-    fn new(now: Instant) -> Budget {
-        Budget { left: limits::JOINS_AT_ONCE, since: now }
+impl RateLimiter {
+    fn new(now: Instant) -> RateLimiter {
+        RateLimiter { left: limits::JOINS_AT_ONCE, since: now }
     }
 
     fn take(&mut self, now: Instant) -> bool {
@@ -104,15 +104,15 @@ impl Budget {
     }
 }
 
-impl Gate {
+impl JoinServer {
     pub(crate) fn new(
         cluster_id: String,
         seal_key: Option<SealKey>,
         secret: Option<JoinSecret>,
-        book: Arc<dyn JoinBook>,
-    ) -> Gate {
-        let [budget, members_budget] = [(); 2].map(|()| Mutex::new(Budget::new(Instant::now())));
-        Gate { cluster_id, seal_key, secret, book, budget, members_budget }
+        store: Arc<dyn JoinStore>,
+    ) -> JoinServer {
+        let [budget, members_budget] = [(); 2].map(|()| Mutex::new(RateLimiter::new(Instant::now())));
+        JoinServer { cluster_id, seal_key, secret, store, budget, members_budget }
     }
 
     /// Serves a connection of a broker that wants to join.
@@ -181,7 +181,7 @@ impl Gate {
         if proved.is_none() && !request.proof.is_empty() {
             return Err(wrong_secret());
         }
-        let seeds = self.book.seeds();
+        let seeds = self.store.seeds();
         if !is_here && !are_reachable(&seeds, from) {
             let message = "the cluster's brokers listen for others on loopback only, which another machine cannot reach; start one \
                            again on its data directory with --peer-listen ADDRESS:PORT, and join at it";
@@ -196,7 +196,7 @@ impl Gate {
         let unable =
             |error: UnsealError| refuse(ErrorCode::Unavailable, format!("{error}; join at another broker"));
         let not_founded = || refuse(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
-        let sealed = self.book.authority().ok_or_else(not_founded)?;
+        let sealed = self.store.authority().ok_or_else(not_founded)?;
         let (seal_key, cluster_id) = (self.seal_key.clone(), self.cluster_id.clone());
         let unsealed =
             tokio::task::spawn_blocking(move || seal::unseal(&sealed, seal_key.as_ref(), &cluster_id));
@@ -207,13 +207,13 @@ impl Gate {
         let redeemed = match proved {
             Some(secret) => {
                 let address = request.address.parse().map_err(|_| malformed("no advertised address"))?;
-                self.book.enroll(secret.token_hash(&request.secret), redeemer, address).await
+                self.store.enroll(secret.token_hash(&request.secret), redeemer, address).await
             }
-            None => self.book.redeem(token::hash(&request.secret), redeemer).await,
+            None => self.store.redeem(token::hash(&request.secret), redeemer).await,
         };
         let broker = redeemed.map_err(|error| {
             let code = match error {
-                NotRedeemed::Unavailable(_) => ErrorCode::Unavailable,
+                RedeemError::Unavailable(_) => ErrorCode::Unavailable,
                 _ => ErrorCode::NotAuthorized,
             };
             refuse(code, error.to_string())
@@ -302,10 +302,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_may_ask_at_once_and_then_one_an_interval() {
+    fn join_rate_limit_allows_a_burst_then_one_per_interval() {
         let start = Instant::now();
-        let mut budget = Budget::new(start);
-        let taken = |budget: &mut Budget, now| (0..100).filter(|_| budget.take(now)).count();
+        let mut budget = RateLimiter::new(start);
+        let taken = |budget: &mut RateLimiter, now| (0..100).filter(|_| budget.take(now)).count();
         assert_eq!(taken(&mut budget, start), limits::JOINS_AT_ONCE as usize);
         assert_eq!(taken(&mut budget, start + limits::JOIN_INTERVAL / 2), 0);
         assert_eq!(taken(&mut budget, start + limits::JOIN_INTERVAL), 1);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn another_machine_is_told_that_it_cannot_reach_a_broker_on_loopback() {
+    fn loopback_seeds_are_unreachable_from_another_machine() {
         let seed = |host: &str| Seed { broker_id: 1, host: host.to_owned(), port: 9441 };
         let from = |address: &str| address.parse::<IpAddr>().expect("an address");
         let (here, there) = ([seed("127.0.0.1")], [seed("127.0.0.1"), seed("log.example")]);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_certificate_can_have_are_refused() {
+    fn invalid_certificate_names_are_rejected() {
         let names = |names: &[&str]| check_names(&names.iter().map(|n| n.to_string()).collect::<Vec<_>>());
         assert_eq!(names(&["localhost", "10.0.0.1", "*.log.example"]), Ok(()));
         assert!(names(&["no spaces"]).is_err());

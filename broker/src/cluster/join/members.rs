@@ -19,8 +19,8 @@ use quire_protocol::{BrokerId, limits};
 use tokio::time::{sleep, timeout};
 
 use super::admit::{frame, read_frame, wrong_secret};
-use super::ask::{JoinError, call, check_certificate, resolve};
-use crate::cluster::{EntryError, Waited};
+use super::client::{JoinError, call, check_certificate, resolve};
+use crate::cluster::{BootstrapError, WaitLog};
 use crate::config::{Config, HostPort, Members};
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -42,14 +42,14 @@ const REQUESTS_MAX: usize = 64;
 
 /// Whether the broker creates the cluster or joins it.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Entry {
+pub(crate) enum JoinDecision {
     Found,
     Join(Admission),
 }
 
 /// One member's response in a round.
 #[derive(Debug, Clone, PartialEq)]
-enum Answer {
+enum MemberResponse {
     Admitted(Admission),
     /// The member's data directory is empty.
     Empty(Empty),
@@ -58,7 +58,7 @@ enum Answer {
 }
 
 /// Sends this broker's join requests to the other members.
-struct Asking<'a> {
+struct MemberClient<'a> {
     members: &'a Members,
     keys: &'a JoiningKeys,
     names: &'a [String],
@@ -72,12 +72,12 @@ pub(crate) async fn wait(
     members: &Members,
     keys: &JoiningKeys,
     names: &[String],
-) -> Result<Entry, EntryError> {
+) -> Result<JoinDecision, BootstrapError> {
     let (address, sockets) = (config.network.listen, &config.additions().sockets);
     let server = server_config()?;
     let (listening, socket) = endpoint::open(address, server.clone(), ResetKey(random()), sockets)
-        .map_err(|source| EntryError::Listen { address, source })?;
-    let asking = Asking { members, keys, names, sockets };
+        .map_err(|source| BootstrapError::Listen { address, source })?;
+    let asking = MemberClient { members, keys, names, sockets };
     let entry = tokio::select! {
         entry = asking.run() => entry,
         never = answer_all(&listening, &server, members) => match never {},
@@ -90,43 +90,45 @@ pub(crate) async fn wait(
 }
 
 /// Decides from the responses of the round so far. The error is the reason to keep waiting.
-fn decide(members: &Members, answers: &[(&HostPort, Answer)]) -> Result<Entry, String> {
+fn decide(members: &Members, answers: &[(&HostPort, MemberResponse)]) -> Result<JoinDecision, String> {
     for (_, answer) in answers {
-        if let Answer::Admitted(admission) = answer {
-            return Ok(Entry::Join(admission.clone()));
+        if let MemberResponse::Admitted(admission) = answer {
+            return Ok(JoinDecision::Join(admission.clone()));
         }
     }
     let obstacle = |member: &HostPort| match answers.iter().find(|(asked, _)| *asked == member) {
         // A stale DNS record can lead to another member that has the address now.
-        Some((_, Answer::Empty(Empty { address, .. }))) if *address != member.to_string() => {
+        Some((_, MemberResponse::Empty(Empty { address, .. }))) if *address != member.to_string() => {
             Some(format!("{address} answers in place of {member}"))
         }
         // Otherwise two brokers could each be first in their own list, and both would create a cluster.
-        Some((_, Answer::Empty(Empty { founder, .. }))) if *founder != members.founder.to_string() => {
+        Some((_, MemberResponse::Empty(Empty { founder, .. })))
+            if *founder != members.founder.to_string() =>
+        {
             Some(format!(
                 "the list of {member} starts with {founder}; give all members the same list, in the same order"
             ))
         }
-        Some((_, Answer::Empty(_))) => None,
-        Some((_, Answer::Failed(why))) => Some(why.clone()),
-        Some((_, Answer::Admitted(_))) | None => Some(format!("{member} has not answered")),
+        Some((_, MemberResponse::Empty(_))) => None,
+        Some((_, MemberResponse::Failed(why))) => Some(why.clone()),
+        Some((_, MemberResponse::Admitted(_))) | None => Some(format!("{member} has not answered")),
     };
     let obstacles: Vec<_> = members.others.iter().filter_map(obstacle).collect();
     match (obstacles.is_empty(), members.is_founder()) {
-        (true, true) => Ok(Entry::Found),
+        (true, true) => Ok(JoinDecision::Found),
         (true, false) => Err("the first member has not founded the cluster yet".to_owned()),
         (false, _) => Err(obstacles.join("; ")),
     }
 }
 
-impl Asking<'_> {
-    async fn run(&self) -> Entry {
-        let mut waited =
-            Waited::new("the data directory is empty, and the broker waits for the other members");
+impl MemberClient<'_> {
+    async fn run(&self) -> JoinDecision {
+        let mut wait_log =
+            WaitLog::new("the data directory is empty, and the broker waits for the other members");
         loop {
             match self.round().await {
                 Ok(entry) => return entry,
-                Err(why) => waited.tell(&why),
+                Err(why) => wait_log.report(&why),
             }
             sleep(ROUND_INTERVAL).await;
         }
@@ -134,7 +136,7 @@ impl Asking<'_> {
 
     /// Queries all members once. The requests share a nonce, so that members that admit this broker
     /// concurrently assign the same id.
-    async fn round(&self) -> Result<Entry, String> {
+    async fn round(&self) -> Result<JoinDecision, String> {
         let nonce = &random::<16>();
         let ask = |member| async move { (member, self.ask(member, nonce).await) };
         let mut pending: FuturesUnordered<_> = self.members.others.iter().map(ask).collect();
@@ -149,12 +151,12 @@ impl Asking<'_> {
         decided
     }
 
-    async fn ask(&self, member: &HostPort, nonce: &[u8]) -> Answer {
+    async fn ask(&self, member: &HostPort, nonce: &[u8]) -> MemberResponse {
         let addresses = match resolve(member).await {
             Ok(addresses) => addresses,
             Err(error) => return failed(member, error),
         };
-        let mut last = Answer::Failed(format!("{member} has no address"));
+        let mut last = MemberResponse::Failed(format!("{member} has no address"));
         for address in addresses {
             match self.ask_at(member, address, nonce).await {
                 Ok(answer) => return answer,
@@ -169,7 +171,7 @@ impl Asking<'_> {
         member: &HostPort,
         address: SocketAddr,
         nonce: &[u8],
-    ) -> Result<Answer, JoinError> {
+    ) -> Result<MemberResponse, JoinError> {
         let secret = &self.members.secret;
         let (response, connection) = call(member, address, None, self.sockets, |connection| JoinRequest {
             version_min: PROTOCOL_VERSION,
@@ -185,22 +187,24 @@ impl Asking<'_> {
         .await?;
         Ok(match response.result {
             Some(join_response::Result::Refusal(refusal)) => {
-                Answer::Failed(format!("{member} refuses: {}", refusal.message.escape_debug()))
+                MemberResponse::Failed(format!("{member} refuses: {}", refusal.message.escape_debug()))
             }
             _ if !secret.verify(Prover::Server, &connection, &response.proof) => {
-                Answer::Failed(format!("{member} does not prove that it has the members' secret"))
+                MemberResponse::Failed(format!("{member} does not prove that it has the members' secret"))
             }
             Some(join_response::Result::Admission(admission)) => {
-                Answer::Admitted(check_certificate(admission).map_err(JoinError::Answer)?)
+                MemberResponse::Admitted(check_certificate(admission).map_err(JoinError::Answer)?)
             }
-            Some(join_response::Result::Empty(empty)) => Answer::Empty(empty),
-            None => Answer::Failed(format!("{member} gives an answer that this version does not support")),
+            Some(join_response::Result::Empty(empty)) => MemberResponse::Empty(empty),
+            None => {
+                MemberResponse::Failed(format!("{member} gives an answer that this version does not support"))
+            }
         })
     }
 }
 
-fn failed(member: &HostPort, error: JoinError) -> Answer {
-    Answer::Failed(match error {
+fn failed(member: &HostPort, error: JoinError) -> MemberResponse {
+    MemberResponse::Failed(match error {
         JoinError::Unreachable { why, .. } => format!("{member} cannot be reached over UDP: {why}"),
         error => error.to_string(),
     })
@@ -208,7 +212,7 @@ fn failed(member: &HostPort, error: JoinError) -> Answer {
 
 /// Creates a throwaway certificate, because TLS needs one. Members authenticate each other by the shared
 /// secret.
-fn server_config() -> Result<ServerConfig, EntryError> {
+fn server_config() -> Result<ServerConfig, BootstrapError> {
     let certify = || -> Result<_, CertificatesError> {
         let (authority, key) = (Authority::create()?, new_key()?);
         let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key)?;
@@ -275,8 +279,8 @@ mod tests {
         Members { own: at("a:1"), others: vec![at("b:1"), at("c:1")], founder, secret }
     }
 
-    fn empty_in_list_of(founder: &str, address: &str) -> Answer {
-        Answer::Empty(Empty { address: address.to_owned(), founder: founder.to_owned() })
+    fn empty_in_list_of(founder: &str, address: &str) -> MemberResponse {
+        MemberResponse::Empty(Empty { address: address.to_owned(), founder: founder.to_owned() })
     }
 
     #[test]
@@ -292,13 +296,14 @@ mod tests {
         let (b, c) = (at("b:1"), at("c:1"));
         let empty = |address| empty_in_list_of("a:1", address);
         let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
-        assert_eq!(decide(&members(true, 's'), &both), Ok(Entry::Found));
+        assert_eq!(decide(&members(true, 's'), &both), Ok(JoinDecision::Found));
         let led_by_b = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("b:1", "c:1"))];
         assert!(decide(&members(false, 's'), &led_by_b).is_err());
         assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
-        for (answer, why) in
-            [(Answer::Failed("silent".to_owned()), "silent"), (empty("b:1"), "b:1 answers in place of c:1")]
-        {
+        for (answer, why) in [
+            (MemberResponse::Failed("silent".to_owned()), "silent"),
+            (empty("b:1"), "b:1 answers in place of c:1"),
+        ] {
             let answers = [(&b, empty("b:1")), (&c, answer)];
             assert_eq!(decide(&members(true, 's'), &answers), Err(why.to_owned()));
         }
@@ -307,12 +312,13 @@ mod tests {
     #[test]
     fn one_admission_is_enough() {
         let admission = Admission { broker_id: 1, ..Admission::default() };
-        let decided = decide(&members(true, 's'), &[(&at("c:1"), Answer::Admitted(admission.clone()))]);
-        assert_eq!(decided, Ok(Entry::Join(admission)));
+        let decided =
+            decide(&members(true, 's'), &[(&at("c:1"), MemberResponse::Admitted(admission.clone()))]);
+        assert_eq!(decided, Ok(JoinDecision::Join(admission)));
     }
 
     /// Sends a join request with the secret `s` to a loopback server, which `serve` runs.
-    async fn ask(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> Answer {
+    async fn ask(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> MemberResponse {
         let (server, sockets) = (server_config().expect("made"), Sockets::default());
         let address = "127.0.0.1:0".parse().expect("an address");
         let (listening, _) =
@@ -320,7 +326,8 @@ mod tests {
         let member = at(&listening.local_addr().expect("bound").to_string());
         let key = || PublicKey::of(&new_key().expect("a key"));
         let keys = JoiningKeys { broker: key(), client: key() };
-        let asking = Asking { members: &members(true, 's'), keys: &keys, names: &[], sockets: &sockets };
+        let asking =
+            MemberClient { members: &members(true, 's'), keys: &keys, names: &[], sockets: &sockets };
         tokio::join!(asking.ask(&member, &[7; 16]), serve(&listening, &server)).0
     }
 
@@ -334,11 +341,14 @@ mod tests {
         };
         assert_eq!(ask_member('s').await, empty_in_list_of("b:1", "a:1"));
         let refused = ask_member('t').await;
-        assert!(matches!(&refused, Answer::Failed(why) if why.contains("another secret")), "{refused:?}");
+        assert!(
+            matches!(&refused, MemberResponse::Failed(why) if why.contains("another secret")),
+            "{refused:?}"
+        );
     }
 
     #[tokio::test]
-    async fn an_answer_that_returns_the_clients_proof_counts_for_nothing() {
+    async fn response_that_echoes_the_clients_proof_is_rejected() {
         let answer = ask(async |listening, _| {
             let connection = listening.accept().await.expect("open").await.expect("connected");
             let (mut send, mut recv) = connection.accept_bi().await.expect("a stream");
@@ -349,6 +359,9 @@ mod tests {
             connection.closed().await;
         })
         .await;
-        assert!(matches!(&answer, Answer::Failed(why) if why.contains("does not prove")), "{answer:?}");
+        assert!(
+            matches!(&answer, MemberResponse::Failed(why) if why.contains("does not prove")),
+            "{answer:?}"
+        );
     }
 }

@@ -12,7 +12,7 @@
 //! Brokers with a list of [`members`] need no token: both sides prove a shared secret.
 
 pub(crate) mod admit;
-pub(crate) mod ask;
+pub(crate) mod client;
 pub(crate) mod members;
 #[cfg(test)]
 mod tests;

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use quire_protocol::rpc::join::{Admission, Seed};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 
-use super::admit::{Gate, JoinBook, NotRedeemed};
-use super::ask::{Ask, JoinError, ask};
+use super::admit::{JoinServer, JoinStore, RedeemError};
+use super::client::{JoinError, JoinOptions, join_with_token};
 use crate::config::HostPort;
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -27,7 +27,7 @@ const CLUSTER: &str = "c1";
 
 /// An in-memory token store.
 #[derive(Debug)]
-struct Book {
+struct MemoryJoinStore {
     sealed: Arc<[u8]>,
     redeemed: Mutex<BTreeMap<[u8; 32], Option<Redeemed>>>,
 }
@@ -35,7 +35,7 @@ struct Book {
 /// The redeemer and its broker id.
 type Redeemed = ([u8; 32], u32);
 
-impl JoinBook for Book {
+impl JoinStore for MemoryJoinStore {
     fn authority(&self) -> Option<Arc<[u8]>> {
         Some(Arc::clone(&self.sealed))
     }
@@ -44,13 +44,13 @@ impl JoinBook for Book {
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
-    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
-        let mut redeemed = self.redeemed.lock().expect("nobody panics");
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
+        let mut redeemed = self.redeemed.lock().expect("the lock is not poisoned");
         let next = 2 + redeemed.values().flatten().count() as u32;
         let answer = match redeemed.get_mut(&hash) {
-            None => Err(NotRedeemed::Unknown),
+            None => Err(RedeemError::Unknown),
             Some(Some((by, id))) if *by == redeemer => Ok(BrokerId(*id)),
-            Some(Some(_)) => Err(NotRedeemed::Used),
+            Some(Some(_)) => Err(RedeemError::Used),
             Some(free) => {
                 *free = Some((redeemer, next));
                 Ok(BrokerId(next))
@@ -64,7 +64,7 @@ impl JoinBook for Book {
         _: [u8; 32],
         _: [u8; 32],
         _: HostPort,
-    ) -> BoxFuture<'static, Result<BrokerId, NotRedeemed>> {
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
         unreachable!("this cluster has no members' secret")
     }
 
@@ -74,7 +74,7 @@ impl JoinBook for Book {
 }
 
 struct Cluster {
-    book: Arc<Book>,
+    store: Arc<MemoryJoinStore>,
     fingerprint: Fingerprint,
     at: HostPort,
     _endpoint: quinn::Endpoint,
@@ -86,7 +86,7 @@ impl Cluster {
     fn start(sealed_under: &SealKey, held: SealKey) -> Cluster {
         let authority = Authority::create().expect("made");
         let sealed = seal::seal(&authority, sealed_under, CLUSTER).into();
-        let book = Arc::new(Book { sealed, redeemed: Mutex::default() });
+        let store = Arc::new(MemoryJoinStore { sealed, redeemed: Mutex::default() });
         let key = new_key().expect("a key");
         let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key).expect("signed");
         let identity = Identity { certificate_pem, key_pem: key.serialize_pem() };
@@ -103,7 +103,7 @@ impl Cluster {
         )
         .expect("a port");
         let fingerprint = Fingerprint::of_pem(&authority.pem).expect("a certificate");
-        let gate = Gate::new(CLUSTER.to_owned(), Some(held), None, Arc::clone(&book) as _);
+        let gate = JoinServer::new(CLUSTER.to_owned(), Some(held), None, Arc::clone(&store) as _);
         let gate = Arc::new(gate);
         tokio::spawn({
             let endpoint = endpoint.clone();
@@ -120,7 +120,7 @@ impl Cluster {
         });
         let address = endpoint.local_addr().expect("bound");
         let at = HostPort { host: address.ip().to_string(), port: address.port() };
-        Cluster { book, fingerprint, at, _endpoint: endpoint }
+        Cluster { store, fingerprint, at, _endpoint: endpoint }
     }
 
     fn plain() -> Cluster {
@@ -129,12 +129,12 @@ impl Cluster {
 
     fn token(&self) -> JoinToken {
         let token = JoinToken::draw(self.fingerprint);
-        self.book.redeemed.lock().expect("nobody panics").insert(token.hash(), None);
+        self.store.redeemed.lock().expect("the lock is not poisoned").insert(token.hash(), None);
         token
     }
 
-    fn ask(&self, token: &JoinToken, keys: &(PublicKey, PublicKey)) -> Ask {
-        Ask {
+    fn ask(&self, token: &JoinToken, keys: &(PublicKey, PublicKey)) -> JoinOptions {
+        JoinOptions {
             at: self.at.clone(),
             token: token.clone(),
             broker_key: keys.0.clone(),
@@ -159,18 +159,18 @@ fn refused(outcome: Result<Admission, JoinError>) -> (ErrorCode, String) {
 }
 
 #[tokio::test]
-async fn a_broker_that_joins_gets_all_it_needs_and_the_same_again() {
+async fn join_returns_a_complete_admission_and_is_idempotent() {
     let cluster = Cluster::plain();
     let (token, keys) = (cluster.token(), keys());
-    let first = ask(cluster.ask(&token, &keys)).await.expect("let in");
+    let first = join_with_token(cluster.ask(&token, &keys)).await.expect("let in");
     assert_eq!((first.broker_id, first.cluster_id.as_str()), (2, CLUSTER));
     assert_eq!(first.seal_key, [1; 32], "a controller can sign");
     assert_eq!(first.seeds.len(), 1);
-    let again = ask(cluster.ask(&token, &keys)).await.expect("the answer may have been lost");
+    let again = join_with_token(cluster.ask(&token, &keys)).await.expect("the answer may have been lost");
     assert_eq!((again.broker_id, again.seeds), (2, first.seeds));
-    let no_controller = Ask { is_controller: false, ..cluster.ask(&token, &keys) };
-    assert!(ask(no_controller).await.expect("let in").seal_key.is_empty());
-    let other = ask(cluster.ask(&cluster.token(), &self::keys())).await.expect("let in");
+    let no_controller = JoinOptions { is_controller: false, ..cluster.ask(&token, &keys) };
+    assert!(join_with_token(no_controller).await.expect("let in").seal_key.is_empty());
+    let other = join_with_token(cluster.ask(&cluster.token(), &self::keys())).await.expect("let in");
     assert_eq!(other.broker_id, 3);
 }
 
@@ -178,23 +178,23 @@ async fn a_broker_that_joins_gets_all_it_needs_and_the_same_again() {
 async fn a_used_or_unknown_token_says_what_to_do() {
     let cluster = Cluster::plain();
     let token = cluster.token();
-    ask(cluster.ask(&token, &keys())).await.expect("let in");
-    let (code, message) = refused(ask(cluster.ask(&token, &keys())).await);
+    join_with_token(cluster.ask(&token, &keys())).await.expect("let in");
+    let (code, message) = refused(join_with_token(cluster.ask(&token, &keys())).await);
     assert_eq!(code, ErrorCode::NotAuthorized);
     assert!(
         message.contains("used by another broker; make a new one with 'quire cluster token'"),
         "{message}"
     );
     let guessed = JoinToken::draw(cluster.fingerprint);
-    let (_, message) = refused(ask(cluster.ask(&guessed, &keys())).await);
+    let (_, message) = refused(join_with_token(cluster.ask(&guessed, &keys())).await);
     assert!(message.contains("knows no such token"), "{message}");
 }
 
 #[tokio::test]
-async fn a_token_of_another_cluster_is_not_shown_to_this_one() {
+async fn token_is_not_sent_to_another_cluster() {
     let (ours, theirs) = (Cluster::plain(), Cluster::plain());
     let token = theirs.token();
-    let error = ask(ours.ask(&token, &keys())).await.expect_err("another cluster");
+    let error = join_with_token(ours.ask(&token, &keys())).await.expect_err("another cluster");
     let expected = JoinError::OtherCluster {
         at: ours.at.to_string(),
         found: ours.fingerprint,
@@ -205,41 +205,48 @@ async fn a_token_of_another_cluster_is_not_shown_to_this_one() {
 }
 
 #[tokio::test]
-async fn a_broker_that_can_not_sign_uses_up_no_token() {
+async fn broker_that_cannot_sign_does_not_use_up_the_token() {
     let cluster = Cluster::start(&SealKey::Passphrase("p".to_owned()), SealKey::Held([1; 32]));
     let token = cluster.token();
-    let (code, message) = refused(ask(cluster.ask(&token, &keys())).await);
+    let (code, message) = refused(join_with_token(cluster.ask(&token, &keys())).await);
     assert_eq!(code, ErrorCode::Unavailable);
     assert!(message.contains("QUIRE_CA_PASSPHRASE"), "{message}");
-    let redeemed = cluster.book.redeemed.lock().expect("nobody panics");
+    let redeemed = cluster.store.redeemed.lock().expect("the lock is not poisoned");
     assert_eq!(redeemed.get(&token.hash()), Some(&None));
 }
 
 #[tokio::test]
-async fn who_asks_too_often_is_told_to_wait() {
+async fn join_requests_are_rate_limited() {
     let cluster = Cluster::plain();
     let guessed = JoinToken::draw(cluster.fingerprint);
     for _ in 0..limits::JOINS_AT_ONCE {
-        assert_eq!(refused(ask(cluster.ask(&guessed, &keys())).await).0, ErrorCode::NotAuthorized);
+        assert_eq!(
+            refused(join_with_token(cluster.ask(&guessed, &keys())).await).0,
+            ErrorCode::NotAuthorized
+        );
     }
     let mut code = ErrorCode::NotAuthorized;
     while code == ErrorCode::NotAuthorized {
-        code = refused(ask(cluster.ask(&guessed, &keys())).await).0;
+        code = refused(join_with_token(cluster.ask(&guessed, &keys())).await).0;
     }
     assert_eq!(code, ErrorCode::LimitExceeded);
 }
 
 #[tokio::test]
-async fn nobody_there_and_another_cluster_are_told_apart() {
+async fn unreachable_address_and_another_cluster_give_different_errors() {
     let cluster = Cluster::plain();
     let free = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: free.local_addr().expect("bound").port() };
-    let error = ask(Ask { at, ..cluster.ask(&cluster.token(), &keys()) }).await.expect_err("nobody");
+    let error = join_with_token(JoinOptions { at, ..cluster.ask(&cluster.token(), &keys()) })
+        .await
+        .expect_err("nobody");
     assert!(matches!(error, JoinError::Unreachable { .. }), "{error}");
 
     let dir = tempfile::tempdir().expect("a temporary folder");
     let alone = crate::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
-    let error = ask(Ask { at, ..cluster.ask(&cluster.token(), &keys()) }).await.expect_err("another");
+    let error = join_with_token(JoinOptions { at, ..cluster.ask(&cluster.token(), &keys()) })
+        .await
+        .expect_err("another");
     assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
 }

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::lane::Lane;
-use super::{PeerService, Shared, message};
+use super::{PeerService, PeersInner, message};
 use crate::net::endpoint::close_code;
 use crate::tls::peers::PeerIdentity;
 
@@ -71,7 +71,7 @@ impl Drop for Entry<'_> {
 }
 
 /// Accepts until the endpoint is closed. Runs on the control runtime.
-pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService>) {
+pub(super) async fn accept_all(shared: Arc<PeersInner>, service: Arc<dyn PeerService>) {
     let server = Arc::new(super::endpoint::server_config(Arc::clone(&shared.tls.server)));
     let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES_MAX));
     while let Some(incoming) = shared.listening.accept().await {
@@ -91,15 +91,15 @@ pub(super) async fn accept_all(shared: Arc<Shared>, service: Arc<dyn PeerService
         };
         let (shared, service, server) = (Arc::clone(&shared), Arc::clone(&service), Arc::clone(&server));
         runtime.spawn(async move {
-            let Some(connection) = shake_hands(&shared, incoming, &server, lane).await else { return };
+            let Some(connection) = handshake_with(&shared, incoming, &server, lane).await else { return };
             drop(handshake);
             serve(&shared, service, lane, connection).await;
         });
     }
 }
 
-async fn shake_hands(
-    shared: &Shared,
+async fn handshake_with(
+    shared: &PeersInner,
     incoming: Incoming,
     server: &ServerConfig,
     lane: Lane,
@@ -118,7 +118,7 @@ async fn shake_hands(
     None
 }
 
-async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, connection: Connection) {
+async fn serve(shared: &Arc<PeersInner>, service: Arc<dyn PeerService>, lane: Lane, connection: Connection) {
     let address = connection.remote_address();
     let Some(identity) = PeerIdentity::of_connection(&connection) else {
         return connection.close(close_code(ErrorCode::NotAuthorized), b"no broker's certificate");
@@ -137,7 +137,7 @@ async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, 
         return connection.close(close_code(ErrorCode::LimitExceeded), b"too many connections");
     };
     quire_quic::fit_send_window(&connection);
-    let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, greet(shared, lane, &connection)).await;
+    let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, exchange_hello(shared, lane, &connection)).await;
     if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
         tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");
         return connection.close(close_code(ErrorCode::InvalidRequest), b"the hello exchange failed");
@@ -158,7 +158,7 @@ async fn serve(shared: &Arc<Shared>, service: Arc<dyn PeerService>, lane: Lane, 
 }
 
 /// Runs the hello exchange. A rejected caller gets the reason, and time to read it.
-async fn greet(shared: &Shared, lane: Lane, connection: &Connection) -> Result<(), String> {
+async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection) -> Result<(), String> {
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| error.to_string())?;
     expect_kind(&mut recv, StreamKind::Rpc).await?;
     let length = message::read_length(&mut recv, limits::HELLO_BYTES_MAX).await?;
@@ -186,7 +186,7 @@ async fn greet(shared: &Shared, lane: Lane, connection: &Connection) -> Result<(
     Err(failure.message)
 }
 
-fn check(shared: &Shared, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
+fn check(shared: &PeersInner, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
     if hello.cluster_id != *shared.cluster_id {
         let message =
             format!("this is cluster {}, the caller belongs to {}", shared.cluster_id, hello.cluster_id);

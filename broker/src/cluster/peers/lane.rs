@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lane_is_told_by_the_id_drawn_for_it() {
+    fn connection_id_encodes_the_lane() {
         for lane in [Lane::Control, Lane::Data] {
             let id = lane.connection_id();
             assert_eq!((Lane::of(&id), id.len()), (lane, CONNECTION_ID_LEN));

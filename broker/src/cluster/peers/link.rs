@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::lane::Lane;
-use super::{PeerError, Shared, lookup, message};
+use super::{PeerError, PeersInner, lookup, message};
 use crate::config::HostPort;
 use crate::random::random;
 use crate::tls::peers::{PeerIdentity, Revoked, broker_name};
@@ -37,7 +37,7 @@ enum Phase {
     /// Usable, unless it was closed since.
     Connected(Connection),
     /// Backing off until `until`.
-    Pausing { failures: u32, until: Instant, why: Arc<str> },
+    BackingOff { failures: u32, until: Instant, why: Arc<str> },
 }
 
 impl Link {
@@ -54,15 +54,18 @@ impl Link {
     ///
     /// # Errors
     /// If connecting fails, or the link is backing off.
-    pub(super) async fn connection(self: &Arc<Link>, shared: &Arc<Shared>) -> Result<Connection, PeerError> {
+    pub(super) async fn connection(
+        self: &Arc<Link>,
+        shared: &Arc<PeersInner>,
+    ) -> Result<Connection, PeerError> {
         let mut phases = self.phase.subscribe();
         loop {
-            if let Some(failures) = self.begin(Instant::now()) {
+            if let Some(failures) = self.try_start(Instant::now()) {
                 self.spawn_attempt(shared, failures);
             }
             match phases.borrow_and_update().clone() {
                 Phase::Connected(connection) => return Ok(connection),
-                Phase::Pausing { why, .. } => {
+                Phase::BackingOff { why, .. } => {
                     return Err(PeerError::Unreachable { broker: self.broker, why: why.to_string() });
                 }
                 Phase::Idle { .. } | Phase::Connecting => {}
@@ -72,13 +75,13 @@ impl Link {
     }
 
     /// Decides whether to connect now. If so, returns the number of failures so far.
-    fn begin(&self, now: Instant) -> Option<u32> {
+    fn try_start(&self, now: Instant) -> Option<u32> {
         let mut begun = None;
         self.phase.send_if_modified(|phase| {
             begun = match phase {
                 Phase::Connected(connection) => connection.close_reason().map(|_| 0),
                 Phase::Idle { failures } => Some(*failures),
-                Phase::Pausing { failures, until, .. } => (now >= *until).then_some(*failures),
+                Phase::BackingOff { failures, until, .. } => (now >= *until).then_some(*failures),
                 Phase::Connecting => None,
             };
             if begun.is_some() {
@@ -90,7 +93,7 @@ impl Link {
     }
 
     /// Spawns the attempt on the lane's runtime, so that it outlives the caller that triggered it.
-    fn spawn_attempt(self: &Arc<Link>, shared: &Arc<Shared>, failures: u32) {
+    fn spawn_attempt(self: &Arc<Link>, shared: &Arc<PeersInner>, failures: u32) {
         let (link, shared) = (Arc::clone(self), Arc::clone(shared));
         let runtime = match self.lane {
             Lane::Control => shared.control.clone(),
@@ -110,8 +113,8 @@ impl Link {
                         tracing::info!(broker = link.broker.0, lane = ?link.lane, why, "cannot connect to a broker");
                     }
                     link.failure.send_replace(Some((Instant::now(), why.clone())));
-                    let until = Instant::now() + pause(failures, u64::from_le_bytes(random()));
-                    Phase::Pausing { failures: failures.saturating_add(1), until, why: why.into() }
+                    let until = Instant::now() + backoff(failures, u64::from_le_bytes(random()));
+                    Phase::BackingOff { failures: failures.saturating_add(1), until, why: why.into() }
                 }
             };
             link.phase.send_replace(next);
@@ -119,7 +122,7 @@ impl Link {
     }
 
     /// Tries all addresses concurrently. The certificate shows which one belongs to the broker.
-    async fn connect(&self, shared: &Shared, has_failed: bool) -> Result<Connection, String> {
+    async fn connect(&self, shared: &PeersInner, has_failed: bool) -> Result<Connection, String> {
         let known = shared.address_of(self.broker).ok_or("its address is not known")?;
         let mut names = if has_failed { shared.links().candidates.clone() } else { Vec::new() };
         names.retain(|name| *name != known);
@@ -128,13 +131,13 @@ impl Link {
         Ok(select_ok(attempts).await?.0)
     }
 
-    async fn connect_by_name(&self, shared: &Shared, name: HostPort) -> Result<Connection, String> {
+    async fn connect_by_name(&self, shared: &PeersInner, name: HostPort) -> Result<Connection, String> {
         let found = lookup::resolve(&name, shared.address.ip()).await?;
         let attempts = found.into_iter().map(|address| Box::pin(self.connect_to(shared, address)));
         Ok(select_ok(attempts).await.map_err(|error| format!("{name}: {error}"))?.0)
     }
 
-    async fn connect_to(&self, shared: &Shared, address: SocketAddr) -> Result<Connection, String> {
+    async fn connect_to(&self, shared: &PeersInner, address: SocketAddr) -> Result<Connection, String> {
         let endpoint = match self.lane {
             Lane::Control => &shared.control_calls,
             Lane::Data => &shared.data_calls,
@@ -144,13 +147,13 @@ impl Link {
         let connection =
             connecting.map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
         quire_quic::fit_send_window(&connection);
-        self.greet(shared, &connection).await.inspect_err(|_| {
+        self.exchange_hello(shared, &connection).await.inspect_err(|_| {
             connection.close(VarInt::from_u32(0), b"the hello exchange failed");
         })?;
         Ok(connection)
     }
 
-    async fn greet(&self, shared: &Shared, connection: &Connection) -> Result<(), String> {
+    async fn exchange_hello(&self, shared: &PeersInner, connection: &Connection) -> Result<(), String> {
         let hello = HelloRequest {
             version_min: PROTOCOL_VERSION,
             version_max: PROTOCOL_VERSION,
@@ -169,7 +172,7 @@ impl Link {
         }
     }
 
-    fn check(&self, shared: &Shared, answer: &HelloResponse) -> Result<(), String> {
+    fn check(&self, shared: &PeersInner, answer: &HelloResponse) -> Result<(), String> {
         if answer.cluster_id != *shared.cluster_id {
             return Err(format!("it belongs to cluster {}", answer.cluster_id));
         }
@@ -198,7 +201,7 @@ impl Link {
     /// Cancels the backoff, because the cause of the failures may be gone.
     pub(super) fn retry_now(&self) {
         self.phase.send_if_modified(|phase| match phase {
-            Phase::Pausing { .. } => {
+            Phase::BackingOff { .. } => {
                 *phase = Phase::Idle { failures: 0 };
                 true
             }
@@ -223,12 +226,12 @@ impl Link {
 
 /// Returns the exponential backoff. It has up to 50 % jitter, so that brokers that lost the same peer do not
 /// all reconnect at once.
-fn pause(failures: u32, dice: u64) -> Duration {
+fn backoff(failures: u32, jitter: u64) -> Duration {
     let longest = limits::PEER_RETRY_PAUSE_MAX;
     let whole =
         limits::PEER_RETRY_PAUSE_MIN.checked_mul(1 << failures.min(16)).unwrap_or(longest).min(longest);
     let half = whole / 2;
-    half + Duration::from_nanos(dice % (half.as_nanos() as u64 + 1))
+    half + Duration::from_nanos(jitter % (half.as_nanos() as u64 + 1))
 }
 
 #[cfg(test)]
@@ -236,14 +239,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_doubles_up_to_the_longest_and_is_spread() {
+    fn backoff_doubles_up_to_the_maximum_with_jitter() {
         for (failures, whole_ms) in [(0, 50), (1, 100), (4, 800), (5, 1000), (60, 1000)] {
             let whole = Duration::from_millis(whole_ms);
-            for dice in [0, 1, u64::MAX, 0x5555_5555_5555_5555] {
-                let paused = pause(failures, dice);
+            for jitter in [0, 1, u64::MAX, 0x5555_5555_5555_5555] {
+                let paused = backoff(failures, jitter);
                 assert!(paused >= whole / 2 && paused <= whole, "{failures} failures: {paused:?}");
             }
-            assert_ne!(pause(failures, 1), pause(failures, 2_000_000));
+            assert_ne!(backoff(failures, 1), backoff(failures, 2_000_000));
         }
     }
 }

@@ -108,23 +108,13 @@ pub(crate) enum PeerError {
     Unknown(BrokerId),
     /// Connecting failed, so the broker has not seen the request.
     #[error("broker {broker} cannot be reached: {why}")]
-    Unreachable {
-        broker: BrokerId,
-        why: String,
-    },
+    Unreachable { broker: BrokerId, why: String },
     /// No response arrived. The broker may have processed the request.
     #[error("no answer from broker {broker}: {why}")]
-    Lost {
-        broker: BrokerId,
-        why: String,
-    },
+    Lost { broker: BrokerId, why: String },
     /// The broker responded with an error.
     #[error("broker {broker} answered {code}: {message}")]
-    Failed {
-        broker: BrokerId,
-        code: ErrorCode,
-        message: String,
-    },
+    Failed { broker: BrokerId, code: ErrorCode, message: String },
     /// The request exceeds the size limit.
     #[error("a request of {0} bytes exceeds the limit of {max}", max = limits::PEER_MESSAGE_BYTES_MAX)]
     TooLong(usize),
@@ -144,10 +134,10 @@ impl PeerError {
 /// The connections to the other brokers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peers {
-    shared: Arc<Shared>,
+    shared: Arc<PeersInner>,
 }
 
-struct Shared {
+struct PeersInner {
     broker: BrokerId,
     cluster_id: Arc<str>,
     address: SocketAddr,
@@ -200,7 +190,7 @@ impl Peers {
         };
         let data_calls = endpoint::open_to_connect(options.listen.ip(), options.reset_key, &options.sockets)
             .map_err(listening)?;
-        let shared = Shared {
+        let shared = PeersInner {
             broker: options.broker,
             cluster_id: options.cluster_id.into(),
             address: endpoint.local_addr().map_err(listening)?,
@@ -304,12 +294,12 @@ impl Peers {
         &self,
         to: BrokerId,
         request: request::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<response::Body, PeerError> {
         if to == self.shared.broker {
-            return self.call_self(request, patience).await;
+            return self.call_self(request, time_limit).await;
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + time_limit;
         let bytes = message::encode(&peer::Request { body: Some(request) })?;
         let link = self.shared.link(to, Lane::Control, 0)?;
         let unreachable = |why: String| PeerError::Unreachable { broker: to, why };
@@ -319,7 +309,7 @@ impl Peers {
         });
         let (mut send, mut recv) = opened
             .await
-            .unwrap_or_else(|_| Err(unreachable(format!("no connection within {patience:?}"))))?;
+            .unwrap_or_else(|_| Err(unreachable(format!("no connection within {time_limit:?}"))))?;
         let lost = |why: String| PeerError::Lost { broker: to, why };
         match timeout_at(deadline, message::exchange(&mut send, &mut recv, bytes)).await {
             Ok(Ok(response::Body::Failure(failure))) => {
@@ -331,7 +321,7 @@ impl Peers {
             Err(_) => {
                 // Cancel the request, since the caller has given up.
                 let _ = send.reset(close_code(ErrorCode::TimedOut));
-                Err(lost(format!("timed out after {patience:?}")))
+                Err(lost(format!("timed out after {time_limit:?}")))
             }
         }
     }
@@ -339,13 +329,13 @@ impl Peers {
     async fn call_self(
         &self,
         request: request::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<response::Body, PeerError> {
         let broker = self.shared.broker;
         let unreachable = || PeerError::Unreachable { broker, why: "it is starting or stopping".to_owned() };
         let service = self.shared.service().clone().ok_or_else(unreachable)?;
-        let lost = |_| PeerError::Lost { broker, why: format!("timed out after {patience:?}") };
-        match timeout(patience, service.serve(broker, request)).await.map_err(lost)? {
+        let lost = |_| PeerError::Lost { broker, why: format!("timed out after {time_limit:?}") };
+        match timeout(time_limit, service.serve(broker, request)).await.map_err(lost)? {
             response::Body::Failure(failure) => {
                 Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.message })
             }
@@ -400,7 +390,7 @@ impl Peers {
     }
 }
 
-impl Shared {
+impl PeersInner {
     fn links(&self) -> MutexGuard<'_, Links> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }

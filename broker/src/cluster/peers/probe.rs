@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use super::{Peers, lookup};
 
 impl Peers {
-    /// Whether the broker's host reports within `patience` that nothing listens, at each of the broker's addresses.
-    pub(crate) async fn is_port_closed(&self, broker: BrokerId, patience: Duration) -> bool {
+    /// Whether the broker's host reports within `time_limit` that nothing listens, at each of the broker's addresses.
+    pub(crate) async fn is_port_closed(&self, broker: BrokerId, time_limit: Duration) -> bool {
         let own = self.shared.address.ip();
         let probing = async {
             let name = self.shared.address_of(broker).filter(|_| self.shared.has_system_sockets)?;
@@ -23,7 +23,7 @@ impl Peers {
             let errors = join_all(addresses.into_iter().map(|to| probe(SocketAddr::new(own, 0), to))).await;
             Some(errors.iter().all(|it| matches!(it, Ok(Some(io::ErrorKind::ConnectionRefused)))))
         };
-        matches!(timeout(patience, probing).await, Ok(Some(true)))
+        matches!(timeout(time_limit, probing).await, Ok(Some(true)))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::tls::certificates::Identity;
 use crate::tls::peers::{PeerIdentity, broker_subject};
 use crate::tls::trust::Trust;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const CLUSTER: &str = "c1";
 
 /// Responds to heartbeats with the caller's id, and echoes streams.
@@ -111,7 +111,7 @@ fn heartbeat() -> request::Body {
 }
 
 async fn called_as(caller: &Peers) -> Result<u32, PeerError> {
-    match caller.call(BrokerId(1), heartbeat(), PATIENCE).await? {
+    match caller.call(BrokerId(1), heartbeat(), TIMEOUT).await? {
         response::Body::Heartbeat(answer) => Ok(answer.controller_id),
         other => panic!("answered {other:?}"),
     }
@@ -125,7 +125,7 @@ async fn refusal(caller: &Peers) -> String {
 async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
     let (called, caller, _) = Cluster::new().pair();
     assert_eq!(called_as(&caller).await, Ok(2));
-    assert_eq!(caller.call(BrokerId(9), heartbeat(), PATIENCE).await, Err(PeerError::Unknown(BrokerId(9))));
+    assert_eq!(caller.call(BrokerId(9), heartbeat(), TIMEOUT).await, Err(PeerError::Unknown(BrokerId(9))));
     let (mut send, mut recv) =
         caller.open_stream(BrokerId(1), StreamKind::Replicate, 3).await.expect("opened");
     send.write_all(b"frames").await.expect("written");
@@ -135,7 +135,7 @@ async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
 }
 
 #[tokio::test]
-async fn what_no_broker_of_the_cluster_shows_is_refused() {
+async fn certificates_of_clients_and_other_clusters_are_rejected() {
     let cluster = Cluster::new();
     let (called, _, echo) = cluster.pair();
     let of_client = Subject {
@@ -144,11 +144,11 @@ async fn what_no_broker_of_the_cluster_shows_is_refused() {
         usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
         series: Default::default(),
     };
-    let of_nobody = Subject { principal: "broker".to_owned(), ..broker_subject(BrokerId(2), &[]) };
+    let without_id = Subject { principal: "broker".to_owned(), ..broker_subject(BrokerId(2), &[]) };
     let elsewhere = Cluster::new().identity(&broker_subject(BrokerId(2), &[]));
     for (who, identity) in [
         ("a client whose name reads like a broker's", cluster.identity(&of_client)),
-        ("a certificate of no broker in particular", cluster.identity(&of_nobody)),
+        ("a certificate of no broker in particular", cluster.identity(&without_id)),
         ("a broker of another authority", elsewhere),
     ] {
         let caller = Peers::open(cluster.options(2, &identity)).expect("it opens");
@@ -160,7 +160,7 @@ async fn what_no_broker_of_the_cluster_shows_is_refused() {
 }
 
 #[tokio::test]
-async fn a_broker_with_anothers_certificate_is_not_that_broker() {
+async fn server_with_another_brokers_certificate_is_rejected() {
     // A host name that looks like another broker's name must not grant that identity.
     let cluster = Cluster::new();
     let named = broker_subject(BrokerId(2), &["broker-1".to_owned(), "localhost".to_owned()]);
@@ -173,7 +173,7 @@ async fn a_broker_with_anothers_certificate_is_not_that_broker() {
 }
 
 #[tokio::test]
-async fn a_caller_is_who_its_certificate_says_whatever_it_says_itself() {
+async fn caller_identity_comes_from_its_certificate() {
     let cluster = Cluster::new();
     let (called, _, _) = cluster.pair();
     let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
@@ -183,7 +183,7 @@ async fn a_caller_is_who_its_certificate_says_whatever_it_says_itself() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_broker_is_not_let_in() {
+async fn peer_with_the_same_broker_id_is_rejected() {
     let cluster = Cluster::new();
     let (called, _, _) = cluster.pair();
     let identity = cluster.identity(&broker_subject(BrokerId(1), &[]));
@@ -193,7 +193,7 @@ async fn a_copy_of_a_broker_is_not_let_in() {
 }
 
 #[tokio::test]
-async fn a_broker_of_another_cluster_is_told_so() {
+async fn peer_with_another_cluster_id_gets_the_reason() {
     let cluster = Cluster::new();
     let (called, _, _) = cluster.pair();
     let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
@@ -205,7 +205,7 @@ async fn a_broker_of_another_cluster_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_ends_what_it_had_and_gets_nothing_new() {
+async fn revocation_closes_connections_and_rejects_new_ones() {
     let cluster = Cluster::new();
     let called = cluster.broker(1);
     called.serve(Arc::new(Echo::default()));
@@ -230,7 +230,7 @@ async fn a_revoked_certificate_ends_what_it_had_and_gets_nothing_new() {
 }
 
 #[tokio::test]
-async fn a_call_ends_with_its_patience_and_the_connection_stays() {
+async fn call_times_out_and_keeps_the_connection() {
     let (_called, caller, echo) = Cluster::new().pair();
     assert_eq!(called_as(&caller).await, Ok(2));
     let unanswered = request::Body::Renew(Default::default());
@@ -241,7 +241,7 @@ async fn a_call_ends_with_its_patience_and_the_connection_stays() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_gone_is_found_again_where_it_comes_back() {
+async fn restarted_broker_is_reached_at_its_new_address() {
     let cluster = Cluster::new();
     let (called, caller, _) = cluster.pair();
     assert_eq!(called_as(&caller).await, Ok(2));
@@ -265,16 +265,16 @@ async fn messages_are_as_long_as_the_limit_and_no_longer() {
     let (_called, caller, _) = Cluster::new().pair();
     let of = |length: usize| request::Body::Raft(vec![1; length].into());
     let long = limits::PEER_MESSAGE_BYTES_MAX - 16;
-    match caller.call(BrokerId(1), of(long), PATIENCE).await {
+    match caller.call(BrokerId(1), of(long), TIMEOUT).await {
         Ok(response::Body::Raft(bytes)) => assert_eq!(bytes.len(), long),
         other => panic!("answered {other:?}"),
     }
-    let error = caller.call(BrokerId(1), of(limits::PEER_MESSAGE_BYTES_MAX), PATIENCE).await;
+    let error = caller.call(BrokerId(1), of(limits::PEER_MESSAGE_BYTES_MAX), TIMEOUT).await;
     assert!(matches!(error, Err(PeerError::TooLong(_))));
 }
 
 #[tokio::test]
-async fn a_length_beyond_the_limit_is_refused_before_it_is_believed() {
+async fn oversized_length_prefix_is_rejected_before_allocation() {
     let (_called, caller, echo) = Cluster::new().pair();
     let link = caller.shared.link(BrokerId(1), Lane::Control, 0).expect("known");
     let connection = link.connection(&caller.shared).await.expect("connected");
@@ -326,7 +326,7 @@ async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
         let called = open(broker, listen, Default::default());
         called.serve(Arc::new(Echo::default()));
         introduce(&caller, &called, broker);
-        caller.call(BrokerId(broker), heartbeat(), PATIENCE).await.expect(listen);
+        caller.call(BrokerId(broker), heartbeat(), TIMEOUT).await.expect(listen);
         caller.open_stream(BrokerId(broker), StreamKind::Replicate, 0).await.expect(listen);
     }
 }

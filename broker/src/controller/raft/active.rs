@@ -13,7 +13,7 @@ use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::internal_topics::{self, InternalTopics};
 use quire_engine::controller::liveness::{self, Action, Input, Liveness};
 use quire_engine::controller::preferred::{self, Pace, PreferredLeaders};
-use quire_engine::controller::proposals::Leadership;
+use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::{Image, Level, Record, Request};
 use quire_engine::machine::Reactive;
 use quire_protocol::{BrokerId, Timestamp, limits};
@@ -40,13 +40,13 @@ pub struct Heartbeat {
 }
 
 /// A heartbeat and the verdict on its wall clock.
-pub(super) type Judged = (Heartbeat, ClockVerdict);
+pub(super) type CheckedHeartbeat = (Heartbeat, ClockVerdict);
 
 /// The controller's response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HeartbeatAnswer {
+pub enum HeartbeatOutcome {
     /// The active controller accepted the heartbeat.
-    Heard {
+    Accepted {
         /// The broker leads nothing, and cannot join an ISR.
         is_fenced: bool,
         /// The broker has handed over every leadership that can move, and may stop.
@@ -57,7 +57,7 @@ pub enum HeartbeatAnswer {
     /// The broker epoch is stale, so the broker must register again.
     Stale,
     /// This node is not the active controller. Names the controller's broker, if known.
-    Elsewhere(Option<BrokerId>),
+    NotController(Option<BrokerId>),
 }
 
 /// The log position of each broker's registration, to check whether a broker has caught up with it.
@@ -90,29 +90,24 @@ impl Registrations {
 
 impl RaftMetadata {
     /// Handles a broker's heartbeat. Only the active controller accepts it.
-    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> HeartbeatAnswer {
+    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> HeartbeatOutcome {
         let node = &self.node;
         // A leader that is cut off from its quorum must accept no heartbeat, not even its own broker's.
         if node.driver().deciding().is_none() || !self.has_quorum() {
             let elsewhere = node.leader().filter(|(leader, _)| *leader != node.id);
-            return HeartbeatAnswer::Elsewhere(elsewhere.map(|(_, member)| member.broker));
+            return HeartbeatOutcome::NotController(elsewhere.map(|(_, member)| member.broker));
         }
         let image = node.image.borrow().clone();
         let Some(known) = image.broker(heartbeat.broker).filter(|known| known.epoch == heartbeat.epoch)
         else {
-            return HeartbeatAnswer::Stale;
+            return HeartbeatOutcome::Stale;
         };
         let clock = node.compare_clock(&heartbeat, &image);
         let Heartbeat { broker, epoch, wants_drain, .. } = heartbeat;
-        node.presence.lock().expect("nobody panics while holding it").note(
-            node.now(),
-            broker,
-            epoch,
-            wants_drain,
-        );
+        node.presence.lock().expect("the lock is not poisoned").note(node.now(), broker, epoch, wants_drain);
         // A full queue means that heartbeats are plentiful, and the next one serves as well.
         let _ = node.heartbeats.try_send((heartbeat, clock));
-        HeartbeatAnswer::Heard {
+        HeartbeatOutcome::Accepted {
             is_fenced: known.state == BrokerState::Fenced,
             may_stop: heartbeat.wants_drain
                 && known.state != BrokerState::Unfenced
@@ -131,7 +126,7 @@ fn leads_for_others(image: &Image, broker: BrokerId) -> bool {
 
 /// The active controller's timeouts and tolerances for brokers.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct ActiveSettings {
     /// How long a broker may miss heartbeats before it is fenced.
     pub(super) session: Duration,
     /// How long after its return a preferred leader gets its leaderships back; `None` means never.
@@ -141,13 +136,13 @@ pub(super) struct Patience {
 }
 
 /// Runs the background work whenever this node is the active controller, with fresh state in each term.
-pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receiver<Judged>) {
-    let patience = node.patience;
+pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receiver<CheckedHeartbeat>) {
+    let settings = node.settings;
     let mut deciding = node.driver().watch_deciding();
     loop {
         let leadership = *deciding.borrow_and_update();
         match leadership {
-            Some(leadership) => watch_as_active(&node, leadership, &mut heartbeats, patience).await,
+            Some(leadership) => watch_as_active(&node, leadership, &mut heartbeats, settings).await,
             None => {
                 if deciding.changed().await.is_err() {
                     return;
@@ -160,7 +155,7 @@ pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receive
 }
 
 /// The state machines that run on the active controller.
-struct Watch {
+struct ActiveMachines {
     liveness: Liveness,
     preferred: Option<PreferredLeaders>,
     internal: InternalTopics,
@@ -168,37 +163,37 @@ struct Watch {
 
 /// The state machine that a proposal came from.
 #[derive(Debug, Clone, Copy)]
-enum About {
+enum ProposalSource {
     Broker(BrokerId),
     PreferredLeaders,
     InternalTopics,
 }
 
 /// An input for [`ActiveMachines`].
-enum Happened {
-    Heard(liveness::Heartbeat),
+enum Event {
+    Heartbeat(liveness::Heartbeat),
     Image(Arc<Image>),
     /// A proposal has completed; the flag is whether it succeeded.
-    Answered(About, bool),
+    Completed(ProposalSource, bool),
     TimePassed,
 }
 
-impl Watch {
+impl ActiveMachines {
     fn new(
         now: Time,
-        patience: Patience,
+        settings: ActiveSettings,
         image: &Arc<Image>,
         predecessor: Option<(BrokerId, Time)>,
-    ) -> Watch {
-        let pace = |rest| Pace {
-            rest,
-            interval: limits::LEADER_RETURN_INTERVAL.min(rest),
+    ) -> ActiveMachines {
+        let pace = |delay| Pace {
+            delay,
+            interval: limits::LEADER_RETURN_INTERVAL.min(delay),
             partitions_max: limits::LEADER_RETURN_PARTITIONS,
         };
-        let preferred = |rest| PreferredLeaders::new(now, pace(rest), Arc::clone(image));
-        Watch {
-            liveness: Liveness::new(now, patience.session, Arc::clone(image), predecessor),
-            preferred: patience.leader_return.map(preferred),
+        let preferred = |delay| PreferredLeaders::new(now, pace(delay), Arc::clone(image));
+        ActiveMachines {
+            liveness: Liveness::new(now, settings.session, Arc::clone(image), predecessor),
+            preferred: settings.leader_return.map(preferred),
             internal: InternalTopics::new(now, limits::INTERNAL_TOPICS_INTERVAL, Arc::clone(image)),
         }
     }
@@ -209,22 +204,22 @@ impl Watch {
     }
 
     /// Passes an event to all machines, and returns their proposals.
-    fn handle(&mut self, now: Time, happened: Happened) -> Vec<(About, Request)> {
-        let of_internal = match &happened {
-            Happened::Image(image) => internal_topics::Input::Image(Arc::clone(image)),
-            Happened::Answered(About::InternalTopics, _) => internal_topics::Input::Answered,
+    fn handle(&mut self, now: Time, event: Event) -> Vec<(ProposalSource, Request)> {
+        let of_internal = match &event {
+            Event::Image(image) => internal_topics::Input::Image(Arc::clone(image)),
+            Event::Completed(ProposalSource::InternalTopics, _) => internal_topics::Input::Completed,
             _ => internal_topics::Input::TimePassed,
         };
-        let of_leaders = match &happened {
-            Happened::Image(image) => preferred::Input::Image(Arc::clone(image)),
-            Happened::Answered(About::PreferredLeaders, _) => preferred::Input::Answered,
+        let of_leaders = match &event {
+            Event::Image(image) => preferred::Input::Image(Arc::clone(image)),
+            Event::Completed(ProposalSource::PreferredLeaders, _) => preferred::Input::Completed,
             _ => preferred::Input::TimePassed,
         };
-        let of_brokers = match happened {
-            Happened::Heard(heartbeat) => Input::Heartbeat(heartbeat),
-            Happened::Image(image) => Input::Image(image),
-            Happened::Answered(About::Broker(broker), false) => Input::NotDone { broker },
-            Happened::Answered(..) | Happened::TimePassed => Input::TimePassed,
+        let of_brokers = match event {
+            Event::Heartbeat(heartbeat) => Input::Heartbeat(heartbeat),
+            Event::Image(image) => Input::Image(image),
+            Event::Completed(ProposalSource::Broker(broker), false) => Input::Failed { broker },
+            Event::Completed(..) | Event::TimePassed => Input::TimePassed,
         };
         let (mut actions, mut elections, mut changes) = (Vec::new(), Vec::new(), Vec::new());
         self.liveness.handle(now, of_brokers, &mut actions);
@@ -232,9 +227,11 @@ impl Watch {
             preferred.handle(now, of_leaders, &mut elections);
         }
         self.internal.handle(now, of_internal, &mut changes);
-        let about_broker = |Action::Propose { broker, request }: Action| (About::Broker(broker), request);
-        let about_leaders = |preferred::Action::Propose(request)| (About::PreferredLeaders, request);
-        let about_internal = |internal_topics::Action::Propose(request)| (About::InternalTopics, request);
+        let about_broker =
+            |Action::Propose { broker, request }: Action| (ProposalSource::Broker(broker), request);
+        let about_leaders = |preferred::Action::Propose(request)| (ProposalSource::PreferredLeaders, request);
+        let about_internal =
+            |internal_topics::Action::Propose(request)| (ProposalSource::InternalTopics, request);
         let proposals = actions.into_iter().map(about_broker).chain(elections.into_iter().map(about_leaders));
         proposals.chain(changes.into_iter().map(about_internal)).collect()
     }
@@ -243,45 +240,46 @@ impl Watch {
 /// Runs the state machines until the term ends.
 async fn watch_as_active(
     node: &Arc<Node>,
-    leadership: Leadership,
-    heartbeats: &mut mpsc::Receiver<Judged>,
-    patience: Patience,
+    leadership: RaftTerm,
+    heartbeats: &mut mpsc::Receiver<CheckedHeartbeat>,
+    settings: ActiveSettings,
 ) {
     let mut deciding = node.driver().watch_deciding();
     let mut image = node.image.clone();
     // Take the value, because this node may lead again with no other leader in between.
-    let predecessor = node.led_by.lock().expect("nobody panics while holding it").take();
-    let mut watch = Watch::new(node.now(), patience, &image.borrow_and_update().clone(), predecessor);
+    let predecessor = node.last_leader_contact.lock().expect("the lock is not poisoned").take();
+    let mut watch =
+        ActiveMachines::new(node.now(), settings, &image.borrow_and_update().clone(), predecessor);
     let mut asked = FuturesUnordered::new();
     tracing::info!(term = leadership.0, "this broker is the active controller");
     loop {
         let deadline = watch.deadline().map(|deadline| deadline.since(node.now()));
-        let happened = tokio::select! {
+        let event = tokio::select! {
             heartbeat = heartbeats.recv() => match heartbeat {
-                Some(judged) => Happened::Heard(node.judge(judged)),
+                Some(judged) => Event::Heartbeat(node.judge(judged)),
                 None => return,
             },
             changed = image.changed() => match changed {
-                Ok(()) => Happened::Image(image.borrow_and_update().clone()),
+                Ok(()) => Event::Image(image.borrow_and_update().clone()),
                 Err(_) => return,
             },
-            Some((about, is_done)) = asked.next(), if !asked.is_empty() => Happened::Answered(about, is_done),
+            Some((source, is_done)) = asked.next(), if !asked.is_empty() => Event::Completed(source, is_done),
             changed = deciding.changed() => {
                 if changed.is_err() || *deciding.borrow() != Some(leadership) {
                     return;
                 }
                 continue;
             }
-            () = sleep(deadline) => Happened::TimePassed,
+            () = sleep(deadline) => Event::TimePassed,
         };
-        for (about, request) in watch.handle(node.now(), happened) {
-            asked.push(ask(node.clone(), about, request));
+        for (source, request) in watch.handle(node.now(), event) {
+            asked.push(propose(node.clone(), source, request));
         }
     }
 }
 
 /// Proposes a request, and returns whether it succeeded.
-async fn ask(node: Arc<Node>, about: About, request: Request) -> (About, bool) {
+async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (ProposalSource, bool) {
     let fenced = match &request {
         Request::FenceBroker { broker, .. } => Some(*broker),
         Request::ElectPreferred { partitions } => {
@@ -297,12 +295,12 @@ async fn ask(node: Arc<Node>, about: About, request: Request) -> (About, bool) {
     };
     let deadline = Instant::now() + node.timing.propose;
     let attempt = node.propose_here(request, deadline).await;
-    let is_made = matches!(attempt, Attempt::Made(..));
+    let is_made = matches!(attempt, Attempt::Committed(..));
     // Log only on success: without a majority this is retried many times per second.
     if let Some(broker) = fenced.filter(|_| is_made) {
         tracing::warn!(broker = broker.0, "a broker sends no heartbeats and is fenced");
     }
-    (about, is_made)
+    (source, is_made)
 }
 
 async fn sleep(time: Option<Duration>) {
@@ -321,12 +319,12 @@ impl Node {
     /// as right.
     fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
         let (leadership, now) = (self.driver().deciding(), self.now());
-        let mut heard = self.clocks.lock().expect("nobody panics while holding it");
-        if heard.as_ref().is_none_or(|(heard_in, _)| Some(*heard_in) != leadership) {
-            let clocks = Clocks::new(now, self.patience.session, self.patience.clock_offset_max);
-            *heard = leadership.map(|leadership| (leadership, clocks));
+        let mut current = self.clocks.lock().expect("the lock is not poisoned");
+        if current.as_ref().is_none_or(|(term, _)| Some(*term) != leadership) {
+            let clocks = Clocks::new(now, self.settings.session, self.settings.clock_offset_max);
+            *current = leadership.map(|leadership| (leadership, clocks));
         }
-        match (&mut *heard, heartbeat.wall) {
+        match (&mut *current, heartbeat.wall) {
             (Some((_, clocks)), Some(wall)) => clocks.compare(now, image, heartbeat.broker, wall),
             (Some((_, clocks)), None) => {
                 clocks.forget(heartbeat.broker);
@@ -336,7 +334,7 @@ impl Node {
         }
     }
 
-    fn judge(&self, (heartbeat, clock): Judged) -> liveness::Heartbeat {
+    fn judge(&self, (heartbeat, clock): CheckedHeartbeat) -> liveness::Heartbeat {
         liveness::Heartbeat {
             broker: heartbeat.broker,
             epoch: heartbeat.epoch,

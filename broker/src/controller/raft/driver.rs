@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::proposals::{
-    Action, Entry, Input, Leadership, NotDone, Position, ProposalId, Proposals,
+    Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
 use quire_engine::controller::{Conflict, Image, Request, Response};
 use quire_protocol::limits;
@@ -21,8 +21,8 @@ pub(super) type SharedDriver = Arc<Mutex<Driver>>;
 
 /// The result of a proposal.
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) result: Result<Response, NotDone>,
+pub(super) struct Completion {
+    pub(super) result: Result<Response, ProposalError>,
     /// How many entries an image must have applied to show the change.
     pub(super) applied: u64,
 }
@@ -32,17 +32,17 @@ pub(super) struct Driver {
     proposals: Proposals,
     random: SplitMix64,
     clock: Arc<dyn Clock>,
-    answers: BTreeMap<ProposalId, oneshot::Sender<Answer>>,
+    answers: BTreeMap<ProposalId, oneshot::Sender<Completion>>,
     asked: u64,
     /// Decisions to submit to Raft.
     appends: mpsc::Sender<Entry>,
     image: watch::Sender<Arc<Image>>,
     /// Responses that wait until the image with their change is published.
-    unpublished: Vec<(oneshot::Sender<Answer>, Answer)>,
+    unpublished: Vec<(oneshot::Sender<Completion>, Completion)>,
     /// The number of entries applied.
     applied: watch::Sender<u64>,
     /// The term in which this node is the active controller, if it is.
-    deciding: watch::Sender<Option<Leadership>>,
+    deciding: watch::Sender<Option<RaftTerm>>,
     registrations: Registrations,
     last_applied: Option<LogId>,
     membership: StoredMembership,
@@ -83,12 +83,12 @@ impl Driver {
     }
 
     /// Returns the term in which this node is the active controller, if it is.
-    pub(super) fn deciding(&self) -> Option<Leadership> {
+    pub(super) fn deciding(&self) -> Option<RaftTerm> {
         self.proposals.deciding()
     }
 
     /// Watches [`Driver::deciding`].
-    pub(super) fn watch_deciding(&self) -> watch::Receiver<Option<Leadership>> {
+    pub(super) fn watch_deciding(&self) -> watch::Receiver<Option<RaftTerm>> {
         self.deciding.subscribe()
     }
 
@@ -97,7 +97,7 @@ impl Driver {
     }
 
     /// Proposes a request on this node; `None` if too many are already waiting.
-    pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<Answer>> {
+    pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<Completion>> {
         if self.proposals.waiting() >= limits::METADATA_QUEUE_REQUESTS {
             return None;
         }
@@ -106,7 +106,7 @@ impl Driver {
         let proposal = ProposalId(self.asked);
         self.answers.insert(proposal, answer);
         let now = self.clock.now().timestamp;
-        self.give(Input::Propose { proposal, now, request }).expect("a request changes nothing yet");
+        self.handle_input(Input::Propose { proposal, now, request }).expect("a request changes nothing yet");
         Some(is_answered)
     }
 
@@ -116,7 +116,7 @@ impl Driver {
     pub(super) fn commit(
         &mut self,
         id: LogId,
-        leadership: Leadership,
+        leadership: RaftTerm,
         entry: Option<Entry>,
     ) -> Result<(), Conflict> {
         self.last_applied = Some(id);
@@ -143,7 +143,8 @@ impl Driver {
         self.membership = membership;
         let applied = last.map_or(0, |last| last.index + 1);
         self.registrations.replace(&image, applied);
-        self.give(Input::Installed { position, image }).expect("a snapshot takes the place of everything");
+        self.handle_input(Input::Installed { position, image })
+            .expect("a snapshot takes the place of everything");
     }
 
     /// Fails all waiting proposals, because the log has stopped.
@@ -155,7 +156,7 @@ impl Driver {
     ///
     /// # Errors
     /// If a committed entry contradicts the image. The node must stop.
-    pub(super) fn give(&mut self, input: Input) -> Result<(), Conflict> {
+    pub(super) fn handle_input(&mut self, input: Input) -> Result<(), Conflict> {
         self.take(input)?;
         self.publish();
         Ok(())
@@ -181,25 +182,28 @@ impl Driver {
         while let Some(input) = inputs.pop_front() {
             self.proposals.handle(input, &mut self.random, &mut actions)?;
             for action in actions.drain(..) {
-                inputs.extend(self.carry_out(action));
+                inputs.extend(self.execute(action));
             }
         }
         Ok(())
     }
 
     /// Executes an action, and returns the input that results immediately, if any.
-    fn carry_out(&mut self, action: Action) -> Option<Input> {
+    fn execute(&mut self, action: Action) -> Option<Input> {
         match action {
             Action::Append(entry) => {
                 let refused = self.appends.try_send(entry).err()?.into_inner();
-                return Some(Input::NotTaken { leadership: refused.leadership, serial: refused.serial });
+                return Some(Input::AppendRejected {
+                    leadership: refused.leadership,
+                    serial: refused.serial,
+                });
             }
             // `publish` reads the newest one.
-            Action::Show(_) => {}
-            Action::Answer { proposal, result } => {
+            Action::Publish(_) => {}
+            Action::Respond { proposal, result } => {
                 let applied = self.last_applied.map_or(0, |last| last.index + 1);
                 if let Some(answer) = self.answers.remove(&proposal) {
-                    self.unpublished.push((answer, Answer { result, applied }));
+                    self.unpublished.push((answer, Completion { result, applied }));
                 }
             }
         }

@@ -37,7 +37,7 @@ use crate::threads;
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 /// The pause between retries on a full disk.
-const ROOM_INTERVAL: Duration = Duration::from_millis(200);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The Raft log, as replayed from the journal.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ pub(super) fn open(files: Files, clock: Arc<dyn Clock>) -> Result<(JournalHandle
         files,
         clock,
         reserve,
-        frames: Frames::default(),
+        frames: LiveRange::default(),
         failure: None,
         is_closing: Arc::default(),
     };
@@ -160,14 +160,14 @@ struct Journal {
     files: Files,
     clock: Arc<dyn Clock>,
     reserve: Reserve,
-    frames: Frames,
+    frames: LiveRange,
     failure: Option<String>,
     is_closing: Arc<AtomicBool>,
 }
 
 /// Tracks where the live Raft entries start in the journal. Everything before can be deleted.
 #[derive(Debug, Default)]
-struct Frames {
+struct LiveRange {
     /// The journal position of each live entry, in bytes.
     starts: BTreeMap<u64, u64>,
     /// The position of the last purge record.
@@ -176,7 +176,7 @@ struct Frames {
     end: u64,
 }
 
-impl Frames {
+impl LiveRange {
     fn note(&mut self, record: &wire::JournalRecord, bytes: u64) {
         use wire::journal_record::Body;
         match &record.body {
@@ -229,7 +229,7 @@ impl Journal {
                 next = inbox.try_recv().ok();
             }
             self.write(records, waiting);
-            self.tidy();
+            self.checkpoint_and_trim();
         }
         // All handles were dropped without a close. The next start recovers, as after a crash.
     }
@@ -268,10 +268,10 @@ impl Journal {
     /// acknowledged yet. Acknowledged records were synced earlier; if one is missing, the node leaves the
     /// quorum. Any other disk error needs an operator.
     fn write_durably(&mut self, records: &[wire::JournalRecord]) -> Result<Vec<usize>, String> {
-        let (promised, now) = (self.log.end_offset(), self.clock.now());
+        let (synced_end, now) = (self.log.end_offset(), self.clock.now());
         let mut lens = Vec::new();
         loop {
-            let written = self.log.end_offset().since(promised) as usize;
+            let written = self.log.end_offset().since(synced_end) as usize;
             let batches: Vec<_> =
                 records[written..].iter().map(|record| encode(record, now.timestamp)).collect();
             lens.truncate(written);
@@ -279,7 +279,7 @@ impl Journal {
             let appended = self.append(batches, now);
             self.log.run_jobs(Want { sync: true });
             if self.log.failed_for_lack().is_some() {
-                self.open_again(promised)?;
+                self.reopen(synced_end)?;
                 continue;
             }
             appended?;
@@ -292,7 +292,7 @@ impl Journal {
     }
 
     /// Waits for disk space, and reopens the log.
-    fn open_again(&mut self, promised: Offset) -> Result<(), String> {
+    fn reopen(&mut self, synced_end: Offset) -> Result<(), String> {
         let (disk, dir) = (self.files.disk().clone(), self.files.journal_dir());
         tracing::warn!(
             "a sync of the metadata log found no space: this node keeps no metadata until there is room"
@@ -310,19 +310,24 @@ impl Journal {
                 Err(OpenError::Io { source, .. }) if lack_of(&source).is_some() => {}
                 Err(error) => return Err(error.to_string()),
                 Ok((log, _)) if log.failed_for_lack().is_some() => {}
-                Ok((log, report)) => return self.go_on_with(log, report, promised),
+                Ok((log, report)) => return self.resume_with(log, report, synced_end),
             }
-            std::thread::sleep(ROOM_INTERVAL);
+            std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
         }
     }
 
-    fn go_on_with(&mut self, mut log: Log, report: RecoveryReport, promised: Offset) -> Result<(), String> {
+    fn resume_with(
+        &mut self,
+        mut log: Log,
+        report: RecoveryReport,
+        synced_end: Offset,
+    ) -> Result<(), String> {
         if let Some(damage) = report.corruption {
             return Err(damage.to_string());
         }
         let end = log.end_offset();
-        if end < promised {
-            return Err(format!("it ends at offset {end}, and ended at {promised} before a sync failed"));
+        if end < synced_end {
+            return Err(format!("it ends at offset {end}, and ended at {synced_end} before a sync failed"));
         }
         tracing::info!(target: RESOLVED, "the metadata log is written again");
         log.trust();
@@ -333,7 +338,7 @@ impl Journal {
     /// Appends batches, and waits for space on a full disk. The quorum continues without this node, which has
     /// acknowledged nothing unwritten.
     fn append(&mut self, mut batches: Vec<NewBatch>, now: Now) -> Result<(), String> {
-        let (mut is_told, mut attempts) = (false, 0);
+        let (mut is_logged, mut attempts) = (false, 0);
         loop {
             let at = AppendContext {
                 leader_epoch: LeaderEpoch(0),
@@ -357,10 +362,10 @@ impl Journal {
                 if is_full && self.reserve.release() {
                     continue;
                 }
-                if is_full && !std::mem::replace(&mut is_told, true) {
+                if is_full && !std::mem::replace(&mut is_logged, true) {
                     tracing::warn!("the disk is full: this broker writes no metadata until there is space");
                 }
-                std::thread::sleep(ROOM_INTERVAL);
+                std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
             }
         }
     }
@@ -374,7 +379,7 @@ impl Journal {
             match self.files.store_vote(Some(vote)) {
                 Err(error) if lack_of(&error).is_some() && !self.is_closing.load(Ordering::Acquire) => {
                     if !self.reserve.release() {
-                        std::thread::sleep(ROOM_INTERVAL);
+                        std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
                     }
                 }
                 stored => return stored.inspect_err(|error| self.fail(&error.to_string())),
@@ -383,7 +388,7 @@ impl Journal {
     }
 
     /// Writes the checkpoint and deletes obsolete segments, after the callers have their responses.
-    fn tidy(&mut self) {
+    fn checkpoint_and_trim(&mut self) {
         if self.failure.is_none() {
             self.log.retain(self.clock.now().timestamp, None, Some(self.frames.needed()));
             self.log.run_jobs(Want { sync: true });

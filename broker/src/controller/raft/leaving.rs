@@ -22,8 +22,10 @@ impl Node {
                 let removed = timeout_at(deadline, self.remove(broker, deadline)).await;
                 removed.unwrap_or_else(|_| Attempt::unknown("the quorum did not commit it in time"))
             }
-            Request::RemoveBroker { .. } => Attempt::NotMade("no controller is active".to_owned()),
-            Request::DrainBroker { broker, .. } if broker == self.member.broker && self.heir().is_some() => {
+            Request::RemoveBroker { .. } => Attempt::Retry("no controller is active".to_owned()),
+            Request::DrainBroker { broker, .. }
+                if broker == self.member.broker && self.successor().is_some() =>
+            {
                 self.hand_over().await
             }
             request => self.propose_here(request, deadline).await,
@@ -33,11 +35,11 @@ impl Node {
     /// Transfers leadership to another voter, if this node leads and one is alive. Waits for at most one
     /// election timeout.
     pub(super) async fn resign(&self) {
-        let Some(heir) = self.heir() else { return };
-        tracing::info!(to = heir.broker.0, "handing over the controller's role");
+        let Some(successor) = self.successor() else { return };
+        tracing::info!(to = successor.broker.0, "handing over the controller's role");
         let mut metrics = self.raft.metrics();
         let handed_over = async {
-            self.raft.trigger().transfer_leader(heir.id).await.ok()?;
+            self.raft.trigger().transfer_leader(successor.id).await.ok()?;
             while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
                 metrics.changed().await.ok()?;
             }
@@ -72,7 +74,7 @@ impl Node {
             let is_settled = membership.get_joint_config().len() == 1
                 && metrics.membership_config == metrics.committed_membership_config;
             if metrics.state != ServerState::Leader || !is_settled {
-                return Err(Attempt::NotMade("the metadata quorum is changing".to_owned()));
+                return Err(Attempt::Retry("the metadata quorum is changing".to_owned()));
             }
             let nodes = self.nodes(&metrics, &image);
             if !nodes.iter().any(|node| node.broker == broker && node.role != Role::Learner) {
@@ -81,7 +83,7 @@ impl Node {
             match voters::without(&image, &nodes, broker) {
                 Some(_) if broker == self.member.broker => return Err(self.hand_over().await),
                 Some(voters) => {
-                    return self.change_members(Change::Voters(voters)).await.map_err(Attempt::NotMade);
+                    return self.change_members(Change::Voters(voters)).await.map_err(Attempt::Retry);
                 }
                 None if Instant::now() < answered_by => sleep(RETRY_INTERVAL).await,
                 None => return Err(Attempt::Failed(needed_for_quorum(broker))),
@@ -92,11 +94,11 @@ impl Node {
     /// Resigns, so that the next attempt goes to the new controller.
     async fn hand_over(&self) -> Attempt {
         self.resign().await;
-        Attempt::NotMade("no other broker has taken over as controller yet".to_owned())
+        Attempt::Retry("no other broker has taken over as controller yet".to_owned())
     }
 
     /// Picks the live voter with the longest log; a drained one only if there is no other.
-    fn heir(&self) -> Option<voters::Node> {
+    fn successor(&self) -> Option<voters::Node> {
         let (metrics, image) = (self.metrics(), self.image.borrow().clone());
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
         let others =

@@ -37,7 +37,7 @@ impl LogStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     async fn write(&self, record: wire::JournalRecord) -> io::Result<()> {

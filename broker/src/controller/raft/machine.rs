@@ -12,14 +12,14 @@ use openraft::type_config::alias::LogIdOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use quire_engine::controller::Image;
-use quire_engine::controller::proposals::Leadership;
+use quire_engine::controller::proposals::RaftTerm;
 use quire_protocol::limits;
 use quire_storage::lack_of;
 
 use super::driver::SharedDriver;
 use super::files::Files;
 use super::types::{Decision, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, term_of};
-use super::wire::{self as convert, Captured};
+use super::wire::{self as convert, SnapshotContents};
 
 /// The newest snapshot, in memory and on disk.
 type Newest = Arc<Mutex<Option<Snapshot>>>;
@@ -41,16 +41,16 @@ impl StateMachine {
 
 /// Decodes a stored or received snapshot.
 pub(super) fn read_snapshot(bytes: Bytes) -> Result<Snapshot, convert::Malformed> {
-    let captured = convert::to_captured(&bytes)?;
+    let captured = convert::to_snapshot_contents(&bytes)?;
     Ok(Snapshot { meta: captured.meta, snapshot: bytes })
 }
 
 /// The pause between attempts to store a snapshot on a full disk.
-const ROOM_INTERVAL: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores a snapshot unless a newer one is stored: a slow local build must not replace one received from the
 /// leader meanwhile. Blocking.
-fn keep(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
+fn store_if_newer(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
     let mut newest = newest.lock().expect("the lock is not poisoned");
     if newest.as_ref().is_some_and(|kept| kept.meta.last_log_id >= snapshot.meta.last_log_id) {
         return Ok(());
@@ -61,12 +61,12 @@ fn keep(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
 }
 
 /// Stores a snapshot, and waits for space on a full disk, because openraft would stop after an error.
-async fn keep_blocking(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
+async fn store_snapshot(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
     loop {
         let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
-        let kept = tokio::task::spawn_blocking(move || keep(&files, &newest, snapshot)).await;
+        let kept = tokio::task::spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
         match kept.map_err(|_| io::Error::other("the snapshot's thread is gone"))? {
-            Err(error) if lack_of(&error).is_some() => tokio::time::sleep(ROOM_INTERVAL).await,
+            Err(error) if lack_of(&error).is_some() => tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await,
             kept => return kept,
         }
     }
@@ -98,7 +98,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     }
                     EntryPayload::Blank => None,
                 };
-                let leadership = Leadership(term_of(&entry.log_id));
+                let leadership = RaftTerm(term_of(&entry.log_id));
                 driver.commit(entry.log_id, leadership, decision).map_err(|conflict| {
                     let what = format!("entry {} contradicts those before it: {conflict}", entry.log_id);
                     io::Error::other(what)
@@ -120,13 +120,13 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> Result<(), io::Error> {
-        let captured = convert::to_captured(&snapshot).map_err(io::Error::other)?;
+        let captured = convert::to_snapshot_contents(&snapshot).map_err(io::Error::other)?;
         let image = Image::decode_snapshot(&captured.image).map_err(io::Error::other)?;
         if captured.meta != *meta {
             return Err(io::Error::other("the snapshot is another than was announced"));
         }
         let stored = Snapshot { meta: captured.meta, snapshot };
-        keep_blocking(&self.files, &self.newest, stored).await?;
+        store_snapshot(&self.files, &self.newest, stored).await?;
         let mut driver = self.driver.lock().expect("the lock is not poisoned");
         driver.install(meta.last_log_id, meta.last_membership.clone(), captured.position, Arc::new(image));
         Ok(())
@@ -152,15 +152,15 @@ impl RaftSnapshotBuilder<Types> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let image = Bytes::from(self.image.encode_snapshot());
-        let captured = Captured { meta: self.meta.clone(), position: self.position, image };
-        let bytes = Bytes::from(convert::from_captured(&captured).encode_to_vec());
+        let captured = SnapshotContents { meta: self.meta.clone(), position: self.position, image };
+        let bytes = Bytes::from(convert::from_snapshot_contents(&captured).encode_to_vec());
         let snapshot = Snapshot { meta: captured.meta, snapshot: bytes };
-        keep_blocking(&self.files, &self.newest, snapshot.clone()).await?;
+        store_snapshot(&self.files, &self.newest, snapshot.clone()).await?;
         Ok(snapshot)
     }
 }
 
 /// Whether the snapshot ends before the last purged entry, so that the entries in between are lost.
-pub(super) fn leaves_a_hole(snapshot: Option<&LogId>, purged: Option<&LogId>) -> bool {
+pub(super) fn has_gap_before_log(snapshot: Option<&LogId>, purged: Option<&LogId>) -> bool {
     purged.is_some_and(|purged| snapshot.is_none_or(|last| last.index < purged.index))
 }

@@ -53,7 +53,7 @@ pub(super) async fn keep(node: Arc<Node>) {
             continue;
         }
         let observed = observed.get_or_insert_with(|| Observed {
-            voters: Voters::new(node.patience.session * limits::VOTER_ABSENCE_SESSIONS),
+            voters: Voters::new(node.settings.session * limits::VOTER_ABSENCE_SESSIONS),
             joining: BTreeMap::new(),
         });
         let _changing = node.changing_members.lock().await;

@@ -11,12 +11,11 @@
 //! handles heartbeats (`active`) and maintains the Raft membership (`members`).
 
 mod active;
-pub(crate) mod anew;
 mod driver;
 mod files;
+pub(crate) mod force_quorum;
 mod founding;
 mod journal;
-mod known;
 mod leaving;
 mod log_store;
 mod machine;
@@ -26,6 +25,7 @@ pub(crate) mod offline;
 mod reserve;
 mod service;
 pub(crate) mod standalone;
+mod startup_check;
 mod types;
 mod wire;
 
@@ -51,7 +51,7 @@ use prost::Message;
 use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
 use quire_engine::controller::presence::Presence;
-use quire_engine::controller::proposals::{self, Input, Leadership, NotDone};
+use quire_engine::controller::proposals::{self, Input, ProposalError, RaftTerm};
 use quire_engine::controller::{Feature, Image, Level, Request, Response};
 use quire_protocol::rpc::raft as wire_form;
 use quire_protocol::{BrokerId, limits};
@@ -70,7 +70,7 @@ use log_store::LogStore;
 use machine::StateMachine;
 use types::{Decision, Raft, Types};
 
-pub use active::{Heartbeat, HeartbeatAnswer};
+pub use active::{Heartbeat, HeartbeatOutcome};
 pub use files::FileError;
 pub use journal::JournalError;
 pub use network::{Transport, TransportError};
@@ -259,7 +259,7 @@ pub struct RaftMetadata {
 struct Node {
     id: u64,
     clock: Arc<dyn Clock>,
-    heartbeats: mpsc::Sender<active::Judged>,
+    heartbeats: mpsc::Sender<active::CheckedHeartbeat>,
     member: Member,
     timing: Timing,
     /// Held during a membership change.
@@ -271,14 +271,14 @@ struct Node {
     image: watch::Receiver<Arc<Image>>,
     applied: watch::Receiver<u64>,
     is_stopping: watch::Sender<bool>,
-    arriving: Mutex<Option<service::Arriving>>,
+    incoming_snapshot: Mutex<Option<service::IncomingSnapshot>>,
     presence: Mutex<Presence>,
     /// The broker of the last other leader, and when its last append arrived.
-    led_by: Mutex<Option<(BrokerId, Time)>>,
+    last_leader_contact: Mutex<Option<(BrokerId, Time)>>,
     /// The settings that apply while this node is the active controller.
-    patience: active::Patience,
+    settings: active::ActiveSettings,
     /// The brokers' wall clocks, collected during this node's current term as active controller.
-    clocks: Mutex<Option<(Leadership, Clocks)>>,
+    clocks: Mutex<Option<(RaftTerm, Clocks)>>,
     /// The level that all brokers have, according to the last heartbeat response.
     reported_level: AtomicU32,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -310,7 +310,7 @@ impl RaftMetadata {
         let raft = Raft::new(opened.id, Arc::new(config), network, opened.log, machine)
             .await
             .map_err(|error| RaftOpenError::Engine(error.to_string()))?;
-        let (heartbeats, heard) = mpsc::channel(limits::METADATA_QUEUE_REQUESTS);
+        let (heartbeats, received) = mpsc::channel(limits::METADATA_QUEUE_REQUESTS);
         let node = Arc::new(Node {
             id: opened.id,
             clock,
@@ -325,10 +325,10 @@ impl RaftMetadata {
             image,
             applied,
             is_stopping: watch::Sender::new(false),
-            arriving: Mutex::new(None),
+            incoming_snapshot: Mutex::new(None),
             presence: Mutex::new(Presence::new(session)),
-            led_by: Mutex::new(None),
-            patience: active::Patience { session, leader_return, clock_offset_max },
+            last_leader_contact: Mutex::new(None),
+            settings: active::ActiveSettings { session, leader_return, clock_offset_max },
             clocks: Mutex::new(None),
             reported_level: AtomicU32::new(0),
             tasks: Mutex::new(Vec::new()),
@@ -337,7 +337,7 @@ impl RaftMetadata {
             threads::spawn_task("metadata-writer", write(node.clone(), decisions)),
             threads::spawn_task("metadata-leadership", follow_leadership(node.clone())),
             threads::spawn_task("metadata-members", members::keep(node.clone())),
-            threads::spawn_task("metadata-sessions", active::watch_brokers(node.clone(), heard)),
+            threads::spawn_task("metadata-sessions", active::watch_brokers(node.clone(), received)),
         ];
         *node.tasks() = tasks;
         Ok(RaftMetadata { node })
@@ -385,11 +385,11 @@ impl RaftMetadata {
             return true;
         }
         let metrics = self.node.metrics();
-        let is_heard = || {
+        let is_acknowledged = || {
             let acked = metrics.last_quorum_acked.as_ref();
             acked.is_some_and(|acked| acked.elapsed() < 2 * self.node.timing.election_max)
         };
-        metrics.current_leader.is_some_and(|leader| leader != self.node.id || is_heard())
+        metrics.current_leader.is_some_and(|leader| leader != self.node.id || is_acknowledged())
     }
 
     /// Transfers leadership to another voter, if this node leads and there is one. Waits for at most `time`.
@@ -431,12 +431,12 @@ impl Opened {
         let snapshot = files.snapshot()?.map(machine::read_snapshot).transpose();
         let snapshot = snapshot.map_err(|error| RaftOpenError::Snapshot(error.to_string()))?;
         let nodes = snapshot.as_ref().map(|snapshot| snapshot.meta.last_membership.membership());
-        if nodes.is_some_and(|nodes| anew::unfinished(nodes, Some(id), broker).is_some()) {
+        if nodes.is_some_and(|nodes| force_quorum::unfinished(nodes, Some(id), broker).is_some()) {
             return Err(RaftOpenError::Unfinished);
         }
         let (journal, contents) = journal::open(files, clock)?;
         let covered = snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
-        if machine::leaves_a_hole(covered.as_ref(), contents.purged.as_ref()) {
+        if machine::has_gap_before_log(covered.as_ref(), contents.purged.as_ref()) {
             return Err(RaftOpenError::Hole { dir });
         }
         let log = LogStore::new(journal.clone(), contents, vote);
@@ -470,11 +470,11 @@ fn config(timing: Timing) -> Result<Config, RaftOpenError> {
 
 impl Node {
     fn driver(&self) -> MutexGuard<'_, Driver> {
-        self.driver.lock().expect("nobody panics while holding it")
+        self.driver.lock().expect("the lock is not poisoned")
     }
 
     fn tasks(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.tasks.lock().expect("nobody panics while holding it")
+        self.tasks.lock().expect("the lock is not poisoned")
     }
 
     fn metrics(&self) -> RaftMetrics<Types> {
@@ -505,18 +505,18 @@ impl Node {
             let attempt = match self.leader() {
                 Some((node, _)) if node == self.id => self.decide(request.clone(), deadline).await,
                 Some((node, member)) => self.forward(node, &member, &request, deadline).await,
-                None => Attempt::NotMade("no controller is known".to_owned()),
+                None => Attempt::Retry("no controller is known".to_owned()),
             };
             match attempt {
-                Attempt::Made(response, applied) => {
+                Attempt::Committed(response, applied) => {
                     self.wait_applied(applied, deadline).await;
                     return Ok(response);
                 }
                 Attempt::Failed(error) => return Err(error),
-                Attempt::NotMade(what) if Instant::now() + RETRY_INTERVAL >= deadline => {
+                Attempt::Retry(what) if Instant::now() + RETRY_INTERVAL >= deadline => {
                     return Err(ProposeError::Unavailable { what });
                 }
-                Attempt::NotMade(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Attempt::Retry(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -524,12 +524,12 @@ impl Node {
     /// Makes one attempt to decide a request on this node.
     async fn propose_here(&self, request: Request, deadline: Instant) -> Attempt {
         if let Request::RegisterBroker(starting) = &request
-            && let Some(refused) = self.refuse_second(starting)
+            && let Some(refused) = self.reject_duplicate(starting)
         {
             return refused;
         }
         let Some(answered) = self.driver().propose(request) else {
-            return Attempt::NotMade("too many changes are waiting".to_owned());
+            return Attempt::Retry("too many changes are waiting".to_owned());
         };
         let answer = match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
@@ -537,10 +537,12 @@ impl Node {
             Err(_) => return Attempt::unknown("the quorum did not commit it in time"),
         };
         match answer.result {
-            Ok(response) => Attempt::Made(response, answer.applied),
-            Err(NotDone::Refused(refusal)) => Attempt::Failed(ProposeError::Refused(refusal)),
-            Err(NotDone::Unknown) => Attempt::unknown("the leadership changed"),
-            Err(not_made @ (NotDone::NotActive | NotDone::NotMade)) => Attempt::NotMade(not_made.to_string()),
+            Ok(response) => Attempt::Committed(response, answer.applied),
+            Err(ProposalError::Refused(refusal)) => Attempt::Failed(ProposeError::Refused(refusal)),
+            Err(ProposalError::Unknown) => Attempt::unknown("the leadership changed"),
+            Err(not_made @ (ProposalError::NotActive | ProposalError::NotApplied)) => {
+                Attempt::Retry(not_made.to_string())
+            }
         }
     }
 
@@ -551,9 +553,9 @@ impl Node {
         let time = deadline.saturating_duration_since(Instant::now());
         match self.call(node, member, body, time).await {
             Ok(wire_form::response::Body::Propose(response)) => service::read_proposed(response),
-            Ok(wire_form::response::Body::Unserved(unserved)) => Attempt::NotMade(unserved.why),
+            Ok(wire_form::response::Body::Unserved(unserved)) => Attempt::Retry(unserved.why),
             Ok(_) => Attempt::unknown("an unexpected response"),
-            Err(TransportError::Unreachable(what)) => Attempt::NotMade(what),
+            Err(TransportError::Unreachable(what)) => Attempt::Retry(what),
             Err(TransportError::Unanswered(what)) => Attempt::unknown(&what),
         }
     }
@@ -585,9 +587,9 @@ impl Node {
 #[derive(Debug)]
 enum Attempt {
     /// It succeeded, and shows in every image with this many entries applied.
-    Made(Response, u64),
+    Committed(Response, u64),
     /// It certainly had no effect, and can be retried.
-    NotMade(String),
+    Retry(String),
     /// It failed, and must not be retried.
     Failed(ProposeError),
 }
@@ -649,7 +651,7 @@ async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>)
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
-            Some(input) = under_way.next(), if !under_way.is_empty() => give(&node, input),
+            Some(input) = under_way.next(), if !under_way.is_empty() => handle_input(&node, input),
             decision = decisions.recv() => {
                 let Some(entry) = decision else { return };
                 let (leadership, serial) = (entry.leadership, entry.serial);
@@ -657,13 +659,13 @@ async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>)
                 let write = node.raft.write(Decision(Arc::new(entry)));
                 let write = write.with_leader(types::committed_leader(leadership.0)).responder(responder);
                 if write.await.is_err() {
-                    give(&node, Some(Input::Lost(leadership)));
+                    handle_input(&node, Some(Input::Lost(leadership)));
                     continue;
                 }
                 under_way.push(async move {
                     match taken.await {
                         Ok(Ok(_)) => None,
-                        Ok(Err(ClientWriteError::ForwardToLeader(_))) => Some(Input::NotTaken { leadership, serial }),
+                        Ok(Err(ClientWriteError::ForwardToLeader(_))) => Some(Input::AppendRejected { leadership, serial }),
                         Ok(Err(_)) | Err(_) => Some(Input::Lost(leadership)),
                     }
                 });
@@ -681,7 +683,7 @@ async fn follow_leadership(node: Arc<Node>) {
             (metrics.state, metrics.current_term, metrics.running_state.clone().err())
         };
         let leads = state == ServerState::Leader && failure.is_none();
-        give(&node, Some(if leads { Input::Leads(Leadership(term)) } else { Input::Follows }));
+        handle_input(&node, Some(if leads { Input::Leads(RaftTerm(term)) } else { Input::Follows }));
         if let Some(failure) = failure {
             if !*node.is_stopping.borrow() {
                 tracing::error!(%failure, "the metadata log failed: this broker applies no changes of the metadata until it is restarted");
@@ -695,9 +697,9 @@ async fn follow_leadership(node: Arc<Node>) {
     }
 }
 
-fn give(node: &Node, input: Option<Input>) {
+fn handle_input(node: &Node, input: Option<Input>) {
     if let Some(input) = input {
-        node.driver().give(input).expect("only a committed entry can contradict the image");
+        node.driver().handle_input(input).expect("only a committed entry can contradict the image");
     }
 }
 

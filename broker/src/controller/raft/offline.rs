@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_engine::SplitMix64;
 use quire_engine::controller::Image;
-use quire_engine::controller::proposals::{Input, Leadership, Proposals};
+use quire_engine::controller::proposals::{Input, Proposals, RaftTerm};
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition};
@@ -23,7 +23,7 @@ const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, part
 
 /// The metadata of a stopped node.
 #[derive(Debug)]
-pub(crate) struct Offline {
+pub(crate) struct OfflineNode {
     /// The Raft node id.
     pub(super) node: Option<u64>,
     pub(super) vote: Option<Vote>,
@@ -57,7 +57,7 @@ pub(crate) fn is_node(disk: &dyn Disk, dir: &Path) -> bool {
 ///
 /// # Errors
 /// If a file cannot be read, or a small file is damaged.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Offline, OfflineError> {
+pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
     let stored = Stored { disk, dir };
     let snapshot = stored.snapshot()?;
     let mut state = State::default();
@@ -67,12 +67,12 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Offline, OfflineError>
         is_understood = is_understood && replay(&mut contents, &batch).is_some();
         changed_at = Some(header.append_time);
     })?;
-    is_understood &= !machine::leaves_a_hole(state.last.as_ref(), contents.purged.as_ref());
+    is_understood &= !machine::has_gap_before_log(state.last.as_ref(), contents.purged.as_ref());
     let covered = state.last.map_or(0, |last| last.index + 1);
     for (_, (entry, _)) in contents.entries.split_off(&covered) {
         is_understood = is_understood && state.apply(entry).is_some();
     }
-    Ok(Offline {
+    Ok(OfflineNode {
         node: stored.node()?,
         vote: stored.vote()?,
         last: state.last,
@@ -103,11 +103,11 @@ struct State {
 
 impl State {
     fn install(&mut self, snapshot: Bytes) -> Option<()> {
-        let captured = convert::to_captured(&snapshot).ok()?;
+        let captured = convert::to_snapshot_contents(&snapshot).ok()?;
         let image = Arc::new(Image::decode_snapshot(&captured.image).ok()?);
         self.last = captured.meta.last_log_id;
         self.membership = captured.meta.last_membership.membership().clone();
-        self.give(Input::Installed { position: captured.position, image })
+        self.handle_input(Input::Installed { position: captured.position, image })
     }
 
     fn apply(&mut self, entry: super::types::Entry) -> Option<()> {
@@ -120,13 +120,13 @@ impl State {
             }
             EntryPayload::Blank => None,
         };
-        let leadership = Leadership(term_of(&entry.log_id));
-        self.give(Input::Committed { leadership, entry: decision })?;
+        let leadership = RaftTerm(term_of(&entry.log_id));
+        self.handle_input(Input::Committed { leadership, entry: decision })?;
         self.last = Some(entry.log_id);
         Some(())
     }
 
-    fn give(&mut self, input: Input) -> Option<()> {
+    fn handle_input(&mut self, input: Input) -> Option<()> {
         // Applying entries uses no random numbers.
         self.proposals.handle(input, &mut SplitMix64::new(0), &mut Vec::new()).ok()
     }

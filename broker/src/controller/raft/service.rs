@@ -15,7 +15,7 @@ use super::{Attempt, Node, ProposeError, RaftMetadata, machine};
 
 /// A snapshot that is being received in chunks. There is at most one.
 #[derive(Debug)]
-pub(super) struct Arriving {
+pub(super) struct IncomingSnapshot {
     vote: Vote,
     transfer: u64,
     total: u64,
@@ -54,7 +54,7 @@ impl Node {
         Ok(match body {
             Body::Append(request) => {
                 let response = self.raft.append_entries(convert::to_append(request)?).await?;
-                self.heard_of_leader();
+                self.record_leader_contact();
                 form::response::Body::Append(convert::from_append_response(&response))
             }
             Body::Vote(request) => {
@@ -66,7 +66,7 @@ impl Node {
                 form::response::Body::Vote(convert::from_vote_response(&response))
             }
             Body::Snapshot(piece) => {
-                let vote = self.take_piece(piece).await?;
+                let vote = self.receive_chunk(piece).await?;
                 form::response::Body::Snapshot(form::SnapshotResponse {
                     vote: Some(convert::from_vote(&vote)),
                 })
@@ -75,21 +75,21 @@ impl Node {
                 let response = self.raft.handle_transfer_leader(convert::to_transfer(request)?).await?;
                 form::response::Body::Transfer(convert::from_transfer_response(&response))
             }
-            Body::Propose(request) => form::response::Body::Propose(self.decide_for_another(request).await?),
+            Body::Propose(request) => form::response::Body::Propose(self.decide_forwarded(request).await?),
             Body::Join(request) => form::response::Body::Join(self.admit(request).await?),
         })
     }
 
     /// Records that an append from the leader has arrived.
-    fn heard_of_leader(&self) {
+    fn record_leader_contact(&self) {
         let metrics = self.metrics();
         let Some(leader) = metrics.current_leader.filter(|leader| *leader != self.id) else { return };
         let Some(member) = metrics.membership_config.membership().get_node(&leader) else { return };
-        let heard = (member.broker, self.now());
-        *self.led_by.lock().expect("nobody panics while holding it") = Some(heard);
+        let last_contact = (member.broker, self.now());
+        *self.last_leader_contact.lock().expect("the lock is not poisoned") = Some(last_contact);
     }
 
-    async fn decide_for_another(
+    async fn decide_forwarded(
         &self,
         request: form::ProposeRequest,
     ) -> Result<form::ProposeResponse, Unserved> {
@@ -100,19 +100,20 @@ impl Node {
 
     /// Adds a chunk to the incoming snapshot, and installs it after the last one. Returns the vote for the
     /// response.
-    async fn take_piece(&self, piece: form::SnapshotPiece) -> Result<Vote, Unserved> {
+    async fn receive_chunk(&self, piece: form::SnapshotPiece) -> Result<Vote, Unserved> {
         let vote =
             convert::to_vote(piece.vote.ok_or_else(|| Unserved("a snapshot without a vote".to_owned()))?);
         let bytes = {
-            let mut arriving = self.arriving.lock().expect("nobody panics while holding it");
+            let mut incoming_snapshot = self.incoming_snapshot.lock().expect("the lock is not poisoned");
             if piece.position == 0 {
                 if piece.total > limits::METADATA_SNAPSHOT_BYTES_MAX as u64 {
                     return Err(Unserved("the snapshot exceeds the limit".to_owned()));
                 }
                 let bytes = BytesMut::new();
-                *arriving = Some(Arriving { vote, transfer: piece.transfer, total: piece.total, bytes });
+                *incoming_snapshot =
+                    Some(IncomingSnapshot { vote, transfer: piece.transfer, total: piece.total, bytes });
             }
-            let expected = arriving.as_mut().filter(|expected| {
+            let expected = incoming_snapshot.as_mut().filter(|expected| {
                 (expected.vote, expected.transfer, expected.total) == (vote, piece.transfer, piece.total)
                     && expected.bytes.len() as u64 == piece.position
                     && piece.position + piece.bytes.len() as u64 <= piece.total
@@ -124,7 +125,7 @@ impl Node {
             if (expected.bytes.len() as u64) < expected.total {
                 None
             } else {
-                arriving.take().map(|complete| complete.bytes.freeze())
+                incoming_snapshot.take().map(|complete| complete.bytes.freeze())
             }
         };
         let Some(bytes) = bytes else { return Ok(vote) };
@@ -155,8 +156,8 @@ impl Node {
 fn write_proposed(attempt: Attempt) -> form::ProposeResponse {
     use form::propose_response::Result as Form;
     let (result, applied) = match attempt {
-        Attempt::Made(response, applied) => (Form::Response(response.encode().into()), applied),
-        Attempt::NotMade(_) => (Form::IsNotMade(true), 0),
+        Attempt::Committed(response, applied) => (Form::Response(response.encode().into()), applied),
+        Attempt::Retry(_) => (Form::IsNotMade(true), 0),
         Attempt::Failed(ProposeError::Refused(refusal)) => (Form::Refusal(refusal.encode().into()), 0),
         Attempt::Failed(error) => (Form::Unknown(error.to_string()), 0),
     };
@@ -169,16 +170,14 @@ pub(super) fn read_proposed(response: form::ProposeResponse) -> Attempt {
     let applied = response.applied;
     match response.result {
         Some(Form::Response(bytes)) => match Response::decode(&bytes) {
-            Ok(response) => Attempt::Made(response, applied),
+            Ok(response) => Attempt::Committed(response, applied),
             Err(what) => Attempt::unknown(&format!("the answer cannot be read: {what}")),
         },
         Some(Form::Refusal(bytes)) => match Refusal::decode(&bytes) {
             Ok(refusal) => Attempt::Failed(ProposeError::Refused(refusal)),
             Err(what) => Attempt::unknown(&format!("the refusal cannot be read: {what}")),
         },
-        Some(Form::IsNotMade(_)) => {
-            Attempt::NotMade("the node asked is not the active controller".to_owned())
-        }
+        Some(Form::IsNotMade(_)) => Attempt::Retry("the node asked is not the active controller".to_owned()),
         Some(Form::Unknown(what)) => Attempt::unknown(&what),
         None => Attempt::unknown("an empty response"),
     }

@@ -21,8 +21,8 @@ use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, each_frame, inspect};
 
-use super::anew::AnewError;
-use super::offline::Offline;
+use super::force_quorum::ForceQuorumError;
+use super::offline::OfflineNode;
 use super::types::{Member, Membership};
 use super::{FormatError, files};
 
@@ -100,7 +100,7 @@ pub(crate) fn convert(
         })?;
         return Ok(OldLog { image: Image::default(), changed_at: None });
     };
-    let nothing = Offline {
+    let nothing = OfflineNode {
         node: None,
         vote: None,
         last: None,
@@ -109,8 +109,8 @@ pub(crate) fn convert(
         changed_at: None,
         is_whole: false,
     };
-    nothing.found_anew(Arc::clone(disk), dir, node, member, &old.image).map_err(|error| match error {
-        AnewError::Io(source) => failed(source),
+    nothing.force_quorum(Arc::clone(disk), dir, node, member, &old.image).map_err(|error| match error {
+        ForceQuorumError::Io(source) => failed(source),
         other => failed(io::Error::other(other.to_string())),
     })?;
     Ok(old)

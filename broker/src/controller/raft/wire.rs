@@ -15,7 +15,7 @@ use openraft::raft::{
 };
 use prost::Message;
 use quire_engine::controller::Record;
-use quire_engine::controller::proposals::{self, Leadership};
+use quire_engine::controller::proposals::{self, RaftTerm};
 use quire_engine::controller::records::DecodeError;
 use quire_protocol::BrokerId;
 use quire_protocol::limits;
@@ -130,7 +130,7 @@ pub(super) fn to_entry(entry: wire::Entry) -> Result<Entry, Malformed> {
         Some(wire::entry::Body::Decision(decision)) => {
             let records = decision.records.iter().map(|record| Record::decode(record));
             EntryPayload::Normal(Decision(Arc::new(proposals::Entry {
-                leadership: Leadership(decision.leadership),
+                leadership: RaftTerm(decision.leadership),
                 serial: decision.serial,
                 after: decision.after,
                 records: records.collect::<Result<_, _>>()?,
@@ -142,13 +142,13 @@ pub(super) fn to_entry(entry: wire::Entry) -> Result<Entry, Malformed> {
 
 /// A decoded snapshot: the entries that it covers, and the encoded image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Captured {
+pub(super) struct SnapshotContents {
     pub(super) meta: SnapshotMeta,
     pub(super) position: proposals::Position,
     pub(super) image: Bytes,
 }
 
-pub(super) fn from_captured(captured: &Captured) -> wire::Snapshot {
+pub(super) fn from_snapshot_contents(captured: &SnapshotContents) -> wire::Snapshot {
     let membership = &captured.meta.last_membership;
     wire::Snapshot {
         last: captured.meta.last_log_id.as_ref().map(from_log_id),
@@ -160,20 +160,17 @@ pub(super) fn from_captured(captured: &Captured) -> wire::Snapshot {
     }
 }
 
-pub(super) fn to_captured(bytes: &Bytes) -> Result<Captured, Malformed> {
+pub(super) fn to_snapshot_contents(bytes: &Bytes) -> Result<SnapshotContents, Malformed> {
     // Its only large field is the image, which is checked where it is decoded.
     let snapshot =
         wire::Snapshot::decode(bytes.clone()).map_err(|error| Malformed::Message(error.to_string()))?;
     let membership = to_membership(snapshot.membership.ok_or(Malformed::Missing("membership"))?)?;
-    Ok(Captured {
+    Ok(SnapshotContents {
         meta: SnapshotMeta {
             last_log_id: snapshot.last.map(to_log_id),
             last_membership: StoredMembership::new(snapshot.membership_id.map(to_log_id), membership),
         },
-        position: proposals::Position {
-            leadership: Leadership(snapshot.leadership),
-            serial: snapshot.serial,
-        },
+        position: proposals::Position { leadership: RaftTerm(snapshot.leadership), serial: snapshot.serial },
         image: snapshot.image,
     })
 }
@@ -308,7 +305,7 @@ mod tests {
 
     fn decision(serial: u64) -> Entry {
         let records = vec![Record::ClusterCreated { cluster_id: "c-1".into() }];
-        let entry = proposals::Entry { leadership: Leadership(3), serial, after: serial - 1, records };
+        let entry = proposals::Entry { leadership: RaftTerm(3), serial, after: serial - 1, records };
         Entry::new(log_id(3, serial), EntryPayload::Normal(Decision(Arc::new(entry))))
     }
 
@@ -319,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_the_way() {
+    fn entries_round_trip() {
         let blank = Entry::new(log_id(4, 5), EntryPayload::Blank);
         let changed = Entry::new(log_id(4, 6), EntryPayload::Membership(membership()));
         for entry in [decision(1), blank, changed] {
@@ -329,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_are_held_to_the_order_of_the_log() {
+    fn append_with_entries_out_of_order_is_rejected() {
         let request = |previous, entries| AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(3, 7),
             prev_log_id: previous,
@@ -354,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_survive_the_way() {
+    fn responses_round_trip() {
         use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
         let id = log_id(3, 4);
         for answer in
@@ -368,21 +365,21 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_survives_the_way() {
-        let captured = Captured {
+    fn snapshot_round_trips() {
+        let captured = SnapshotContents {
             meta: SnapshotMeta {
                 last_log_id: Some(log_id(3, 4)),
                 last_membership: StoredMembership::new(Some(log_id(2, 1)), membership()),
             },
-            position: proposals::Position { leadership: Leadership(3), serial: 2 },
+            position: proposals::Position { leadership: RaftTerm(3), serial: 2 },
             image: Bytes::from_static(b"image"),
         };
-        let bytes = Bytes::from(from_captured(&captured).encode_to_vec());
-        assert_eq!(to_captured(&bytes), Ok(captured));
+        let bytes = Bytes::from(from_snapshot_contents(&captured).encode_to_vec());
+        assert_eq!(to_snapshot_contents(&bytes), Ok(captured));
     }
 
     #[test]
-    fn a_stranger_s_bytes_are_an_error() {
+    fn malformed_messages_are_rejected() {
         let many = wire::AppendRequest {
             entries: vec![wire::Entry::default(); limits::RAFT_MESSAGE_ITEMS_MAX + 1],
             ..wire::AppendRequest::default()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_broker::simulation::Now;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
-use quire_engine::wall_clock::Lead;
+use quire_engine::wall_clock::TimestampFloor;
 use quire_protocol::{BrokerId, Timestamp};
 
 use super::super::dice::Dice;
@@ -75,10 +75,15 @@ impl World {
         let time = self.schedule.now();
         let wall = self.clocks.shows(id, time);
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
-        let (is_trusted, lead, awaits_verdict) = running.map_or((false, Lead::NONE, true), |running| {
-            running.wall.look(time, wall);
-            (running.wall.is_trusted(time), running.wall.lead(time), running.wall.awaits_verdict())
-        });
+        let (is_trusted, lead, awaits_verdict) =
+            running.map_or((false, TimestampFloor::NONE, true), |running| {
+                running.wall.sample(time, wall);
+                (
+                    running.wall.is_trusted(time),
+                    running.wall.timestamp_floor(time),
+                    running.wall.awaits_verdict(),
+                )
+            });
         Now {
             time,
             timestamp: lead.stamp(time, wall),
@@ -155,7 +160,7 @@ impl World {
             self.say(format_args!("broker {}: the verdict on its clock is {verdict:?}", process.0));
         }
         if let Some(running) = self.brokers.get_mut(&process.0).and_then(|broker| broker.running.as_mut()) {
-            running.wall.judged(looked_at, verdict);
+            running.wall.on_verdict(looked_at, verdict);
         }
     }
 }

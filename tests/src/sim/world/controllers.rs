@@ -9,7 +9,7 @@ use quire_engine::controller::clocks::{ClockVerdict, Clocks};
 use quire_engine::controller::liveness::{self, Heartbeat, Liveness};
 use quire_engine::controller::preferred::{self, Pace, PreferredLeaders};
 use quire_engine::controller::presence::Presence;
-use quire_engine::controller::proposals::{Action, Input, Leadership, NotDone, ProposalId, Proposals};
+use quire_engine::controller::proposals::{Action, Input, ProposalError, ProposalId, Proposals, RaftTerm};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::Reactive;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition, limits};
@@ -29,7 +29,7 @@ const LEADER_RETURN: Duration = Duration::from_millis(700);
 const SNAPSHOT_LAG: usize = 4;
 
 /// What a controller answers.
-pub(super) type Word = Result<Response, NotDone>;
+pub(super) type Word = Result<Response, ProposalError>;
 
 /// Who asks a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,7 +63,7 @@ pub(super) struct Controller {
 
 #[derive(Debug)]
 struct Active {
-    leadership: Leadership,
+    leadership: RaftTerm,
     liveness: Liveness,
     clocks: Clocks,
     preferred: PreferredLeaders,
@@ -117,9 +117,9 @@ impl World {
         if let Request::RegisterBroker(starting) = &request
             && let Some(active) = &mut controller.active
             && let Some(refusal) =
-                active.presence.refuse(self.schedule.now(), controller.proposals.image(), starting)
+                active.presence.reject_duplicate(self.schedule.now(), controller.proposals.image(), starting)
         {
-            return self.word(at, from, Err(NotDone::Refused(refusal)));
+            return self.word(at, from, Err(ProposalError::Refused(refusal)));
         }
         self.ask_controller(at, from, request)
     }
@@ -154,7 +154,7 @@ impl World {
                 match action {
                     Action::Append(entry) => {
                         let (leadership, serial) = (entry.leadership, entry.serial);
-                        let is_its_term = self.quorum.belief(at).map(Leadership) == Some(leadership);
+                        let is_its_term = self.quorum.belief(at).map(RaftTerm) == Some(leadership);
                         let proposed = match is_its_term {
                             true => self.quorum.propose(at, entry),
                             false => Proposed::Nowhere,
@@ -163,17 +163,17 @@ impl World {
                         // Who leads no more may be told so, or that nobody knows, or nothing.
                         if proposed == Proposed::Nowhere {
                             match self.dice.below(3) {
-                                0 => inputs.push(Input::NotTaken { leadership, serial }),
+                                0 => inputs.push(Input::AppendRejected { leadership, serial }),
                                 1 => inputs.push(Input::Lost(leadership)),
                                 _ => {}
                             }
                         }
                     }
-                    Action::Show(image) => {
+                    Action::Publish(image) => {
                         let now = self.schedule.now();
                         self.stir(at, now, Some(image), None)?;
                     }
-                    Action::Answer { proposal, result } => {
+                    Action::Respond { proposal, result } => {
                         let controller = self.controllers.get_mut(&at).expect("it exists");
                         let Some(from) = controller.asked.remove(&proposal) else { continue };
                         self.word(at, from, result)?;
@@ -193,7 +193,7 @@ impl World {
             return Ok(());
         }
         let image = controller.proposals.image();
-        let pace = Pace { rest: LEADER_RETURN, interval: LEADER_RETURN / 2, partitions_max: 10 };
+        let pace = Pace { delay: LEADER_RETURN, interval: LEADER_RETURN / 2, partitions_max: 10 };
         controller.active = deciding.map(|leadership| Active {
             leadership,
             liveness: Liveness::new(
@@ -268,7 +268,7 @@ impl World {
                 let controller = self.controllers.get_mut(&at).expect("it exists");
                 if let (Err(_), Some(active)) = (&answer, &mut controller.active) {
                     let mut actions = Vec::new();
-                    active.liveness.handle(now, liveness::Input::NotDone { broker }, &mut actions);
+                    active.liveness.handle(now, liveness::Input::Failed { broker }, &mut actions);
                     // The session of another broker may have ended since the controller last looked.
                     for liveness::Action::Propose { broker: other, request } in actions {
                         assert!(other != broker, "what came to nothing rests");
@@ -281,7 +281,7 @@ impl World {
                 let controller = self.controllers.get_mut(&at).expect("it exists");
                 if let Some(active) = &mut controller.active {
                     let mut actions = Vec::new();
-                    active.preferred.handle(now, preferred::Input::Answered, &mut actions);
+                    active.preferred.handle(now, preferred::Input::Completed, &mut actions);
                     for preferred::Action::Propose(request) in actions {
                         self.ask_controller(at, Attempted::Preferred, request)?;
                     }
@@ -313,13 +313,14 @@ impl World {
         }
         let answer = match answer {
             Ok(response) => Answer::Made(response),
-            Err(NotDone::Refused(quire_engine::controller::Refusal::OtherRegistration { epoch, .. })) => {
-                Answer::OtherRegistration(epoch)
-            }
-            Err(NotDone::Refused(_)) => Answer::Refused,
-            Err(NotDone::Unknown) => Answer::Unknown,
+            Err(ProposalError::Refused(quire_engine::controller::Refusal::OtherRegistration {
+                epoch,
+                ..
+            })) => Answer::OtherRegistration(epoch),
+            Err(ProposalError::Refused(_)) => Answer::Refused,
+            Err(ProposalError::Unknown) => Answer::Unknown,
             // Certainly nothing: it is asked again while there is time.
-            Err(NotDone::NotActive | NotDone::NotMade) => {
+            Err(ProposalError::NotActive | ProposalError::NotApplied) => {
                 let is_open =
                     self.calls.get(&(process, number)).is_some_and(|call| self.schedule.now() < call.until);
                 if is_open {
@@ -531,7 +532,7 @@ impl World {
         self.commit_soon();
         self.coverage.controller_elections += 1;
         self.say(format_args!("controller {}: leads in term {term}", node.0));
-        self.feed(node, Input::Leads(Leadership(term)))?;
+        self.feed(node, Input::Leads(RaftTerm(term)))?;
         for other in nodes.into_iter().filter(|other| *other != node) {
             let longest = if before == Some(other) { 400 } else { 5 };
             let delay = self.dice.wait(Duration::ZERO, Duration::from_millis(longest));

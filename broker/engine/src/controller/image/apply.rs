@@ -111,19 +111,20 @@ impl Image {
         if broker.epoch <= have {
             return Err(Conflict::BrokerEpoch { broker: broker.id, have, given: broker.epoch });
         }
-        let is_elsewhere = known.is_some_and(|known| is_changed(known.directory, broker.directory));
+        let has_new_directory =
+            known.is_some_and(|known| is_new_directory(known.directory, broker.directory));
         self.brokers.insert(broker.id, broker.clone());
         self.next_broker = self.next_broker.max(BrokerId(broker.id.0.saturating_add(1)));
-        if is_elsewhere {
-            self.forget_holdings(broker.id);
+        if has_new_directory {
+            self.forget_reported_logs(broker.id);
         }
         if broker.state == BrokerState::Unfenced {
-            self.renew_leaderships(broker.id);
+            self.bump_leader_epochs(broker.id);
         }
         Ok(())
     }
 
-    fn renew_leaderships(&mut self, broker: BrokerId) {
+    fn bump_leader_epochs(&mut self, broker: BrokerId) {
         let leads = |partition: &Partition| partition.leader == Some(broker);
         for topic in self.topics.values_mut().filter(|topic| topic.partitions.iter().any(|p| leads(p))) {
             for partition in Arc::make_mut(topic).partitions.iter_mut().filter(|p| leads(p)) {
@@ -136,7 +137,7 @@ impl Image {
 
     /// Forgets the logs that a broker had in its previous data directory, where other replicas exist. A sole
     /// replica stays recorded, so that it does not silently restart empty.
-    fn forget_holdings(&mut self, broker: BrokerId) {
+    fn forget_reported_logs(&mut self, broker: BrokerId) {
         for topic in self.topics.values_mut().filter(|topic| topic.held.contains_key(&broker)) {
             if topic.partitions.iter().all(|partition| partition.replicas.len() > 1) {
                 Arc::make_mut(topic).held.remove(&broker);
@@ -274,6 +275,6 @@ impl Topic {
 }
 
 /// Whether the directory id differs from a previously known one.
-pub(in crate::controller) fn is_changed(before: [u8; 16], after: [u8; 16]) -> bool {
+pub(in crate::controller) fn is_new_directory(before: [u8; 16], after: [u8; 16]) -> bool {
     before != [0; 16] && after != before
 }

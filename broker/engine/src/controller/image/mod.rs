@@ -380,9 +380,12 @@ impl Held {
     /// Merges a broker's report. A log that was reported once stays recorded, even if a later report lacks
     /// it.
     pub(super) fn with(&self, partitions: u32, missing: &BTreeSet<PartitionIndex>) -> Held {
-        let said = missing.iter().filter(|index| index.0 < partitions && !self.has(**index));
-        let not_told = self.missing.iter().filter(|index| index.0 >= partitions);
-        Held { partitions: self.partitions.max(partitions), missing: said.chain(not_told).copied().collect() }
+        let reported = missing.iter().filter(|index| index.0 < partitions && !self.has(**index));
+        let not_covered = self.missing.iter().filter(|index| index.0 >= partitions);
+        Held {
+            partitions: self.partitions.max(partitions),
+            missing: reported.chain(not_covered).copied().collect(),
+        }
     }
 }
 

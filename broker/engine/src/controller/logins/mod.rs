@@ -162,7 +162,7 @@ impl Logins {
 
 impl User {
     /// Whether `seen_at` is old enough to write a new record.
-    pub fn is_seen_anew(&self, now: Timestamp) -> bool {
+    pub fn needs_seen_update(&self, now: Timestamp) -> bool {
         self.seen_at
             .is_none_or(|at| u128::from(at.0.abs_diff(now.0)) >= limits::USER_SEEN_INTERVAL.as_millis())
     }

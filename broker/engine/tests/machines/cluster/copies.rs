@@ -11,7 +11,7 @@ impl Cluster {
     /// Registers a broker with this stored epoch, and returns its new epoch.
     fn start_with(&mut self, broker: u32, remembered_epoch: Option<u64>) -> u64 {
         let registration = RegisterBroker { remembered_epoch, ..self.registration(broker) };
-        self.ask(Request::RegisterBroker(registration));
+        self.request(Request::RegisterBroker(registration));
         self.epoch(broker)
     }
 }
@@ -20,7 +20,7 @@ impl Cluster {
 /// looked like an older copy, so intact replicas became suspect, and a leader that did run on an older copy
 /// had no witness left.
 #[test]
-fn a_late_registration_of_an_ended_process_changes_nothing() {
+fn late_registration_from_a_dead_process_is_rejected() {
     let (mut cluster, id) = Cluster::of_three("2");
     let start = |cluster: &mut Cluster| {
         let last = Some(cluster.epoch(1));
@@ -28,21 +28,21 @@ fn a_late_registration_of_an_ended_process_changes_nothing() {
             RegisterBroker { remembered_epoch: last, replaces: last, ..cluster.registration(1) };
         let request = Request::RegisterBroker(registration);
         assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
-        cluster.ask(request.clone());
-        cluster.ask(request.clone());
+        cluster.request(request.clone());
+        cluster.request(request.clone());
         cluster.unfence(1);
         request
     };
     let late = start(&mut cluster);
     start(&mut cluster);
-    let refusal = cluster.try_ask(late).expect_err("its process has ended");
+    let refusal = cluster.try_request(late).expect_err("its process has ended");
     assert_eq!(refusal, Refusal::OtherRegistration { broker: BrokerId(1), epoch: 3 });
     assert_eq!(Refusal::decode(&refusal.encode()), Ok(refusal), "a live process learns the epoch");
     assert_eq!((cluster.epoch(1), cluster.partition(id).suspects), (3, vec![]));
 }
 
 #[test]
-fn a_directory_that_keeps_an_older_epoch_than_its_broker_served_in_is_suspect() {
+fn stale_stored_epoch_makes_replicas_suspect() {
     let (mut cluster, id) = Cluster::of_three("2");
     let mut suspects_after = |broker, remembered, serves: bool| {
         let epoch = cluster.start_with(broker, remembered);
@@ -66,7 +66,7 @@ fn a_directory_that_keeps_an_older_epoch_than_its_broker_served_in_is_suspect() 
 }
 
 #[test]
-fn a_leader_that_lacks_what_a_follower_has_is_replaced_in_that_leadership_alone() {
+fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.fence(1);
     cluster.fence(2);
@@ -74,7 +74,12 @@ fn a_leader_that_lacks_what_a_follower_has_is_replaced_in_that_leadership_alone(
     assert!(cluster.show(id).ends_with(" 0 (2)"), "{}", cluster.show(id));
     let report = |cluster: &mut Cluster, leader_epoch: u32| {
         let (epoch, leader_epoch) = (cluster.epoch(0), Some(LeaderEpoch(leader_epoch)));
-        cluster.try_ask(Request::ReportSuspect { broker: BrokerId(0), epoch, partition: id, leader_epoch })
+        cluster.try_request(Request::ReportSuspect {
+            broker: BrokerId(0),
+            epoch,
+            partition: id,
+            leader_epoch,
+        })
     };
     let led = cluster.partition(id).leader_epoch.0;
     let late = report(&mut cluster, led - 1);
@@ -86,14 +91,14 @@ fn a_leader_that_lacks_what_a_follower_has_is_replaced_in_that_leadership_alone(
 }
 
 #[test]
-fn an_unclean_election_is_remembered() {
+fn partition_records_the_epoch_of_an_unclean_election() {
     let (mut cluster, id) = Cluster::of_three("1");
     assert_eq!(cluster.partition(id).unclean_epoch, None);
     for broker in [0, 1, 2] {
         cluster.fence(broker);
     }
     cluster.unfence(0);
-    cluster.ask(Request::ElectUnclean { partition: id });
+    cluster.request(Request::ElectUnclean { partition: id });
     let elected = cluster.partition(id);
     assert_eq!(elected.unclean_epoch, Some(elected.leader_epoch));
     let partitions = vec![Partition { unclean_epoch: None, ..elected.clone() }];
@@ -115,7 +120,7 @@ fn an_unclean_election_is_remembered() {
 }
 
 #[test]
-fn a_second_process_is_refused_while_the_first_is_alive() {
+fn second_process_is_rejected_while_the_first_is_alive() {
     let (mut cluster, _) = Cluster::of_three("1");
     let at = |ms| Time::after_origin(Duration::from_millis(ms));
     let mut presence = Presence::new(Duration::from_millis(900));
@@ -124,7 +129,7 @@ fn a_second_process_is_refused_while_the_first_is_alive() {
     let is_refused = |presence: &Presence, ms, request| {
         // Clone the state, so that each call is a first attempt.
         let mut presence = presence.clone();
-        let refused = presence.refuse(at(ms), cluster.image(), request);
+        let refused = presence.reject_duplicate(at(ms), cluster.image(), request);
         assert!(
             refused.is_none()
                 || matches!(&refused, Some(Refusal::ServedElsewhere { address, .. }) if address == "h:9440")
@@ -146,21 +151,24 @@ fn a_second_process_is_refused_while_the_first_is_alive() {
 /// Regression: a copy with the same settings on another machine replaced a live broker whose heartbeat was
 /// late.
 #[test]
-fn a_late_heartbeat_does_not_give_its_place_to_a_copy_with_the_same_address() {
+fn late_heartbeat_does_not_let_a_copy_with_the_same_address_register() {
     let (mut cluster, _) = Cluster::of_three("1");
     let at = |ms| Time::after_origin(Duration::from_millis(ms));
     let mut presence = Presence::new(Duration::from_millis(900));
     let copy = cluster.registration(0);
     let heartbeat = |presence: &mut Presence, ms| presence.note(at(ms), BrokerId(0), cluster.epoch(0), false);
     heartbeat(&mut presence, 0);
-    assert!(presence.refuse(at(100), cluster.image(), &copy).is_some());
+    assert!(presence.reject_duplicate(at(100), cluster.image(), &copy).is_some());
     heartbeat(&mut presence, 200);
-    assert!(presence.refuse(at(700), cluster.image(), &copy).is_some(), "it was alive beside the copy");
+    assert!(
+        presence.reject_duplicate(at(700), cluster.image(), &copy).is_some(),
+        "it was alive beside the copy"
+    );
     heartbeat(&mut presence, 800);
     // The copy stops, and then the broker restarts.
     heartbeat(&mut presence, 2000);
-    assert!(presence.refuse(at(2100), cluster.image(), &copy).is_some());
-    assert!(presence.refuse(at(2300), cluster.image(), &copy).is_none());
+    assert!(presence.reject_duplicate(at(2100), cluster.image(), &copy).is_some());
+    assert!(presence.reject_duplicate(at(2300), cluster.image(), &copy).is_none());
 }
 
 /// All brokers stopped. Broker 2 is back and leads, perhaps from an older copy; broker 0 is back with an empty disk.
@@ -170,14 +178,14 @@ fn with_unconfirmed_leader() -> (Cluster, TopicPartition) {
     cluster.start(2);
     assert_eq!(Vec::from_iter(cluster.partition(id).awaited()), ids(&[0, 1]));
     let wiped = RegisterBroker { directory: [9; 16], ..cluster.registration(0) };
-    cluster.ask(Request::RegisterBroker(wiped));
+    cluster.request(Request::RegisterBroker(wiped));
     cluster.unfence(0);
     (cluster, id)
 }
 
 fn is_refused(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> bool {
     let proposal = cluster.proposal(id, in_sync);
-    matches!(cluster.try_ask(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
+    matches!(cluster.try_request(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
 }
 
 /// Regression: an empty replica copied a leader that was restored from a backup. Together they committed
@@ -188,12 +196,12 @@ fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     assert!(is_refused(&mut cluster, id, &[2, 0]));
     cluster.start(3);
     for replicas in [[2, 3, 0], [2, 1, 0]] {
-        cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&replicas)) }));
+        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&replicas)) }));
         cluster.start(2);
         assert!(is_refused(&mut cluster, id, &[2, 3]), "broker 3 is new in {}", cluster.show(id));
     }
     cluster.start(1);
-    let needless = cluster.try_ask(Request::ElectUnclean { partition: id });
+    let needless = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(needless, Err(Refusal::HasLeader { .. })), "{needless:?}");
     cluster.change_in_sync(id, &[2, 1]);
     cluster.fence(1);
@@ -203,7 +211,7 @@ fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
 #[test]
 fn an_unclean_election_ends_the_wait_for_witnesses_that_are_down() {
     let (mut cluster, id) = with_unconfirmed_leader();
-    cluster.ask(Request::ElectUnclean { partition: id });
+    cluster.request(Request::ElectUnclean { partition: id });
     let after = cluster.partition(id);
     assert_eq!((after.leader, after.unclean_epoch), (Some(BrokerId(2)), Some(after.leader_epoch)));
     cluster.change_in_sync(id, &[2, 0]);
@@ -213,12 +221,12 @@ fn an_unclean_election_ends_the_wait_for_witnesses_that_are_down() {
 fn the_last_intact_replica_needs_no_witness() {
     let (mut cluster, id) = with_unconfirmed_leader();
     let damaged = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
-    cluster.ask(Request::RegisterBroker(damaged));
+    cluster.request(Request::RegisterBroker(damaged));
     cluster.change_in_sync(id, &[2, 0]);
 }
 
 #[test]
-fn no_rebuild_starts_that_could_not_get_in_sync() {
+fn rebuild_is_blocked_while_no_witness_can_confirm_the_leader() {
     use quire_engine::controller::rebuild::{self, Obstacle};
 
     let (mut cluster, _) = with_unconfirmed_leader();

@@ -48,7 +48,7 @@ fn an_intact_replica_wins_a_tie() {
 }
 
 #[test]
-fn an_uncommitted_end_that_a_later_leader_replaced_does_not_count() {
+fn uncommitted_tail_that_a_later_leader_replaced_does_not_count() {
     let logs = [log(10, &[(1, 0, 500)]), log(20, &[(1, 0, 10), (2, 10, 20)])];
     assert_eq!(plan(None, logs), Some((1, vec![])));
 }
@@ -78,11 +78,11 @@ fn all_suspect(allows_unclean: bool) -> (Cluster, TopicPartition) {
     for broker in 0..3 {
         let registration =
             RegisterBroker { suspects: vec![id], level: Level::CURRENT, ..cluster.registration(broker) };
-        cluster.ask(Request::RegisterBroker(registration));
+        cluster.request(Request::RegisterBroker(registration));
     }
     let set_config =
         BTreeMap::from([("unclean.leader.election.enable".to_owned(), allows_unclean.to_string())]);
-    cluster.ask(Request::AlterTopic(AlterTopic {
+    cluster.request(Request::AlterTopic(AlterTopic {
         name: "flights".into(),
         set_config,
         ..AlterTopic::default()
@@ -99,20 +99,20 @@ fn a_topic_that_allows_unclean_elections_waits_until_suspect_logs_are_read() {
 }
 
 #[test]
-fn a_plan_is_carried_out_only_in_the_leader_epoch_of_its_survey() {
+fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
     let (mut cluster, partition) = all_suspect(false);
     let epoch = cluster.partition(partition).leader_epoch;
     let elect = |leader, leader_epoch| {
         let request = Request::ElectReplica { partition, leader: BrokerId(leader), leader_epoch };
         Request::decode(&request.encode()).expect("a request")
     };
-    assert!(matches!(cluster.try_ask(elect(2, LeaderEpoch(0))), Err(Refusal::LeaderEpoch { .. })));
+    assert!(matches!(cluster.try_request(elect(2, LeaderEpoch(0))), Err(Refusal::LeaderEpoch { .. })));
     cluster.fence(1);
-    assert!(matches!(cluster.try_ask(elect(1, epoch)), Err(Refusal::NobodyToLead { .. })));
-    cluster.ask(elect(2, epoch));
+    assert!(matches!(cluster.try_request(elect(1, epoch)), Err(Refusal::NobodyToLead { .. })));
+    cluster.request(elect(2, epoch));
     let after = cluster.partition(partition);
     assert_eq!((after.leader, after.unclean_epoch), (Some(BrokerId(2)), Some(LeaderEpoch(epoch.0 + 1))));
-    assert!(matches!(cluster.try_ask(elect(0, after.leader_epoch)), Err(Refusal::HasLeader { .. })));
+    assert!(matches!(cluster.try_request(elect(0, after.leader_epoch)), Err(Refusal::HasLeader { .. })));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
     let partition = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("single") });
     for _ in 0..2 {
         let Partition { leader, leader_epoch, .. } = cluster.partition(partition);
-        cluster.ask(Request::ElectReplica { partition, leader: leader.expect("it leads"), leader_epoch });
+        cluster.request(Request::ElectReplica { partition, leader: leader.expect("it leads"), leader_epoch });
         let after = cluster.partition(partition);
         assert_eq!((after.leader, after.unclean_epoch), (leader, Some(LeaderEpoch(leader_epoch.0 + 1))));
     }

@@ -13,7 +13,7 @@ const FEATURE: Feature = Feature::ElectionByContents;
 impl Cluster {
     fn restart_with(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {
         let request = Request::RegisterBroker(RegisterBroker { level, ..self.registration(broker) });
-        self.try_ask(Request::decode(&request.encode()).expect("a request"))
+        self.try_request(Request::decode(&request.encode()).expect("a request"))
     }
 
     fn upgraded() -> Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
         for broker in 0..3 {
             assert!(!cluster.image().supports(FEATURE));
             let refusal = Refusal::OlderBroker { broker: BrokerId(broker), level: Level(2) };
-            assert_eq!(cluster.try_ask(Request::enable(FEATURE)), Err(refusal));
+            assert_eq!(cluster.try_request(Request::enable(FEATURE)), Err(refusal));
             cluster.restart_with(broker, Level::CURRENT).expect("an upgrade");
         }
         assert!(cluster.image().supports(FEATURE));
@@ -44,14 +44,14 @@ fn a_broker_can_be_rolled_back_until_a_feature_is_enabled() {
     assert!(!cluster.image().supports(FEATURE));
     cluster.restart_with(1, Level::CURRENT).expect("an upgrade");
 
-    cluster.ask(Request::decode(&Request::enable(FEATURE).encode()).expect("a request"));
+    cluster.request(Request::decode(&Request::enable(FEATURE).encode()).expect("a request"));
     assert!(cluster.image().is_enabled(FEATURE));
     assert_eq!(cluster.snapshot_version(), 2, "both releases refuse version 2");
     let refusal = Refusal::LevelTooLow { broker: BrokerId(1), needed: Level(2) };
     assert_eq!(cluster.restart_with(1, Level(0)), Err(refusal));
 
     let records = cluster.log.len();
-    cluster.ask(Request::enable(FEATURE));
+    cluster.request(Request::enable(FEATURE));
     assert_eq!(cluster.log.len(), records, "the level is raised once");
 }
 
@@ -59,10 +59,10 @@ fn a_broker_can_be_rolled_back_until_a_feature_is_enabled() {
 fn a_level_that_an_older_broker_dropped_is_announced_in_a_record_that_it_can_skip() {
     let (mut cluster, _) = Cluster::of_three("2");
     let announce = |broker, epoch| Request::AnnounceLevel { broker, epoch, level: Level::CURRENT };
-    let stale = cluster.try_ask(announce(BrokerId(0), 9)).map_err(|refusal| refusal.code());
+    let stale = cluster.try_request(announce(BrokerId(0), 9)).map_err(|refusal| refusal.code());
     assert_eq!(stale, Err(ErrorCode::FencedBrokerEpoch));
     for broker in ids(&[0, 1, 2]) {
-        cluster.ask(Request::decode(&announce(broker, 1).encode()).expect("a request"));
+        cluster.request(Request::decode(&announce(broker, 1).encode()).expect("a request"));
     }
     assert!(cluster.image().supports(FEATURE));
 
@@ -86,19 +86,19 @@ fn level_1_is_inferred_from_the_stored_epoch_and_never_recorded() {
     let mut cluster = Cluster::upgraded();
     for (remembered_epoch, supported) in [(None, Level(0)), (Some(3), Level(1))] {
         let older = RegisterBroker { level: Level(0), remembered_epoch, ..cluster.registration(1) };
-        cluster.ask(Request::RegisterBroker(older));
+        cluster.request(Request::RegisterBroker(older));
         assert_eq!(cluster.image().supported_level(), supported);
         assert_eq!(cluster.image().supports(Feature::Users), supported == Level(1));
     }
     let records = cluster.log.len();
-    cluster.ask(Request::enable(Feature::Users));
+    cluster.request(Request::enable(Feature::Users));
     assert_eq!(cluster.log.len(), records, "brokers of level 1 would stop at the record");
 }
 
 #[test]
 fn late_announcement_does_not_lower_a_level() {
     let mut cluster = Cluster::upgraded();
-    cluster.ask(Request::AnnounceLevel { broker: BrokerId(0), epoch: 2, level: Level(1) });
+    cluster.request(Request::AnnounceLevel { broker: BrokerId(0), epoch: 2, level: Level(1) });
     assert_eq!(cluster.image().supported_level(), Level::CURRENT);
 }
 
@@ -108,8 +108,8 @@ fn rollback_target_follows_what_the_metadata_holds() {
     let target = |cluster: &Cluster| cluster.image().required_level().earlier_release();
     assert_eq!(target(&cluster), Some("0.1.0"));
     let issued = Issued { series: Series(1), expires_at: Timestamp(i64::MAX) };
-    cluster.ask(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
+    cluster.request(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
     assert_eq!(target(&cluster), Some("0.1.1"));
-    cluster.ask(Request::enable(FEATURE));
+    cluster.request(Request::enable(FEATURE));
     assert_eq!(target(&cluster), None);
 }

@@ -1,14 +1,14 @@
 //! Tests of brokers, leader election and the ISR: the effect of each request on a partition, and the
 //! invariants after any sequence.
 
+mod acls;
 mod copies;
 mod election;
 mod features;
 mod membership;
-mod moving;
+mod rebalance_plans;
 mod recovery;
 mod relieved;
-mod rights;
 mod rolling;
 mod settings;
 mod spreading;
@@ -56,22 +56,22 @@ impl Cluster {
         }
         let config = BTreeMap::from([("min.insync.replicas".to_owned(), min_in_sync.to_owned())]);
         let id = cluster.create(CreateTopic { replicas: Some(3), config, ..one_partition("flights") });
-        cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[0, 1, 2])) }));
-        cluster.ask(Request::ElectPreferred { partitions: vec![id] });
+        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[0, 1, 2])) }));
+        cluster.request(Request::ElectPreferred { partitions: vec![id] });
         (cluster, id)
     }
 
-    fn try_ask(&mut self, request: Request) -> Result<Response, Refusal> {
+    fn try_request(&mut self, request: Request) -> Result<Response, Refusal> {
         let decision = self.controller.decide(NOW, &mut self.random, request)?;
         for record in &decision.records {
-            self.controller.apply(record).expect("what was decided fits");
+            self.controller.apply(record).expect("decided records apply");
         }
         self.log.extend(decision.records);
         Ok(decision.response)
     }
 
-    fn ask(&mut self, request: Request) -> Response {
-        self.try_ask(request).expect("it can be done")
+    fn request(&mut self, request: Request) -> Response {
+        self.try_request(request).expect("it can be done")
     }
 
     fn image(&self) -> &Image {
@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     fn create(&mut self, topic: CreateTopic) -> TopicPartition {
-        let Response::Topic(topic) = self.ask(Request::CreateTopic(topic)) else { panic!("a topic") };
+        let Response::Topic(topic) = self.request(Request::CreateTopic(topic)) else { panic!("a topic") };
         TopicPartition { topic: topic.id, partition: PartitionIndex(0) }
     }
 
@@ -100,7 +100,7 @@ impl Cluster {
     /// Registers a broker and unfences it.
     fn start(&mut self, broker: u32) {
         let registration = self.registration(broker);
-        self.ask(Request::RegisterBroker(registration));
+        self.request(Request::RegisterBroker(registration));
         self.unfence(broker);
     }
 
@@ -110,17 +110,17 @@ impl Cluster {
 
     fn fence(&mut self, broker: u32) {
         let epoch = self.epoch(broker);
-        self.ask(Request::FenceBroker { broker: BrokerId(broker), epoch });
+        self.request(Request::FenceBroker { broker: BrokerId(broker), epoch });
     }
 
     fn unfence(&mut self, broker: u32) {
         let epoch = self.epoch(broker);
-        self.ask(Request::UnfenceBroker { broker: BrokerId(broker), epoch });
+        self.request(Request::UnfenceBroker { broker: BrokerId(broker), epoch });
     }
 
     fn drain(&mut self, broker: u32) -> Response {
         let epoch = self.epoch(broker);
-        self.ask(Request::DrainBroker { broker: BrokerId(broker), epoch })
+        self.request(Request::DrainBroker { broker: BrokerId(broker), epoch })
     }
 
     fn partition(&self, id: TopicPartition) -> Partition {
@@ -141,7 +141,7 @@ impl Cluster {
 
     fn change_in_sync(&mut self, id: TopicPartition, in_sync: &[u32]) {
         let proposal = self.proposal(id, in_sync);
-        self.ask(Request::ChangeInSync(proposal));
+        self.request(Request::ChangeInSync(proposal));
     }
 
     /// Formats a partition as `leader@epoch ISR (eligible)`, plus any reassignment or recovery.
@@ -176,7 +176,7 @@ fn one_partition(name: &str) -> CreateTopic {
 }
 
 #[test]
-fn leadership_goes_to_who_is_in_sync_then_to_who_left_last() {
+fn leader_is_elected_from_the_isr_then_from_eligible_replicas() {
     let (mut cluster, id) = Cluster::of_three("2");
     let mut seen = vec![cluster.show(id)];
     let mut step = |cluster: &mut Cluster, what: &dyn Fn(&mut Cluster)| {
@@ -209,7 +209,7 @@ fn leadership_goes_to_who_is_in_sync_then_to_who_left_last() {
 }
 
 #[test]
-fn the_last_replica_standing_is_waited_for() {
+fn election_waits_for_the_last_in_sync_replica() {
     // KIP-966: brokers 0 and 1 are down, 2 leads alone and loses power, and 0 and 1 return first. With min
     // ISR 1 broker 2 kept committing alone, so neither of them may lead.
     let (mut cluster, id) = Cluster::of_three("1");
@@ -226,13 +226,13 @@ fn the_last_replica_standing_is_waited_for() {
 }
 
 #[test]
-fn a_suspect_leaves_everything_until_it_caught_up() {
+fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.fence(0);
     cluster.fence(1);
     // Broker 2 leads and 1 is eligible. Broker 1 restarts and reports its replica as suspect.
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
-    cluster.ask(Request::RegisterBroker(registration));
+    cluster.request(Request::RegisterBroker(registration));
     cluster.unfence(1);
     assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
     cluster.fence(2);
@@ -242,36 +242,36 @@ fn a_suspect_leaves_everything_until_it_caught_up() {
 
     // With a new data directory its replica is suspect, even without a report.
     let registration = RegisterBroker { directory: [99; 16], ..cluster.registration(1) };
-    cluster.ask(Request::RegisterBroker(registration));
+    cluster.request(Request::RegisterBroker(registration));
     assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[2, 1]);
 
     // A disk sync fails on the running leader.
     let epoch = cluster.epoch(2);
-    cluster.ask(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
+    cluster.request(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
     assert!(cluster.show(id).ends_with(" 1 ()"), "{}", cluster.show(id));
 }
 
 #[test]
-fn the_only_replica_leads_again_whatever_it_lost() {
+fn sole_replica_leads_again_even_if_suspect() {
     let mut cluster = Cluster::empty(2);
     cluster.start(0);
     let id = cluster.create(one_partition("flights"));
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(0) };
-    cluster.ask(Request::RegisterBroker(registration));
+    cluster.request(Request::RegisterBroker(registration));
     assert_eq!(cluster.show(id), "-@2  (0)");
     cluster.unfence(0);
     assert_eq!(cluster.show(id), "0@3 0 ()");
 }
 
 #[test]
-fn a_proposal_that_rests_on_what_does_not_hold_is_refused() {
+fn stale_or_invalid_isr_change_is_rejected() {
     let (mut cluster, id) = Cluster::of_three("2");
     let good = cluster.proposal(id, &[0, 1]);
     let code = |cluster: &mut Cluster, proposal: ChangeInSync| {
-        cluster.try_ask(Request::ChangeInSync(proposal)).map(|_| ()).map_err(|refusal| refusal.code())
+        cluster.try_request(Request::ChangeInSync(proposal)).map(|_| ()).map_err(|refusal| refusal.code())
     };
     let with = |change: &dyn Fn(&mut ChangeInSync)| {
         let mut proposal = good.clone();
@@ -306,10 +306,10 @@ fn a_proposal_that_rests_on_what_does_not_hold_is_refused() {
 }
 
 #[test]
-fn a_broker_drains_as_far_as_others_can_take_over() {
+fn drain_moves_the_leaderships_that_other_replicas_can_take() {
     let (mut cluster, id) = Cluster::of_three("2");
     let single = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("single") });
-    cluster.ask(Request::Reassign(Reassign { partition: single, replicas: Some(ids(&[0])) }));
+    cluster.request(Request::Reassign(Reassign { partition: single, replicas: Some(ids(&[0])) }));
     if cluster.partition(single).leader != Some(BrokerId(0)) {
         cluster.change_in_sync_all(single);
     }
@@ -332,28 +332,28 @@ impl Cluster {
 }
 
 #[test]
-fn a_reassignment_grows_then_shrinks_and_can_be_given_up() {
+fn reassignment_grows_then_shrinks_and_can_be_cancelled() {
     let (mut cluster, id) = Cluster::of_three("2");
     for broker in [3, 4, 5] {
         cluster.start(broker);
     }
     let reassign =
         |replicas: Option<&[u32]>| Request::Reassign(Reassign { partition: id, replicas: replicas.map(ids) });
-    cluster.ask(reassign(Some(&[3, 4, 0])));
+    cluster.request(reassign(Some(&[3, 4, 0])));
     assert!(cluster.show(id).ends_with(" 0,1,2 () of 3,4,0,1,2 +3,4 -1,2"), "{}", cluster.show(id));
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
     assert!(cluster.partition(id).is_reassigning(), "broker 4 is not there yet");
-    cluster.ask(reassign(None));
+    cluster.request(reassign(None));
     assert!(cluster.show(id).ends_with(" 0,1,2 ()"), "{}", cluster.show(id));
 
-    cluster.ask(reassign(Some(&[3, 4, 5])));
+    cluster.request(reassign(Some(&[3, 4, 5])));
     cluster.change_in_sync(id, &[0, 1, 3, 4, 5]);
     assert_eq!(cluster.partition(id).replicas, ids(&[3, 4, 5]), "broker 2 is not waited for: it goes");
     assert!(cluster.show(id).ends_with(" 3,4,5 ()"), "{}", cluster.show(id));
     assert_eq!(cluster.partition(id).leader, Some(BrokerId(3)));
 
     let refused = |cluster: &mut Cluster, replicas: &[u32]| {
-        cluster.try_ask(reassign(Some(replicas))).map(|_| ()).map_err(|refusal| refusal.code())
+        cluster.try_request(reassign(Some(replicas))).map(|_| ()).map_err(|refusal| refusal.code())
     };
     assert_eq!(refused(&mut cluster, &[]), Err(ErrorCode::InvalidReplicaCount));
     assert_eq!(refused(&mut cluster, &[3]), Err(ErrorCode::InvalidConfig), "min ISR is 2");
@@ -364,96 +364,96 @@ fn a_reassignment_grows_then_shrinks_and_can_be_given_up() {
 /// Regression: a replica was moved away and back before its leader noticed. It had deleted its log in
 /// between, but the leader added it to the ISR based on its old progress.
 #[test]
-fn a_leadership_ends_with_each_removal_of_a_replica() {
+fn removing_a_replica_bumps_the_leader_epoch() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.start(3);
     let reassign =
         |replicas: &[u32]| Request::Reassign(Reassign { partition: id, replicas: Some(ids(replicas)) });
     let led = |cluster: &Cluster| (cluster.partition(id).leader, cluster.partition(id).leader_epoch.0);
     let (leader, epoch) = led(&cluster);
-    cluster.ask(reassign(&[0, 1, 3]));
+    cluster.request(reassign(&[0, 1, 3]));
     assert_eq!(led(&cluster), (leader, epoch), "nobody is gone yet");
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
     assert_eq!(cluster.partition(id).replicas, ids(&[0, 1, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "whoever is asked to follow again says again what it has");
-    cluster.ask(reassign(&[1, 0, 3]));
+    cluster.request(reassign(&[1, 0, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "another order takes nothing away");
     // Cancelling a reassignment removes the replicas that it added.
-    cluster.ask(reassign(&[0, 1, 2]));
-    cluster.ask(Request::Reassign(Reassign { partition: id, replicas: None }));
+    cluster.request(reassign(&[0, 1, 2]));
+    cluster.request(Request::Reassign(Reassign { partition: id, replicas: None }));
     assert_eq!(led(&cluster), (leader, epoch + 2));
 }
 
 #[test]
-fn fewer_demanded_replicas_end_the_claim_of_those_that_left() {
+fn lowering_min_isr_clears_the_eligible_replicas() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.fence(2);
     cluster.fence(1);
     assert!(cluster.show(id).ends_with(" 0 (1)"), "{}", cluster.show(id));
     let set_config = BTreeMap::from([("min.insync.replicas".to_owned(), "1".to_owned())]);
     let alter = AlterTopic { name: "flights".into(), set_config, ..AlterTopic::default() };
-    cluster.ask(Request::AlterTopic(alter));
+    cluster.request(Request::AlterTopic(alter));
     assert!(cluster.show(id).ends_with(" 0 ()"), "broker 0 commits alone from here on: {}", cluster.show(id));
 }
 
 #[test]
-fn the_same_start_is_answered_the_same_and_an_old_one_is_fenced() {
+fn registration_is_idempotent_and_a_stale_epoch_is_fenced() {
     let mut cluster = Cluster::empty(3);
     let registration = cluster.registration(0);
     for _ in 0..2 {
-        let answer = cluster.ask(Request::RegisterBroker(registration.clone()));
+        let answer = cluster.request(Request::RegisterBroker(registration.clone()));
         assert_eq!(answer, Response::BrokerRegistered { epoch: 1 });
     }
     assert_eq!(cluster.log.len(), 2, "the cluster, and the broker once");
     cluster.start(0);
-    let late = cluster.try_ask(Request::UnfenceBroker { broker: BrokerId(0), epoch: 1 });
+    let late = cluster.try_request(Request::UnfenceBroker { broker: BrokerId(0), epoch: 1 });
     assert_eq!(late.map_err(|refusal| refusal.code()), Err(ErrorCode::FencedBrokerEpoch));
     let epoch = cluster.epoch(0);
     let ids =
-        |cluster: &mut Cluster| cluster.ask(Request::AllocateProducerIds { broker: BrokerId(0), epoch });
+        |cluster: &mut Cluster| cluster.request(Request::AllocateProducerIds { broker: BrokerId(0), epoch });
     assert_eq!(ids(&mut cluster), Response::ProducerIds { first: 1, count: 1000 });
     assert_eq!(ids(&mut cluster), Response::ProducerIds { first: 1001, count: 1000 });
 }
 
 #[test]
-fn a_removed_broker_holds_nothing_and_does_not_come_back() {
+fn only_an_empty_broker_is_removed_and_it_cannot_register_again() {
     let (mut cluster, id) = Cluster::of_three("2");
     let remove = Request::RemoveBroker { broker: BrokerId(2) };
-    let refused = cluster.try_ask(remove.clone());
+    let refused = cluster.try_request(remove.clone());
     assert_eq!(refused, Err(Refusal::BrokerInUse { broker: BrokerId(2), replicas: 1 }));
     cluster.start(3);
     let without = BTreeSet::from([BrokerId(2)]);
     let plan = rebalance::plan(cluster.image(), &without, &Usage::default()).moves;
     assert_eq!(plan.len(), 1);
     assert!(plan[0].copies() && plan[0].to == ids(&[0, 1, 3]), "{plan:?}");
-    cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(plan[0].to.clone()) }));
+    cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(plan[0].to.clone()) }));
     cluster.change_in_sync(id, &[0, 1, 3]);
-    cluster.ask(remove.clone());
-    cluster.ask(remove);
+    cluster.request(remove.clone());
+    cluster.request(remove);
     let registration = cluster.registration(2);
-    let back = cluster.try_ask(Request::RegisterBroker(registration));
+    let back = cluster.try_request(Request::RegisterBroker(registration));
     assert_eq!(back, Err(Refusal::BrokerRemoved { broker: BrokerId(2) }));
 }
 
 #[test]
-fn a_token_is_used_once_and_in_time() {
+fn join_token_is_single_use_and_expires() {
     let mut cluster = Cluster::empty(4);
     cluster.start(0);
     let issue = |hash, expires_at| Request::IssueToken { hash, expires_at: Timestamp(expires_at) };
     let redeem = |hash, redeemer| Request::RedeemToken { hash, redeemer };
-    cluster.ask(issue([1; 32], NOW.0 + 1));
+    cluster.request(issue([1; 32], NOW.0 + 1));
     let given = Response::TokenRedeemed { broker: BrokerId(1) };
-    assert_eq!(cluster.ask(redeem([1; 32], [7; 32])), given);
-    assert_eq!(cluster.ask(redeem([1; 32], [7; 32])), given, "its answer may have been lost");
-    assert_eq!(cluster.try_ask(redeem([1; 32], [8; 32])), Err(Refusal::InvalidToken));
-    assert_eq!(cluster.try_ask(redeem([2; 32], [8; 32])), Err(Refusal::InvalidToken));
-    assert_eq!(cluster.try_ask(issue([3; 32], NOW.0)), Err(Refusal::TokenAge));
-    cluster.ask(issue([4; 32], NOW.0 + 1));
-    assert_eq!(cluster.ask(redeem([4; 32], [9; 32])), Response::TokenRedeemed { broker: BrokerId(2) });
+    assert_eq!(cluster.request(redeem([1; 32], [7; 32])), given);
+    assert_eq!(cluster.request(redeem([1; 32], [7; 32])), given, "its answer may have been lost");
+    assert_eq!(cluster.try_request(redeem([1; 32], [8; 32])), Err(Refusal::InvalidToken));
+    assert_eq!(cluster.try_request(redeem([2; 32], [8; 32])), Err(Refusal::InvalidToken));
+    assert_eq!(cluster.try_request(issue([3; 32], NOW.0)), Err(Refusal::TokenAge));
+    cluster.request(issue([4; 32], NOW.0 + 1));
+    assert_eq!(cluster.request(redeem([4; 32], [9; 32])), Response::TokenRedeemed { broker: BrokerId(2) });
 }
 
 #[test]
-fn a_plan_evens_out_replicas_and_leaders_and_is_empty_then() {
+fn rebalance_evens_out_replicas_and_leaders_and_converges() {
     let mut cluster = Cluster::empty(6);
     for broker in 0..3 {
         cluster.start(broker);
@@ -467,7 +467,7 @@ fn a_plan_evens_out_replicas_and_leaders_and_is_empty_then() {
     assert_eq!(plan.iter().filter(|m| m.copies()).count(), 9, "36 replicas, four brokers");
     for planned in plan {
         let (partition, replicas) = (planned.partition, Some(planned.to));
-        cluster.ask(Request::Reassign(Reassign { partition, replicas }));
+        cluster.request(Request::Reassign(Reassign { partition, replicas }));
         if cluster.partition(partition).is_reassigning() {
             cluster.change_in_sync_all(partition);
         }
@@ -524,7 +524,7 @@ struct Run {
     cluster: Cluster,
     logs: Logs,
     before: Image,
-    dice: SplitMix64,
+    random: SplitMix64,
     elections: u32,
     eligible_seen: u32,
     refusals: u32,
@@ -532,13 +532,13 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Run {
-        let (cluster, dice) = (Cluster::empty(seed), SplitMix64::new(seed ^ 0xabcd));
+        let (cluster, random) = (Cluster::empty(seed), SplitMix64::new(seed ^ 0xabcd));
         let (logs, before) = (Logs::default(), Image::default());
-        Run { cluster, logs, before, dice, elections: 0, eligible_seen: 0, refusals: 0 }
+        Run { cluster, logs, before, random, elections: 0, eligible_seen: 0, refusals: 0 }
     }
 
     fn below(&mut self, end: u64) -> u64 {
-        self.dice.next_u64() % end
+        self.random.next_u64() % end
     }
 
     fn any_partition(&mut self) -> Option<TopicPartition> {
@@ -594,14 +594,14 @@ impl Run {
                 }
             }
         };
-        self.ask(request);
+        self.request(request);
     }
 
     /// Damages a replica, which reports itself as suspect.
     fn fail(&mut self, partition: TopicPartition, broker: BrokerId, epoch: u64) {
         let is_only = self.cluster.partition(partition).replicas.len() == 1;
         if self.cluster.epoch(broker.0) == epoch && !is_only {
-            self.ask(Request::ReportSuspect { broker, epoch, partition, leader_epoch: None });
+            self.request(Request::ReportSuspect { broker, epoch, partition, leader_epoch: None });
             self.logs.lose(partition, broker);
         }
     }
@@ -651,7 +651,7 @@ impl Run {
         Request::ChangeInSync(proposal)
     }
 
-    fn ask(&mut self, request: Request) {
+    fn request(&mut self, request: Request) {
         let sent = Request::decode(&request.encode());
         assert_eq!(sent.as_ref(), Ok(&request), "a request survives being sent");
         let proposed = match &request {
@@ -659,7 +659,7 @@ impl Run {
             _ => None,
         };
         self.lose_what_a_start_loses(&request);
-        match self.cluster.try_ask(request) {
+        match self.cluster.try_request(request) {
             Ok(response) => {
                 assert_eq!(Response::decode(&response.encode()), Ok(response), "so does an answer");
                 for (member, _) in proposed.iter().flat_map(|proposal| &proposal.in_sync) {
@@ -681,10 +681,10 @@ impl Run {
         if known.is_some_and(|known| known.incarnation == registration.incarnation) {
             return;
         }
-        let is_elsewhere = known.is_some_and(|known| known.directory != registration.directory);
+        let has_new_directory = known.is_some_and(|known| known.directory != registration.directory);
         let lost: Vec<_> = partitions(self.cluster.image())
             .filter(|(id, _, partition)| {
-                partition.replicas.len() > 1 && (is_elsewhere || registration.suspects.contains(id))
+                partition.replicas.len() > 1 && (has_new_directory || registration.suspects.contains(id))
             })
             .map(|(id, _, _)| id)
             .collect();
@@ -760,7 +760,7 @@ fn check_step(before: &Partition, after: &Partition) {
 }
 
 #[test]
-fn whatever_is_asked_who_may_lead_holds_what_was_committed() {
+fn in_sync_and_eligible_replicas_hold_every_commit_under_random_requests() {
     let (mut elections, mut eligible, mut refusals) = (0, 0, 0);
     for seed in 0..400 {
         let mut run = Run::new(seed);
@@ -821,32 +821,32 @@ fn frozen_image() -> Image {
     cluster.fence(1);
     cluster.start(3);
     cluster.drain(3);
-    cluster.ask(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[3, 2])) }));
-    cluster.ask(Request::HoldTopic {
+    cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[3, 2])) }));
+    cluster.request(Request::HoldTopic {
         id: id.topic,
         broker: BrokerId(2),
         partitions: 1,
         missing: Default::default(),
     });
     cluster.create(one_partition("gone"));
-    cluster.ask(Request::DeleteTopic { name: "gone".into() });
+    cluster.request(Request::DeleteTopic { name: "gone".into() });
     cluster.start(9);
-    cluster.ask(Request::RemoveBroker { broker: BrokerId(9) });
+    cluster.request(Request::RemoveBroker { broker: BrokerId(9) });
     let epoch = cluster.epoch(2);
-    cluster.ask(Request::AllocateProducerIds { broker: BrokerId(2), epoch });
+    cluster.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch });
     let acl = Acl { principal: "billing".into(), operation: Operation::Consume, prefix: "bill.".into() };
-    cluster.ask(Request::AddAcl(acl));
+    cluster.request(Request::AddAcl(acl));
     for hash in [[1; 32], [2; 32]] {
-        cluster.ask(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5) });
+        cluster.request(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5) });
     }
-    cluster.ask(Request::RedeemToken { hash: [2; 32], redeemer: [3; 32] });
-    cluster.ask(Request::SetAuthority { sealed: [7; 3].as_slice().into() });
-    cluster.ask(Request::RevokeCertificate { serial: [8; 4].as_slice().into() });
+    cluster.request(Request::RedeemToken { hash: [2; 32], redeemer: [3; 32] });
+    cluster.request(Request::SetAuthority { sealed: [7; 3].as_slice().into() });
+    cluster.request(Request::RevokeCertificate { serial: [8; 4].as_slice().into() });
     Image::clone(cluster.image())
 }
 
 #[test]
-fn foreign_bytes_are_no_request() {
+fn malformed_requests_fail_to_decode() {
     assert!(Request::decode(&[]).is_err());
     assert!(Request::decode(&[0xff; 20]).is_err());
     assert!(Response::decode(&[]).is_err());

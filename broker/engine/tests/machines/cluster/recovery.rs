@@ -23,19 +23,19 @@ fn recovered(cluster: &Cluster) -> (Recovery, Cluster) {
 }
 
 #[test]
-fn the_broker_that_is_left_leads_all_and_nothing_old_wins() {
+fn survivor_leads_everything_with_higher_epochs() {
     let (mut cluster, id) = Cluster::of_three("2");
     let Response::ProducerIds { first, .. } =
-        cluster.ask(Request::AllocateProducerIds { broker: BrokerId(0), epoch: cluster.epoch(0) })
+        cluster.request(Request::AllocateProducerIds { broker: BrokerId(0), epoch: cluster.epoch(0) })
     else {
         panic!("ids")
     };
     let (before, epoch) = (cluster.partition(id), cluster.epoch(2));
     let (recovery, mut after) = recovered(&cluster);
     assert_eq!(recovery.removed.iter().map(|broker| broker.id).collect::<Vec<_>>(), ids(&[0, 1]));
-    let told = &recovery.topics[0];
-    assert_eq!((&*told.name, told.partitions, told.replicas), ("flights", 1, 3));
-    assert_eq!((told.behind.len(), told.lost.len(), told.min_in_sync), (0, 0, Some(2)));
+    let report = &recovery.topics[0];
+    assert_eq!((&*report.name, report.partitions, report.replicas), ("flights", 1, 3));
+    assert_eq!((report.behind.len(), report.lost.len(), report.min_in_sync), (0, 0, Some(2)));
 
     let partition = after.partition(id);
     assert_eq!((partition.leader, &partition.in_sync), (Some(BrokerId(2)), &ids(&[2])));
@@ -45,48 +45,50 @@ fn the_broker_that_is_left_leads_all_and_nothing_old_wins() {
     assert!(after.epoch(2) > epoch + 1000);
     let topic = after.image().topic(id.topic).expect("it is there");
     assert_eq!((topic.config.min_insync_replicas, topic.replicas), (1, 1), "one broker can serve it");
-    let allocated = after.ask(Request::AllocateProducerIds { broker: BrokerId(2), epoch: after.epoch(2) });
+    let allocated =
+        after.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch: after.epoch(2) });
     let Response::ProducerIds { first: next, .. } = allocated else { panic!("ids") };
     assert!(next > first + 1_000_000, "what the lost controllers gave meanwhile is not given again");
 
     let old = after.registration(1);
-    let refused = after.try_ask(Request::RegisterBroker(old));
+    let refused = after.try_request(Request::RegisterBroker(old));
     assert_eq!(refused, Err(Refusal::BrokerRemoved { broker: BrokerId(1) }));
     // A broker that joined without the survivor's knowledge counts as removed too.
     let unheard_of = after.registration(3);
     assert_eq!(
-        after.try_ask(Request::RegisterBroker(unheard_of)),
+        after.try_request(Request::RegisterBroker(unheard_of)),
         Err(Refusal::BrokerRemoved { broker: BrokerId(3) })
     );
     after.start(40);
-    after.ask(Request::CreateTopic(CreateTopic { replicas: Some(2), ..one_partition("later") }));
+    after.request(Request::CreateTopic(CreateTopic { replicas: Some(2), ..one_partition("later") }));
 }
 
 #[test]
-fn what_was_behind_or_elsewhere_is_named() {
+fn recovery_reports_lagging_and_lost_partitions() {
     let (mut cluster, id) = Cluster::of_three("1");
     let elsewhere = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("elsewhere") });
-    cluster.ask(Request::Reassign(Reassign { partition: elsewhere, replicas: Some(ids(&[0])) }));
+    cluster.request(Request::Reassign(Reassign { partition: elsewhere, replicas: Some(ids(&[0])) }));
     if cluster.partition(elsewhere).replicas != ids(&[0]) {
         cluster.change_in_sync_all(elsewhere);
     }
     assert_eq!(cluster.partition(elsewhere).replicas, ids(&[0]));
     // The broker reports all its replicas of the topic, which are none.
     let (broker, missing) = (BrokerId(2), BTreeSet::new());
-    cluster.ask(Request::HoldTopic { id: elsewhere.topic, broker, partitions: 1, missing });
+    cluster.request(Request::HoldTopic { id: elsewhere.topic, broker, partitions: 1, missing });
     cluster.fence(2);
     let (recovery, after) = recovered(&cluster);
-    let told = |name: &str| recovery.topics.iter().find(|topic| &*topic.name == name).expect("it is told");
-    assert_eq!(told("flights").behind, [PartitionIndex(0)]);
+    let report =
+        |name: &str| recovery.topics.iter().find(|topic| &*topic.name == name).expect("it is reported");
+    assert_eq!(report("flights").behind, [PartitionIndex(0)]);
     assert!(after.partition(id).is_recovering, "acknowledged records may be lost");
-    assert_eq!(told("elsewhere").lost, [PartitionIndex(0)]);
+    assert_eq!(report("elsewhere").lost, [PartitionIndex(0)]);
     let topic = after.image().topic(elsewhere.topic).expect("it is there");
     assert!(!topic.is_held(PartitionIndex(0), BrokerId(2)), "its log may begin again");
     assert_eq!(after.partition(elsewhere).leader, Some(BrokerId(2)));
 }
 
 #[test]
-fn who_never_was_in_the_cluster_is_not_what_is_left_of_it() {
+fn unregistered_broker_cannot_be_the_survivor() {
     let (cluster, _) = Cluster::of_three("1");
     assert_eq!(recover(cluster.image(), BrokerId(7)), None);
 }

@@ -5,7 +5,7 @@ use super::*;
 impl Cluster {
     fn relieve(&mut self, broker: u32) {
         let epoch = self.epoch(broker);
-        self.ask(Request::RelieveBroker { broker: BrokerId(broker), epoch });
+        self.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
     }
 
     fn leader(&self, id: TopicPartition) -> Option<u32> {
@@ -14,25 +14,25 @@ impl Cluster {
 }
 
 #[test]
-fn who_cannot_write_hands_over_and_nothing_waits_for_it() {
+fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
     let (mut cluster, id) = Cluster::of_three("2");
     cluster.relieve(0);
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
     assert!(cluster.show(id).ends_with(" 1,2 ()"), "{}", cluster.show(id));
     assert_eq!(
-        cluster.ask(Request::ElectPreferred { partitions: vec![id] }),
+        cluster.request(Request::ElectPreferred { partitions: vec![id] }),
         Response::Elected { partitions: 0 }
     );
     cluster.change_in_sync(id, &[0, 1, 2]);
     cluster.unfence(0);
     assert_eq!(
-        cluster.ask(Request::ElectPreferred { partitions: vec![id] }),
+        cluster.request(Request::ElectPreferred { partitions: vec![id] }),
         Response::Elected { partitions: 1 }
     );
 }
 
 #[test]
-fn who_is_needed_for_enough_replicas_stays_in_sync() {
+fn relieved_broker_stays_in_sync_if_min_isr_needs_it() {
     let (mut cluster, id) = Cluster::of_three("3");
     cluster.relieve(0);
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
@@ -61,7 +61,7 @@ fn full_disks_do_not_hand_a_partition_to_each_other() {
 
 /// The relieved state survives both the log and a snapshot, although it is stored as draining plus a flag.
 #[test]
-fn a_relieved_broker_survives_its_records() {
+fn relieved_state_survives_log_and_snapshot() {
     let (mut cluster, _) = Cluster::of_three("1");
     cluster.relieve(0);
     let state = |image: &Image| image.broker(BrokerId(0)).map(|broker| broker.state);

@@ -9,14 +9,14 @@ impl Cluster {
     /// Starts a broker with this Raft node id.
     fn start_as(&mut self, broker: u32, node: u64) {
         let registration = RegisterBroker { node, ..self.registration(broker) };
-        self.ask(Request::RegisterBroker(registration));
+        self.request(Request::RegisterBroker(registration));
         self.unfence(broker);
     }
 
     fn create_on(&mut self, name: &str, replicas: &[u32]) -> TopicPartition {
         let partition =
             self.create(CreateTopic { replicas: Some(replicas.len() as u32), ..one_partition(name) });
-        self.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(replicas)) }));
+        self.request(Request::Reassign(Reassign { partition, replicas: Some(ids(replicas)) }));
         let held: Vec<_> = self.partition(partition).replicas.iter().map(|id| id.0).collect();
         self.change_in_sync(partition, &held);
         partition
@@ -73,7 +73,7 @@ fn a_partition_without_a_leader_is_waited_for() {
             suspects: vec![partition],
             ..cluster.registration(broker)
         };
-        cluster.ask(Request::RegisterBroker(registration));
+        cluster.request(Request::RegisterBroker(registration));
         cluster.unfence(broker);
     }
     assert_eq!(cluster.waits_for().as_deref(), Some("partition flights-0 has no leader"));
@@ -96,10 +96,10 @@ fn a_topic_without_a_spare_replica_is_a_warning_and_no_reason_to_wait() {
 fn the_copy_of_a_reassignment_is_waited_for_only_without_a_spare_replica() {
     let mut cluster = of(4);
     let partition = cluster.create_on("flights", &[0, 1, 2]);
-    cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1, 3])) }));
+    cluster.request(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1, 3])) }));
     assert_eq!(cluster.waits_for(), None);
     let partition = cluster.create_on("single", &[0]);
-    cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1])) }));
+    cluster.request(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1])) }));
     assert_eq!(cluster.waits_for().as_deref(), Some("partition single-0 has replicas that are not in sync"));
 }
 
@@ -111,7 +111,7 @@ fn a_cluster_that_has_just_grown_waits_for_its_internal_topic_and_its_voters() {
     assert_eq!(obstacle(cluster.image(), &voters(3)), Some(Obstacle::Learner(BrokerId(1))), "a new node");
 
     let mut cluster = of(1);
-    cluster.ask(Request::CreateTopic(one_partition(OFFSETS_TOPIC)));
+    cluster.request(Request::CreateTopic(one_partition(OFFSETS_TOPIC)));
     assert_eq!(obstacle(cluster.image(), &voters(1)), None);
     (1..3).for_each(|broker| cluster.start_as(broker, u64::from(broker) + 10));
     assert_eq!(obstacle(cluster.image(), &voters(3)), Some(Obstacle::InternalTopic));

@@ -19,7 +19,7 @@ impl Cluster {
     /// Sends a request through the wire encoding, as another broker does.
     fn forward(&mut self, request: Request) -> Result<Response, ErrorCode> {
         assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
-        self.try_ask(request).map_err(|refusal| refusal.code())
+        self.try_request(request).map_err(|refusal| refusal.code())
     }
 
     fn named(&self, name: &str) -> &Topic {
@@ -28,7 +28,7 @@ impl Cluster {
 }
 
 #[test]
-fn defaults_reach_new_topics_and_no_others() {
+fn defaults_apply_only_to_new_topics() {
     let (mut cluster, _) = Cluster::of_three("2");
     cluster
         .forward(defaults(&[("retention.ms", "1h"), ("replicas", "2"), ("min.insync.replicas", "2")]))
@@ -48,7 +48,7 @@ fn defaults_reach_new_topics_and_no_others() {
     }
     assert!(!cluster.named("own").notes.inherited.contains("retention.ms"));
     let unset_config = vec!["retention.ms".to_owned()];
-    cluster.ask(Request::AlterTopic(AlterTopic {
+    cluster.request(Request::AlterTopic(AlterTopic {
         name: "own".into(),
         unset_config,
         ..AlterTopic::default()
@@ -112,7 +112,7 @@ fn an_empty_cleanup_policy_turns_retention_off_while_it_is_set() {
 }
 
 #[test]
-fn chosen_replicas_are_checked_and_kept_in_their_order() {
+fn manual_assignment_is_validated_and_keeps_its_order() {
     let (mut cluster, _) = Cluster::of_three("2");
     let topic = CreateTopic { replicas: Some(2), ..one_partition("chosen") };
     cluster.forward(Request::CreateTopicOn { topic, replicas: vec![ids(&[2, 0])] }).expect("valid");
@@ -140,7 +140,7 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
         |epoch| Request::AdvertiseKafka { broker: BrokerId(1), epoch, addresses: addresses.clone() };
     assert_eq!(cluster.forward(advertise(9)), Err(ErrorCode::FencedBrokerEpoch));
     cluster.forward(advertise(1)).expect("its epoch");
-    cluster.ask(defaults(&[("partitions", "6")]));
+    cluster.request(defaults(&[("partitions", "6")]));
     let create = |value| {
         Request::CreateTopic(CreateTopic { config: map(&[("flush.ms", value)]), ..one_partition("inert") })
     };
@@ -160,7 +160,7 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
     // That broker is upgraded, and registers.
     let registration = RegisterBroker { kafka: addresses.clone(), ..cluster.registration(2) };
     cluster.forward(Request::RegisterBroker(registration)).expect("it restarted");
-    cluster.ask(advertise(1));
+    cluster.request(advertise(1));
     for record in &cluster.log {
         skipping.apply(&Record::decode(&record.encode()).expect("a record")).expect("it fits");
     }

@@ -9,7 +9,7 @@ const STOPS: [fn(&mut Cluster, u32); 4] = [
     |cluster, broker| _ = cluster.drain(broker),
     |cluster, broker| {
         let epoch = cluster.epoch(broker);
-        cluster.ask(Request::RelieveBroker { broker: BrokerId(broker), epoch });
+        cluster.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
     },
     // It is killed, and registers again before it is fenced.
     Cluster::start,
@@ -33,7 +33,7 @@ fn leads(cluster: &Cluster, prefix: &str) -> Vec<usize> {
 }
 
 #[test]
-fn each_topic_and_many_small_ones_are_shared_evenly() {
+fn leaderships_of_a_stopped_broker_spread_evenly() {
     for stop in STOPS {
         let mut cluster = of(3, 1);
         cluster.create(topic("busy", 48, 3));
@@ -42,9 +42,9 @@ fn each_topic_and_many_small_ones_are_shared_evenly() {
             // Broker 0 is always the next in order.
             let partition = cluster.create(topic(&format!("small-{number}"), 1, 3));
             let replicas = [[0, 1, 2], [1, 0, 2], [2, 0, 1]][number % 3];
-            cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&replicas)) }));
+            cluster.request(Request::Reassign(Reassign { partition, replicas: Some(ids(&replicas)) }));
         }
-        cluster.ask(Request::ElectPreferred { partitions: Vec::new() });
+        cluster.request(Request::ElectPreferred { partitions: Vec::new() });
         stop(&mut cluster, 2);
         assert_eq!((leads(&cluster, "busy"), leads(&cluster, "idle")), (vec![24, 24, 0], vec![6, 6, 0]));
         let small = leads(&cluster, "small");
@@ -53,11 +53,11 @@ fn each_topic_and_many_small_ones_are_shared_evenly() {
 }
 
 #[test]
-fn a_replica_that_is_behind_or_drains_is_not_chosen_for_leading_little() {
+fn lagging_or_draining_replica_is_not_elected_for_balance() {
     for stop in STOPS {
         let (mut cluster, id) = Cluster::of_three("1");
         let other = cluster.create(topic("other", 1, 1));
-        cluster.ask(Request::Reassign(Reassign { partition: other, replicas: Some(ids(&[1])) }));
+        cluster.request(Request::Reassign(Reassign { partition: other, replicas: Some(ids(&[1])) }));
         cluster.change_in_sync(id, &[0, 1]);
         stop(&mut cluster, 0);
         assert_eq!(cluster.partition(id).leader, Some(BrokerId(1)));

@@ -3,19 +3,19 @@
 use super::*;
 
 #[test]
-fn an_unclean_leader_is_chosen_only_if_that_is_asked_for() {
+fn unclean_election_needs_a_request_or_the_topic_setting() {
     let (mut cluster, id) = Cluster::of_three("1");
     for broker in [0, 1, 2] {
         cluster.fence(broker);
     }
     cluster.unfence(0);
     assert!(cluster.show(id).starts_with("-@"), "{}", cluster.show(id));
-    cluster.ask(Request::ElectUnclean { partition: id });
+    cluster.request(Request::ElectUnclean { partition: id });
     assert!(cluster.show(id).ends_with(" 0 () recovering"), "{}", cluster.show(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[0, 1]);
     assert!(cluster.show(id).ends_with(" 0,1 ()"), "somebody has what it has: {}", cluster.show(id));
-    let again = cluster.try_ask(Request::ElectUnclean { partition: id });
+    let again = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(again, Err(Refusal::HasLeader { .. })), "{again:?}");
 
     cluster.fence(0);
@@ -23,14 +23,14 @@ fn an_unclean_leader_is_chosen_only_if_that_is_asked_for() {
     cluster.unfence(2);
     let set_config = BTreeMap::from([("unclean.leader.election.enable".to_owned(), "true".to_owned())]);
     let alter = AlterTopic { name: "flights".into(), set_config, ..AlterTopic::default() };
-    cluster.ask(Request::AlterTopic(alter));
+    cluster.request(Request::AlterTopic(alter));
     assert!(cluster.show(id).ends_with(" 2 () recovering"), "{}", cluster.show(id));
 }
 
 /// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
 /// the first replica, reported the damage, and was elected again.
 #[test]
-fn an_unclean_leader_is_an_intact_one_or_else_each_suspect_in_its_turn() {
+fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     let (mut cluster, id) = Cluster::of_three("1");
     for broker in [2, 1, 0] {
         cluster.fence(broker);
@@ -38,13 +38,13 @@ fn an_unclean_leader_is_an_intact_one_or_else_each_suspect_in_its_turn() {
     for broker in [0, 1, 2] {
         let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(broker) };
         let suspect = if broker < 2 { registration } else { cluster.registration(broker) };
-        cluster.ask(Request::RegisterBroker(suspect));
+        cluster.request(Request::RegisterBroker(suspect));
     }
     assert_eq!(cluster.partition(id).suspects, ids(&[0, 1]));
-    let elect = |cluster: &mut Cluster| cluster.ask(Request::ElectUnclean { partition: id });
+    let elect = |cluster: &mut Cluster| cluster.request(Request::ElectUnclean { partition: id });
     let report = |cluster: &mut Cluster, broker| {
         let epoch = cluster.epoch(broker);
-        cluster.ask(Request::ReportSuspect {
+        cluster.request(Request::ReportSuspect {
             broker: BrokerId(broker),
             epoch,
             partition: id,

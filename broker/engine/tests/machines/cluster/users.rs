@@ -10,10 +10,10 @@ use quire_protocol::{BrokerId, Timestamp};
 
 use super::Cluster;
 
-fn ask(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
+fn submit(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
     let request = Request::Login(request);
     assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
-    cluster.try_ask(request)?;
+    cluster.try_request(request)?;
     assert_eq!(
         Image::decode_snapshot(&cluster.image().encode_snapshot()).ok().as_ref(),
         Some(cluster.image())
@@ -22,10 +22,10 @@ fn ask(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
 }
 
 #[test]
-fn a_renewal_that_a_revocation_overtakes_is_refused() {
+fn renewal_that_races_with_a_revocation_is_rejected() {
     let (mut cluster, _) = Cluster::of_three("2");
     let mut change = |change| {
-        ask(&mut cluster, LoginRequest::User("billing".into(), change))?;
+        submit(&mut cluster, LoginRequest::User("billing".into(), change))?;
         let user = cluster.image().logins().user("billing");
         Ok(user.map(|user| (user.series.0, user.expires_at.map(|at| at.0), user.password.is_some())))
     };
@@ -43,21 +43,21 @@ fn a_renewal_that_a_revocation_overtakes_is_refused() {
 }
 
 #[test]
-fn a_rotation_leaves_no_broker_behind() {
+fn rotation_waits_for_fenced_brokers() {
     let (mut cluster, _) = Cluster::of_three("2");
-    cluster.ask(Request::SetAuthority { sealed: [1].into() });
-    assert_eq!(ask(&mut cluster, LoginRequest::SwitchAuthority), Err(Refusal::NotRotating));
-    assert_eq!(ask(&mut cluster, LoginRequest::BeginRotation([2].into())), Ok(()));
-    assert_eq!(ask(&mut cluster, LoginRequest::EndRotation), Err(Refusal::NotRotating));
+    cluster.request(Request::SetAuthority { sealed: [1].into() });
+    assert_eq!(submit(&mut cluster, LoginRequest::SwitchAuthority), Err(Refusal::NotRotating));
+    assert_eq!(submit(&mut cluster, LoginRequest::BeginRotation([2].into())), Ok(()));
+    assert_eq!(submit(&mut cluster, LoginRequest::EndRotation), Err(Refusal::NotRotating));
     for (step, other) in [(LoginRequest::SwitchAuthority, Some(1)), (LoginRequest::EndRotation, None)] {
-        assert_eq!(ask(&mut cluster, LoginRequest::BeginRotation([3].into())), Err(Refusal::Rotating));
+        assert_eq!(submit(&mut cluster, LoginRequest::BeginRotation([3].into())), Err(Refusal::Rotating));
         cluster.fence(2);
         assert_eq!(
-            ask(&mut cluster, step.clone()),
+            submit(&mut cluster, step.clone()),
             Err(Refusal::RotationNeedsBroker { broker: BrokerId(2) })
         );
         cluster.unfence(2);
-        assert_eq!(ask(&mut cluster, step), Ok(()));
+        assert_eq!(submit(&mut cluster, step), Ok(()));
         assert_eq!(cluster.image().authority(), Some(&[2].into()));
         assert_eq!(cluster.image().logins().rotation().map(|rotation| rotation.other[0]), other);
     }

@@ -11,13 +11,13 @@ use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_storage::disk::Fault;
 
-use super::mesh::{Cluster, Host, Mesh, create, create_surely, registration, timing};
-use crate::controller::raft::{Heartbeat, HeartbeatAnswer, Member, RaftMetadata, Timing};
+use super::mesh::{Cluster, Host, Mesh, create, create_with_retries, registration, timing};
+use crate::controller::raft::{Heartbeat, HeartbeatOutcome, Member, RaftMetadata, Timing};
 use crate::coordinator::topic;
 use crate::metadata_log::{Metadata, ProposeError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_has_changes_made_and_sees_them_when_it_is_answered() {
+async fn any_node_can_propose_and_reads_its_own_writes() {
     let cluster = Cluster::start(1, timing()).await;
     for (position, node) in cluster.nodes.iter().enumerate() {
         let name = format!("t-{position}");
@@ -36,7 +36,7 @@ async fn any_node_has_changes_made_and_sees_them_when_it_is_answered() {
 /// Regression: the first group joined through several brokers at once. A slower broker responded that the
 /// offsets topic already exists, and the member gave up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_that_create_the_topic_of_groups_at_once_all_have_it() {
+async fn concurrent_creation_of_the_offsets_topic_succeeds_everywhere() {
     let cluster = Cluster::start(16, timing()).await;
     let created = join_all(cluster.nodes.iter().map(|node| topic::ensure(node))).await;
     assert!(created.iter().any(Result::is_ok), "{created:?}");
@@ -50,11 +50,11 @@ async fn brokers_that_create_the_topic_of_groups_at_once_all_have_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_others_go_on_without_a_leader_that_was_killed() {
+async fn quorum_survives_a_killed_leader() {
     let mut cluster = Cluster::start(2, timing()).await;
     cluster.hosts[0].kill(&cluster.mesh).await;
     let killed = Instant::now();
-    create_surely(&cluster.nodes[1], "flights").await;
+    create_with_retries(&cluster.nodes[1], "flights").await;
     println!("a change was made {:?} after the leader was killed", killed.elapsed());
     cluster.active(&[1, 2]).await;
     cluster.reopen(0).await;
@@ -64,28 +64,28 @@ async fn the_others_go_on_without_a_leader_that_was_killed() {
 
 /// The node's broker keeps running, and would stay unfenced as long as it sent heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_failed_follows_nobody_and_the_others_go_on() {
+async fn node_with_a_failed_log_reports_no_leader_and_the_quorum_continues() {
     let cluster = Cluster::start(15, timing()).await;
     cluster.hosts[1].disk.inject(Fault::SyncFails { nth: 1 });
-    create_surely(&cluster.nodes[2], "flights").await;
+    create_with_retries(&cluster.nodes[2], "flights").await;
     let failed = &cluster.nodes[1];
     cluster.until("its log does not fail", || failed.quorum().has_failed).await;
     assert_eq!(failed.quorum().leader, None, "it would send heartbeats");
     let refused = failed.propose(create("late")).await;
     assert!(matches!(refused, Err(ProposeError::Failed { .. })), "{refused:?}");
-    create_surely(&cluster.nodes[2], "later").await;
+    create_with_retries(&cluster.nodes[2], "later").await;
     assert!(!cluster.nodes[2].quorum().has_failed);
 }
 
 /// Regression: such a node applied no changes until a restart, although it had acknowledged nothing unsynced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_sync_found_no_space_goes_on_once_there_is_some() {
+async fn node_recovers_from_a_full_disk_during_sync() {
     let mut cluster = Cluster::start(17, Timing { snapshot_entries: 8, ..timing() }).await;
     for (number, position) in [1, 0, 1, 2].into_iter().enumerate() {
         let disk = cluster.hosts[position].disk.clone();
         disk.set_full_when_synced(true);
         let other = &cluster.nodes[(position + 1) % 3];
-        create_surely(other, &format!("t-{number}")).await;
+        create_with_retries(other, &format!("t-{number}")).await;
         disk.set_full_when_synced(false);
         cluster.agree().await;
         assert!(!cluster.nodes[position].quorum().has_failed);
@@ -103,12 +103,14 @@ async fn a_node_whose_sync_found_no_space_goes_on_once_there_is_some() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_decides_nothing_and_what_it_decided_is_told_apart() {
+async fn isolated_leader_commits_nothing_and_reports_an_unknown_outcome() {
     let timing = Timing { propose: Duration::from_secs(2), ..timing() };
     let cluster = Cluster::start(3, timing).await;
     cluster.mesh.isolate(1);
-    let (lost, kept) =
-        tokio::join!(cluster.nodes[0].propose(create("lost")), create_surely(&cluster.nodes[1], "kept"));
+    let (lost, kept) = tokio::join!(
+        cluster.nodes[0].propose(create("lost")),
+        create_with_retries(&cluster.nodes[1], "kept")
+    );
     let () = kept;
     assert!(matches!(lost, Err(ProposeError::Unknown { .. })), "{lost:?}");
     assert_eq!(cluster.names(0), Vec::<String>::new(), "nothing uncommitted is shown");
@@ -146,14 +148,14 @@ async fn a_node_that_comes_back_from_an_older_copy_unnoticed_catches_up() {
     let follower = (cluster.active(&[0, 1, 2]).await + 1) % 3;
     let copy = cluster.hosts[follower].disk.fork(1);
     for number in 0..5 {
-        create_surely(&cluster.nodes[0], &format!("t-{number}")).await;
+        create_with_retries(&cluster.nodes[0], &format!("t-{number}")).await;
     }
     cluster.agree().await;
     cluster.hosts[follower].kill(&cluster.mesh).await;
     copy.kill();
     cluster.hosts[follower].disk = copy;
     cluster.reopen(follower).await;
-    create_surely(&cluster.nodes[(follower + 1) % 3], "after").await;
+    create_with_retries(&cluster.nodes[(follower + 1) % 3], "after").await;
     cluster.agree().await;
     assert_eq!(cluster.names(follower).len(), 6);
 }
@@ -186,7 +188,7 @@ async fn everything_acknowledged_survives_when_all_lose_power_at_once() {
     for round in 0..4 {
         for number in 0..8 {
             let name = format!("t-{round}-{number}");
-            create_surely(&cluster.nodes[number % 3], &name).await;
+            create_with_retries(&cluster.nodes[number % 3], &name).await;
             made.push(name);
         }
         let terms: Vec<_> = cluster.nodes.iter().map(|node| node.quorum().term).collect();
@@ -215,7 +217,7 @@ async fn changes_are_made_once_over_a_network_that_loses_messages() {
     cluster.mesh.set_loss(8);
     let ask = async |position: usize| {
         for number in 0..15 {
-            create_surely(&cluster.nodes[position], &format!("t-{position}-{number:02}")).await;
+            create_with_retries(&cluster.nodes[position], &format!("t-{position}-{number:02}")).await;
         }
     };
     tokio::join!(ask(0), ask(1), ask(2));
@@ -242,7 +244,7 @@ async fn beat(
     of: &RaftMetadata,
     broker: u32,
     wants_drain: bool,
-) -> HeartbeatAnswer {
+) -> HeartbeatOutcome {
     let image = of.image();
     let epoch = image.broker(BrokerId(broker)).map_or(0, |broker| broker.epoch);
     let applied = *of.applied().borrow();
@@ -259,12 +261,12 @@ async fn beat(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_that_are_heard_are_unfenced_and_those_that_fall_silent_are_fenced() {
+async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
     let cluster = Cluster::start(9, timing()).await;
     let state = |broker| cluster.nodes[1].image().broker(BrokerId(broker)).map(|broker| broker.state);
     assert_eq!(state(1), Some(BrokerState::Fenced), "nobody heard of it yet");
     let elsewhere = beat(&cluster.nodes[1], &cluster.nodes[1], 2, false).await;
-    assert_eq!(elsewhere, HeartbeatAnswer::Elsewhere(Some(BrokerId(1))));
+    assert_eq!(elsewhere, HeartbeatOutcome::NotController(Some(BrokerId(1))));
     let stale = Heartbeat {
         broker: BrokerId(1),
         epoch: 77,
@@ -273,11 +275,12 @@ async fn brokers_that_are_heard_are_unfenced_and_those_that_fall_silent_are_fenc
         cannot_write: false,
         wall: None,
     };
-    assert_eq!(cluster.nodes[0].heartbeat(stale).await, HeartbeatAnswer::Stale);
+    assert_eq!(cluster.nodes[0].heartbeat(stale).await, HeartbeatOutcome::Stale);
     let behind = Heartbeat { epoch: 1, ..stale };
-    let heard = cluster.nodes[0].heartbeat(behind).await;
-    let expected = HeartbeatAnswer::Heard { is_fenced: true, may_stop: false, clock: ClockVerdict::Alone };
-    assert_eq!(heard, expected);
+    let accepted = cluster.nodes[0].heartbeat(behind).await;
+    let expected =
+        HeartbeatOutcome::Accepted { is_fenced: true, may_stop: false, clock: ClockVerdict::Alone };
+    assert_eq!(accepted, expected);
 
     let beating = async {
         loop {
@@ -300,48 +303,48 @@ async fn brokers_that_are_heard_are_unfenced_and_those_that_fall_silent_are_fenc
 /// An isolated leader keeps its role until it learns of a new one. If it accepted heartbeats, a broker would
 /// consider its session and metadata current, long after the others had fenced it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_from_its_quorum_hears_nobody() {
+async fn isolated_leader_rejects_heartbeats() {
     let cluster = Cluster::start(11, timing()).await;
-    let is_heard = async |position: usize| {
+    let is_accepted = async |position: usize| {
         let answer = beat(&cluster.nodes[position], &cluster.nodes[0], 1, false).await;
-        matches!(answer, HeartbeatAnswer::Heard { .. })
+        matches!(answer, HeartbeatOutcome::Accepted { .. })
     };
-    let until_heard = async |position: usize| {
-        let heard = async {
-            while !is_heard(position).await {
+    let until_accepted = async |position: usize| {
+        let accepted = async {
+            while !is_accepted(position).await {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), heard).await.expect("there is a quorum");
+        tokio::time::timeout(Duration::from_secs(20), accepted).await.expect("there is a quorum");
     };
     // The founder, unless the machine was busy.
     let cut = cluster.active(&[0, 1, 2]).await;
-    until_heard(cut).await;
+    until_accepted(cut).await;
     cluster.mesh.isolate(cut as u32 + 1);
     cluster.until("it notices", || !cluster.nodes[cut].has_quorum()).await;
     assert!(cluster.nodes[cut].is_active(), "nobody told it that another leads");
     let answer = beat(&cluster.nodes[cut], &cluster.nodes[cut], 1, false).await;
-    assert_eq!(answer, HeartbeatAnswer::Elsewhere(None));
+    assert_eq!(answer, HeartbeatOutcome::NotController(None));
     let others: Vec<_> = (0..3).filter(|position| *position != cut).collect();
     let active = cluster.active(&others).await;
     let has_quorum = |position: &usize| cluster.nodes[*position].has_quorum();
     cluster.until("the others are a quorum", || others.iter().all(has_quorum)).await;
-    until_heard(active).await;
+    until_accepted(active).await;
     cluster.mesh.heal();
     cluster.until("it follows", || has_quorum(&cut)).await;
-    assert!(!is_heard(cut).await, "another leads");
+    assert!(!is_accepted(cut).await, "another leads");
 }
 
 /// The election has already waited for the old controller, so its session does not restart from zero.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_that_was_replaced_is_fenced_a_session_after_it_was_last_heard() {
+async fn replaced_controller_is_fenced_one_session_after_its_last_message() {
     let timing = Timing {
         election_min: Duration::from_millis(700),
         election_max: Duration::from_millis(800),
         ..timing()
     };
     let session = Duration::from_secs(2);
-    let mut cluster = Cluster::start_patiently(12, timing, session).await;
+    let mut cluster = Cluster::start_with_session(12, timing, session).await;
     let image = |cluster: &Cluster, at: usize| cluster.nodes[at].image();
     let is_fenced =
         |image: &Image| image.broker(BrokerId(1)).is_none_or(|broker| broker.state == BrokerState::Fenced);

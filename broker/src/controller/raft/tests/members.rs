@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use quire_engine::controller::Request;
 use quire_protocol::BrokerId;
 
-use super::mesh::{Cluster, Host, create_surely, register, timing};
+use super::mesh::{Cluster, Host, create_with_retries, register, timing};
 use crate::controller::raft::RaftMetadata;
 use crate::controller::raft::members::Change;
 use crate::metadata_log::{Metadata, ProposeError};
@@ -36,7 +36,7 @@ fn remove(position: usize) -> Request {
 }
 
 async fn five(seed: u64) -> Cluster {
-    let mut cluster = Cluster::start_patiently(seed, timing(), Duration::from_millis(200)).await;
+    let mut cluster = Cluster::start_with_session(seed, timing(), Duration::from_millis(200)).await;
     for broker in [4, 5] {
         let host = Host::new(broker);
         let node = host.open(&cluster.mesh, timing()).await.expect("a formatted directory");
@@ -62,7 +62,7 @@ async fn the_controller_is_removed_until_one_broker_is_left() {
         cluster.until("it has no vote", || voters(&cluster.nodes[left[0]]).len() == left.len()).await;
     }
     assert!(ask(&cluster.nodes[left[0]], remove(left[0])).await.is_err(), "it is the last one");
-    create_surely(&cluster.nodes[left[0]], "flights").await;
+    create_with_retries(&cluster.nodes[left[0]], "flights").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +86,7 @@ async fn three_of_five_brokers_die_one_after_another() {
         cluster.until("a learner votes in its place", || is_replaced(voters(&cluster.nodes[4]))).await;
     }
     cluster.hosts[2].kill(&cluster.mesh).await;
-    create_surely(&cluster.nodes[4], "flights").await;
+    create_with_retries(&cluster.nodes[4], "flights").await;
 }
 
 /// Regression: no leader completed its predecessor's joint consensus, so the voters never changed again.

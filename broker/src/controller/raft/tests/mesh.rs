@@ -47,7 +47,7 @@ impl Mesh {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(super) fn set_loss(&self, percent: u64) {
@@ -134,11 +134,11 @@ impl Host {
     }
 
     pub(super) async fn open(&self, mesh: &Mesh, timing: Timing) -> Result<RaftMetadata, RaftOpenError> {
-        self.open_patiently(mesh, timing, Duration::from_millis(300)).await
+        self.open_with_session(mesh, timing, Duration::from_millis(300)).await
     }
 
     /// Opens the node with this broker session timeout.
-    pub(super) async fn open_patiently(
+    pub(super) async fn open_with_session(
         &self,
         mesh: &Mesh,
         timing: Timing,
@@ -191,16 +191,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn start(seed: u64, timing: Timing) -> Cluster {
-        Cluster::start_patiently(seed, timing, Duration::from_millis(300)).await
+        Cluster::start_with_session(seed, timing, Duration::from_millis(300)).await
     }
 
     /// Starts the cluster with this broker session timeout.
-    pub(super) async fn start_patiently(seed: u64, timing: Timing, session: Duration) -> Cluster {
+    pub(super) async fn start_with_session(seed: u64, timing: Timing, session: Duration) -> Cluster {
         let mesh = Mesh::new(seed);
         let hosts: Vec<_> = (1..=3).map(Host::new).collect();
         let mut nodes = Vec::new();
         for host in &hosts {
-            let node = host.open_patiently(&mesh, timing, session).await;
+            let node = host.open_with_session(&mesh, timing, session).await;
             nodes.push(node.expect("a formatted directory"));
         }
         nodes[0].found().await.expect("it is new");
@@ -284,7 +284,7 @@ pub(super) fn create(name: &str) -> Request {
 }
 
 /// Retries the creation of a topic until it exists.
-pub(super) async fn create_surely(node: &RaftMetadata, name: &str) {
+pub(super) async fn create_with_retries(node: &RaftMetadata, name: &str) {
     for _ in 0..20 {
         match node.propose(create(name)).await {
             Ok(_) => return,

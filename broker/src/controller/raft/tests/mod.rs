@@ -1,7 +1,7 @@
 //! Raft nodes in one process, on simulated disks and a lossy network.
 
-mod anew;
 mod cluster;
+mod force_quorum;
 mod members;
 mod mesh;
 mod storage;

@@ -40,7 +40,7 @@ impl StoreBuilder<Types, LogStore, StateMachine> for OnSimDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_engines_own_suite_passes() {
+async fn openraft_storage_suite_passes() {
     Suite::test_all(OnSimDisk).await.expect("the store keeps its contract");
 }
 
@@ -62,7 +62,7 @@ async fn founder() -> Host {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vote_and_what_was_acknowledged_survive_a_power_loss() {
+async fn vote_and_acknowledged_entries_survive_power_loss() {
     let host = founder().await;
     host.lose_power();
     let mut opened = open(&host.disk).expect("nothing is lost");
@@ -78,7 +78,7 @@ async fn a_vote_and_what_was_acknowledged_survive_a_power_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_word_does_not_come_back() {
+async fn node_that_lost_its_vote_or_log_does_not_start() {
     let host = founder().await;
     let fork = |seed| {
         let disk = host.disk.fork(seed);
@@ -123,7 +123,7 @@ async fn a_damaged_log_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_format_is_begun_again() {
+async fn interrupted_format_can_be_repeated() {
     for stop in 0..40 {
         let disk = disk(stop);
         disk.inject(quire_storage::disk::Fault::StopsAfter { operations: stop });
@@ -141,12 +141,14 @@ async fn an_interrupted_format_is_begun_again() {
 }
 
 #[test]
-fn a_snapshot_has_to_reach_the_log() {
-    use crate::controller::raft::machine::leaves_a_hole;
+fn gap_between_snapshot_and_log_is_detected() {
+    use crate::controller::raft::machine::has_gap_before_log;
     let id = |index| log_id(1, index);
-    assert!(!leaves_a_hole(None, None) && !leaves_a_hole(Some(&id(4)), None));
-    assert!(!leaves_a_hole(Some(&id(4)), Some(&id(4))) && !leaves_a_hole(Some(&id(5)), Some(&id(4))));
-    assert!(leaves_a_hole(None, Some(&id(4))) && leaves_a_hole(Some(&id(3)), Some(&id(4))));
+    assert!(!has_gap_before_log(None, None) && !has_gap_before_log(Some(&id(4)), None));
+    assert!(
+        !has_gap_before_log(Some(&id(4)), Some(&id(4))) && !has_gap_before_log(Some(&id(5)), Some(&id(4)))
+    );
+    assert!(has_gap_before_log(None, Some(&id(4))) && has_gap_before_log(Some(&id(3)), Some(&id(4))));
 }
 
 /// A standalone broker must start on a full disk, so that it can serve reads and retention or an operator can

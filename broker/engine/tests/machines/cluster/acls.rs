@@ -12,11 +12,11 @@ fn acl(principal: &str, operation: Operation, prefix: &str) -> Acl {
 }
 
 #[test]
-fn rights_are_given_by_prefix_and_the_administrator_has_all() {
+fn acls_match_by_prefix_and_the_administrator_may_do_everything() {
     let mut cluster = Cluster::empty(5);
-    cluster.ask(Request::AddAcl(acl("billing", Operation::Produce, "bill.")));
-    cluster.ask(Request::AddAcl(acl("*", Operation::Consume, "public.")));
-    cluster.ask(Request::AddAcl(acl("ops", Operation::Administer, "")));
+    cluster.request(Request::AddAcl(acl("billing", Operation::Produce, "bill.")));
+    cluster.request(Request::AddAcl(acl("*", Operation::Consume, "public.")));
+    cluster.request(Request::AddAcl(acl("ops", Operation::Administer, "")));
     let image = cluster.image();
     assert!(image.is_allowed("billing", Operation::Produce, "bill.eu"));
     assert!(!image.is_allowed("billing", Operation::Produce, "bills"));
@@ -25,19 +25,19 @@ fn rights_are_given_by_prefix_and_the_administrator_has_all() {
     assert!(image.is_allowed("ops", Operation::Produce, "bill.eu"));
     assert!(image.is_allowed("admin", Operation::Administer, ""));
     assert!(!image.is_allowed("billing", Operation::Administer, ""));
-    cluster.ask(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
+    cluster.request(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
     assert!(!cluster.image().is_allowed("ops", Operation::Produce, "bill.eu"));
-    let again = cluster.try_ask(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
+    let again = cluster.try_request(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
     assert_eq!(again, Err(Refusal::UnknownAcl));
-    let odd = cluster.try_ask(Request::AddAcl(acl("ops", Operation::Administer, "bill.")));
+    let odd = cluster.try_request(Request::AddAcl(acl("ops", Operation::Administer, "bill.")));
     assert!(matches!(odd, Err(Refusal::InvalidAcl { .. })), "{odd:?}");
 }
 
 #[test]
-fn a_right_to_join_is_of_groups_and_says_nothing_of_topics() {
+fn join_acl_covers_groups_and_not_topics() {
     let mut cluster = Cluster::empty(5);
-    cluster.ask(Request::AddAcl(acl("billing", Operation::Join, "bill")));
-    cluster.ask(Request::AddAcl(acl("ops", Operation::Administer, "")));
+    cluster.request(Request::AddAcl(acl("billing", Operation::Join, "bill")));
+    cluster.request(Request::AddAcl(acl("ops", Operation::Administer, "")));
     let image = cluster.image();
     assert!(image.is_allowed("billing", Operation::Join, "billing"));
     assert!(!image.is_allowed("billing", Operation::Join, "audit"));
@@ -47,20 +47,20 @@ fn a_right_to_join_is_of_groups_and_says_nothing_of_topics() {
     for operation in [Operation::Produce, Operation::Consume, Operation::Manage, Operation::Administer] {
         assert!(!image.is_allowed("billing", operation, "billing"), "{operation:?}");
     }
-    cluster.ask(Request::AddAcl(acl("reader", Operation::Consume, "")));
+    cluster.request(Request::AddAcl(acl("reader", Operation::Consume, "")));
     assert!(!cluster.image().is_allowed("reader", Operation::Join, "billing"), "nor do topics of groups");
-    cluster.ask(Request::RemoveAcl(acl("billing", Operation::Join, "bill")));
+    cluster.request(Request::RemoveAcl(acl("billing", Operation::Join, "bill")));
     assert!(!cluster.image().is_allowed("billing", Operation::Join, "billing"));
 }
 
 #[test]
-fn a_prefix_that_no_name_begins_with_is_refused() {
+fn acl_prefix_that_can_match_no_name_is_rejected() {
     let mut cluster = Cluster::empty(5);
     let topic = "t".repeat(limits::TOPIC_NAME_BYTES_MAX);
     let group = "g".repeat(limits::GROUP_ID_BYTES_MAX);
-    cluster.ask(Request::AddAcl(acl("billing", Operation::Consume, &topic)));
-    cluster.ask(Request::AddAcl(acl("billing", Operation::Join, &group)));
-    let mut why = |acl| match cluster.try_ask(Request::AddAcl(acl)) {
+    cluster.request(Request::AddAcl(acl("billing", Operation::Consume, &topic)));
+    cluster.request(Request::AddAcl(acl("billing", Operation::Join, &group)));
+    let mut why = |acl| match cluster.try_request(Request::AddAcl(acl)) {
         Err(Refusal::InvalidAcl { why }) => why,
         other => panic!("{other:?}"),
     };
@@ -80,7 +80,7 @@ fn a_prefix_that_no_name_begins_with_is_refused() {
 
 /// Group ACLs were added after topic ACLs, whose encoding must not change.
 #[test]
-fn a_right_is_stored_as_it_was() {
+fn acl_encoding_is_stable() {
     let hex = |record: &Record| record.encode().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let consume = Record::AclAdded(acl("billing", Operation::Consume, "bill."));
     assert_eq!(hex(&consume), "6a140a120a0762696c6c696e6710021a0562696c6c2e");
@@ -92,7 +92,7 @@ fn a_right_is_stored_as_it_was() {
 }
 
 #[test]
-fn a_stored_right_names_topics_or_groups() {
+fn stored_acl_has_either_a_topic_or_a_group_prefix() {
     let encoded = |operation: stored::AclOperation, topic_prefix: &str, group_prefix: &str| {
         let acl = stored::Acl {
             principal: "billing".into(),

@@ -21,7 +21,7 @@ impl Cluster {
     fn add(&mut self, rack: char) {
         let broker = self.image().brokers().len() as u32;
         let registration = RegisterBroker { rack: rack.into(), ..self.registration(broker) };
-        self.ask(Request::RegisterBroker(registration));
+        self.request(Request::RegisterBroker(registration));
         self.unfence(broker);
     }
 
@@ -38,7 +38,7 @@ impl Cluster {
     fn rebalance(&mut self, usage: &Usage) -> rebalance::Plan {
         let plan = rebalance::plan(self.image(), &BTreeSet::new(), usage);
         for planned in &plan.moves {
-            self.ask(Request::Reassign(Reassign {
+            self.request(Request::Reassign(Reassign {
                 partition: planned.partition,
                 replicas: Some(planned.to.clone()),
             }));
@@ -56,7 +56,7 @@ impl Cluster {
 
 /// Regression: a new broker got its whole share from the first topic, which was the empty internal one.
 #[test]
-fn a_new_broker_gets_its_share_of_each_topic() {
+fn rebalance_gives_a_new_broker_its_share_of_each_topic() {
     let mut cluster = Cluster::on_racks("aaa");
     let (empty, orders) = (cluster.topic("empty", 16, 3), cluster.topic("orders", 4, 3));
     cluster.add('a');
@@ -82,7 +82,7 @@ fn large_replicas_are_exchanged_for_small_ones() {
 }
 
 #[test]
-fn every_plan_uses_all_racks_and_leaves_nothing_for_the_next() {
+fn rebalance_uses_all_racks_and_converges_in_one_plan() {
     for seed in 0..100 {
         let mut random = SplitMix64::new(seed);
         let mut below = |end: u32| (random.next_u64() % u64::from(end)) as u32;
@@ -123,7 +123,7 @@ fn usage(partitions: &[TopicPartition], free_gb: u64) -> Usage {
 fn start_rebuild(cluster: &mut Cluster, lost: &[u32], usage: &Usage) -> rebuild::Plan {
     let plan = rebuild::plan(cluster.image(), &ids(lost).into_iter().collect(), usage);
     for reassign in &plan.start {
-        cluster.ask(Request::Reassign(reassign.clone()));
+        cluster.request(Request::Reassign(reassign.clone()));
     }
     plan
 }
@@ -137,7 +137,7 @@ fn replicas_are_rebuilt_a_few_at_a_time_on_the_free_rack() {
     cluster.fence(2);
     // An operator's copies, which never finish.
     for partition in cluster.topic("moved", 8, 1) {
-        cluster.ask(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1])) }));
+        cluster.request(Request::Reassign(Reassign { partition, replicas: Some(ids(&[0, 1])) }));
     }
     for expected in [4, 2, 0] {
         let plan = start_rebuild(&mut cluster, &[2], &usage(&orders, 50));
@@ -172,7 +172,7 @@ fn a_rebuild_names_its_obstacles_and_survives_the_loss_of_its_target() {
 }
 
 #[test]
-fn an_absence_starts_again_when_the_broker_was_back() {
+fn absence_timer_resets_when_the_broker_returns() {
     let (mut cluster, mut absences) = (Cluster::on_racks("aa"), Absences::default());
     let mut seconds = |cluster: &Cluster, now| {
         let absent = absences.observe(Time::after_origin(Duration::from_secs(now)), cluster.image());

@@ -30,7 +30,7 @@ impl RaftMetadata {
         let replication = node.metrics().replication.unwrap_or_default();
         let last = replication.get(&registered).and_then(|matched| matched.as_ref());
         let entries = last.map_or(0, |matched| matched.index + 1);
-        let mut presence = node.presence.lock().expect("nobody panics while holding it");
+        let mut presence = node.presence.lock().expect("the lock is not poisoned");
         let served_at = presence.served_at(node.now(), &image, broker, at);
         Some(KnownBroker { served_at, node: registered, entries })
     }
@@ -53,13 +53,13 @@ impl RaftMetadata {
 impl Node {
     /// Rejects a registration if another process with this broker id is alive. An older broker gets a
     /// retriable error, because it would exit on a rejection.
-    pub(super) fn refuse_second(&self, request: &RegisterBroker) -> Option<Attempt> {
+    pub(super) fn reject_duplicate(&self, request: &RegisterBroker) -> Option<Attempt> {
         let image = self.image.borrow().clone();
-        let mut presence = self.presence.lock().expect("nobody panics while holding it");
-        let refusal = presence.refuse(self.now(), &image, request)?;
+        let mut presence = self.presence.lock().expect("the lock is not poisoned");
+        let refusal = presence.reject_duplicate(self.now(), &image, request)?;
         Some(match request.remembered_epoch {
             Some(_) => Attempt::Failed(ProposeError::Refused(refusal)),
-            None => Attempt::NotMade(refusal.to_string()),
+            None => Attempt::Retry(refusal.to_string()),
         })
     }
 }

@@ -14,13 +14,13 @@ const FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH
 
 /// The file with the epoch of the last registration.
 #[derive(Debug, Clone)]
-pub(super) struct RememberedEpoch {
+pub(super) struct StoredEpoch {
     pub(super) disk: Arc<dyn Disk>,
     /// The data directory.
     pub(super) dir: PathBuf,
 }
 
-impl RememberedEpoch {
+impl StoredEpoch {
     /// Loads the epoch; 0 if the file is missing or damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<u64> {
         match small_file::load(&*self.disk, &self.dir, REGISTRATION, FORMAT) {
@@ -53,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoch_survives_a_loss_of_power_and_a_damaged_file_is_none() {
+    fn epoch_survives_power_loss_and_a_damaged_file_reads_as_zero() {
         let disk = SimDisk::new(1);
-        let kept = RememberedEpoch { disk: Arc::new(disk.clone()), dir: PathBuf::from("/") };
+        let kept = StoredEpoch { disk: Arc::new(disk.clone()), dir: PathBuf::from("/") };
         assert_eq!(kept.load().expect("none yet"), 0);
         for epoch in [1, 1 << 40] {
             kept.store(epoch).expect("there is room");

@@ -15,73 +15,73 @@ use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, r
 use tokio::time::{Instant, sleep};
 
 use super::peers::Peers;
-use super::{ClusterError, Waited};
+use super::{ClusterError, WaitLog};
 use crate::config::HostPort;
 use crate::controller::raft::{Member, RaftMetadata};
 use crate::metadata_log::ProposeError;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of comparing the data directory with the active controller's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum DirectoryCheck {
     /// Nothing contradicts the data directory.
-    AsLeft,
+    Current,
     /// The node once had more of the metadata log: the directory was restored from an older copy.
-    PutBack,
+    OlderCopy,
 }
 
 /// Queries the controller until no other process of this broker is alive, for at most `duplicate_timeout`.
-pub(super) async fn ask(
+pub(super) async fn run(
     peers: &Peers,
     metadata: &RaftMetadata,
     (broker, address): (BrokerId, &HostPort),
-    patience: Duration,
-) -> Result<Standing, ClusterError> {
+    duplicate_timeout: Duration,
+) -> Result<DirectoryCheck, ClusterError> {
     let (others, entries) = metadata.others();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
     let began = Instant::now();
     // If all brokers start at once there is no active controller, and no node starts an election sooner than
     // this.
     let search_time = metadata.timing().election_min;
-    let mut waited = Waited::new("another process runs with this data directory, or with a copy of it");
+    let mut wait_log = WaitLog::new("another process runs with this data directory, or with a copy of it");
     while !others.is_empty() {
         match ask_all(peers, &others, address, search_time).await {
-            Answer::Known(known) if !known.served_at.is_empty() => {
+            QueryResult::Known(known) if !known.served_at.is_empty() => {
                 let refusal = Refusal::ServedElsewhere { broker, address: known.served_at };
-                if began.elapsed() >= patience {
+                if began.elapsed() >= duplicate_timeout {
                     return Err(ClusterError::Refused(ProposeError::Refused(refusal)));
                 }
-                waited.tell(&refusal.to_string());
+                wait_log.report(&refusal.to_string());
             }
-            Answer::Known(known) => {
+            QueryResult::Known(known) => {
                 let is_other_node = known.node != 0 && known.node != metadata.node_id();
-                let is_put_back = is_other_node || known.entries > entries;
-                return Ok(if is_put_back { Standing::PutBack } else { Standing::AsLeft });
+                let is_older_copy = is_other_node || known.entries > entries;
+                return Ok(if is_older_copy { DirectoryCheck::OlderCopy } else { DirectoryCheck::Current });
             }
             // If that controller has died too, the others may need this node to elect a new one.
-            Answer::Elsewhere if began.elapsed() < 2 * search_time => {}
-            Answer::None if began.elapsed() < search_time => {}
-            Answer::Unsaid | Answer::Elsewhere | Answer::None => break,
+            QueryResult::Elsewhere if began.elapsed() < 2 * search_time => {}
+            QueryResult::None if began.elapsed() < search_time => {}
+            QueryResult::Unsupported | QueryResult::Elsewhere | QueryResult::None => break,
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
-    Ok(Standing::AsLeft)
+    Ok(DirectoryCheck::Current)
 }
 
 /// The combined result of querying all other brokers.
-enum Answer {
+enum QueryResult {
     /// The active controller's response.
     Known(KnownBroker),
     /// The active controller is too old to support the query, or the broker was removed.
-    Unsaid,
+    Unsupported,
     /// A broker names an active controller, which has not responded.
     Elsewhere,
     /// No broker names a controller.
     None,
 }
 
-async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> Answer {
+async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> QueryResult {
     let starting = StartingBroker { host: address.host.clone(), port: address.port.into() };
     let question = HeartbeatRequest { starting: Some(starting), ..HeartbeatRequest::default() };
     let mut answers: FuturesUnordered<_> = others
@@ -92,14 +92,14 @@ async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Dur
             peers.call(member.broker, question, time)
         })
         .collect();
-    let mut best = Answer::None;
+    let mut best = QueryResult::None;
     // The active controller's response is enough, so do not wait for brokers that are down.
     while let Some(answer) = answers.next().await {
         let Ok(response::Body::Heartbeat(answer)) = answer else { continue };
         match answer.known {
-            Some(known) => return Answer::Known(known),
-            None if !answer.is_elsewhere => return Answer::Unsaid,
-            None if answer.controller_id != 0 => best = Answer::Elsewhere,
+            Some(known) => return QueryResult::Known(known),
+            None if !answer.is_elsewhere => return QueryResult::Unsupported,
+            None if answer.controller_id != 0 => best = QueryResult::Elsewhere,
             None => {}
         }
     }

@@ -13,10 +13,10 @@ use quire_storage::small_file::{self, Format, LoadError};
 
 use super::ClusterError;
 use super::converting::Converting;
-use super::join::ask::{Ask, ask};
-use super::join::members::{self, Entry};
+use super::join::client::{JoinOptions, join_with_token};
+use super::join::members::{self, JoinDecision};
 use super::peer_port::PeerPort;
-use super::remembered::RememberedEpoch;
+use super::stored_epoch::StoredEpoch;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Config, FirstStart, HostPort};
 use crate::controller::raft::standalone::{self, ConversionError};
@@ -34,7 +34,7 @@ const SEEDS_FORMAT: Format = Format { magic: *b"QSED", version: 1, body_len_max:
 
 /// The data directory cannot be opened or initialized.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EntryError {
+pub(crate) enum BootstrapError {
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
     #[error(transparent)]
@@ -50,12 +50,12 @@ pub(crate) enum EntryError {
 }
 
 /// Locks the data directory, and initializes or converts it if necessary.
-pub(crate) async fn enter(
+pub(crate) async fn open_data_directory(
     config: &Config,
     disk: Arc<dyn Disk>,
     names: Vec<String>,
     clock: &SystemClock,
-) -> Result<DataDirectory, EntryError> {
+) -> Result<DataDirectory, BootstrapError> {
     let dir = config.data_dir.clone();
     let locked = {
         let (disk, dir) = (Arc::clone(&disk), dir.clone());
@@ -85,8 +85,8 @@ pub(crate) async fn enter(
         (None, _) if let Some(members) = &config.additions().members => {
             let keys = joining_keys(&dir).await?;
             match members::wait(config, members, &keys, &names).await? {
-                Entry::Join(admission) => keep_admission(disk.clone(), &dir, admission).await?,
-                Entry::Found => {
+                JoinDecision::Join(admission) => store_admission(disk.clone(), &dir, admission).await?,
+                JoinDecision::Found => {
                     tracing::info!("no member has a cluster: this broker founds it");
                     // An interrupted join may have left seeds.
                     forget_seeds(&*disk, &dir)?;
@@ -98,12 +98,12 @@ pub(crate) async fn enter(
             return Err(ClusterError::NoIdentity { dir }.into());
         }
         (None, FirstStart::Alone | FirstStart::Found) => {
-            let is_told = config.first_start == FirstStart::Found || config.cluster.names_peer_listen();
-            found(disk.clone(), &dir, names, (!is_told).then_some(peer_port)).await?
+            let is_explicit = config.first_start == FirstStart::Found || config.cluster.names_peer_listen();
+            found(disk.clone(), &dir, names, (!is_explicit).then_some(peer_port)).await?
         }
         (None, FirstStart::Join { at, token }) => {
             let keys = joining_keys(&dir).await?;
-            let asked = Ask {
+            let asked = JoinOptions {
                 at: at.clone(),
                 token: token.clone(),
                 broker_key: keys.broker,
@@ -112,7 +112,8 @@ pub(crate) async fn enter(
                 is_controller: true,
                 sockets: config.additions().sockets.clone(),
             };
-            keep_admission(disk.clone(), &dir, ask(asked).await.map_err(ClusterError::Join)?).await?
+            store_admission(disk.clone(), &dir, join_with_token(asked).await.map_err(ClusterError::Join)?)
+                .await?
         }
     };
     let directory = blocking(move || {
@@ -179,13 +180,13 @@ async fn found(
     dir: &Path,
     names: Vec<String>,
     peer_port: Option<PeerPort>,
-) -> Result<BrokerIdentity, EntryError> {
+) -> Result<BrokerIdentity, BootstrapError> {
     let identity = BrokerIdentity::draw();
     let (tls_dir, broker, dir) = (super::tls_dir(dir), identity.broker, dir.to_owned());
     let certified = blocking(move || member::found(&tls_dir, broker, &names, Before::Nothing));
     let formatted = blocking(move || {
         if let Some(peer_port) = peer_port {
-            peer_port.draw().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
+            peer_port.pick_free().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
         }
         format_metadata(disk, &dir)
     });
@@ -200,7 +201,7 @@ async fn joining_keys(dir: &Path) -> Result<member::JoiningKeys, ClusterError> {
     Ok(blocking(move || member::joining_keys(&tls_dir)).await?)
 }
 
-async fn keep_admission(
+async fn store_admission(
     disk: Arc<dyn Disk>,
     dir: &Path,
     mut admission: Admission,
@@ -250,10 +251,10 @@ pub(super) fn begin_new_node(
     disk: Arc<dyn Disk>,
     dir: &Path,
     others: Vec<raft::Member>,
-    remembered: &RememberedEpoch,
+    stored_epoch: &StoredEpoch,
 ) -> Result<(), ClusterError> {
     // Epoch 0 is older than any real one, so all replicas become suspect.
-    remembered.store(0).map_err(|source| ClusterError::File { path: dir.to_owned(), source })?;
+    stored_epoch.store(0).map_err(|source| ClusterError::File { path: dir.to_owned(), source })?;
     let seed = |member: raft::Member| Seed {
         broker_id: member.broker.0,
         host: member.host,
@@ -314,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_being_replaced_is_whole_after_every_interruption() {
+    fn node_replacement_survives_an_interruption_at_any_point() {
         let dir = Path::new("/data");
         let metadata = dir.join("metadata");
         for nth in 1.. {
@@ -322,22 +323,22 @@ mod tests {
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
             disk.create_dir_all(dir).expect("there is room");
             disk.sync_dir(Path::new("/")).expect("it syncs");
-            let remembered = RememberedEpoch { disk: Arc::clone(&disk), dir: dir.to_owned() };
-            remembered.store(7).expect("there is room");
+            let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: dir.to_owned() };
+            stored_epoch.store(7).expect("there is room");
             format_metadata(Arc::clone(&disk), dir).expect("there is room");
             let node = || raft::node_of(Arc::clone(&disk), &metadata).expect("readable");
             let before = node();
 
             sim.inject(Fault::SyncDirFails { nth });
             let other = raft::Member { broker: BrokerId(2), host: "b2".to_owned(), port: 9441 };
-            let begun = begin_new_node(Arc::clone(&disk), dir, vec![other], &remembered);
+            let begun = begin_new_node(Arc::clone(&disk), dir, vec![other], &stored_epoch);
             sim.crash(&CrashOptions::default());
             finish_new_node(Arc::clone(&disk), dir).expect("the next start continues it");
 
             assert!(node().is_some(), "interrupted at sync {nth}");
             if node() != before {
                 let seeds = load_seeds(&*disk, dir).expect("readable");
-                assert_eq!((seeds.len(), remembered.load().expect("readable")), (1, 0), "at sync {nth}");
+                assert_eq!((seeds.len(), stored_epoch.load().expect("readable")), (1, 0), "at sync {nth}");
             }
             if begun.is_ok() {
                 assert!(nth > 4 && node() != before, "there are syncs to fail");

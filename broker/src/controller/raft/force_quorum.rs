@@ -13,20 +13,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quire_engine::controller::Image;
-use quire_engine::controller::proposals::{Leadership, Position};
+use quire_engine::controller::proposals::{Position, RaftTerm};
 use quire_protocol::BrokerId;
 use quire_storage::disk::Disk;
 use quire_storage::remove_log;
 
 use super::files::Files;
 use super::journal::{self, JournalError};
-use super::offline::Offline;
+use super::offline::OfflineNode;
 use super::types::{Member, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of};
-use super::wire::{self as convert, Captured};
+use super::wire::{self as convert, SnapshotContents};
 
 /// The new quorum could not be written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AnewError {
+pub(crate) enum ForceQuorumError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub(super) fn unfinished(membership: &Membership, node: Option<u64>, broker: Bro
     (is_ours && node != Some(voter)).then_some(voter)
 }
 
-impl Offline {
+impl OfflineNode {
     /// See [`unfinished`].
     pub(crate) fn unfinished(&self, broker: BrokerId) -> Option<u64> {
         unfinished(&self.membership, self.node, broker)
@@ -59,40 +59,40 @@ impl Offline {
     }
 
     /// Writes a quorum with `member` as its only node, with the id `node` and the metadata `image`. Blocking.
-    pub(crate) fn found_anew(
+    pub(crate) fn force_quorum(
         &self,
         disk: Arc<dyn Disk>,
         dir: &Path,
         node: u64,
         member: Member,
         image: &Image,
-    ) -> Result<(), AnewError> {
+    ) -> Result<(), ForceQuorumError> {
         let files = Files::new(disk, dir.to_owned());
         let term = self.term() + 1;
         let last = log_id(term, self.last.as_ref().map_or(0, |last| last.index) + 1);
         let members = BTreeMap::from([(node, member)]);
         let membership = Membership::new(vec![BTreeSet::from([node])], members)
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let captured = Captured {
+        let captured = SnapshotContents {
             meta: SnapshotMeta {
                 last_log_id: Some(last),
                 last_membership: StoredMembership::new(Some(last), membership),
             },
-            position: Position { leadership: Leadership(term), serial: 0 },
+            position: Position { leadership: RaftTerm(term), serial: 0 },
             image: Bytes::from(image.encode_snapshot()),
         };
-        files.store_snapshot(&convert::from_captured(&captured).encode_to_vec())?;
+        files.store_snapshot(&convert::from_snapshot_contents(&captured).encode_to_vec())?;
         finish(&files, self.is_whole, term, node)
     }
 
     /// Finishes a forced quorum that was interrupted.
-    pub(crate) fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), AnewError> {
+    pub(crate) fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), ForceQuorumError> {
         finish(&Files::new(disk, dir.to_owned()), self.is_whole, self.term(), node)
     }
 }
 
 /// Performs the steps after the snapshot.
-fn finish(files: &Files, is_whole: bool, term: u64, node: u64) -> Result<(), AnewError> {
+fn finish(files: &Files, is_whole: bool, term: u64, node: u64) -> Result<(), ForceQuorumError> {
     if !is_whole {
         // The snapshot holds every entry that could be read.
         remove_log(&**files.disk(), &files.journal_dir())?;

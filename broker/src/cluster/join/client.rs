@@ -85,7 +85,7 @@ pub enum JoinError {
 
 /// The arguments of [`join_with_token`].
 #[derive(Debug)]
-pub(crate) struct Ask {
+pub(crate) struct JoinOptions {
     pub(crate) at: HostPort,
     pub(crate) token: JoinToken,
     pub(crate) broker_key: PublicKey,
@@ -96,10 +96,10 @@ pub(crate) struct Ask {
 }
 
 /// Sends a join request, and validates the response.
-pub(crate) async fn ask(ask: Ask) -> Result<Admission, JoinError> {
-    let mut last = JoinError::Unreachable { at: ask.at.to_string(), why: "it has no address".to_owned() };
-    for address in resolve(&ask.at).await? {
-        match ask_at(&ask, address).await {
+pub(crate) async fn join_with_token(options: JoinOptions) -> Result<Admission, JoinError> {
+    let mut last = JoinError::Unreachable { at: options.at.to_string(), why: "it has no address".to_owned() };
+    for address in resolve(&options.at).await? {
+        match ask_at(&options, address).await {
             Err(error @ JoinError::Unreachable { .. }) => last = error,
             outcome => return outcome,
         }
@@ -115,20 +115,23 @@ pub(super) async fn resolve(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError>
     }
 }
 
-async fn ask_at(ask: &Ask, address: SocketAddr) -> Result<Admission, JoinError> {
+async fn ask_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission, JoinError> {
     let request = |_: &Connection| JoinRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
-        secret: ask.token.secret.to_vec(),
-        broker_key: ask.broker_key.as_bytes().to_vec(),
-        client_key: ask.client_key.as_bytes().to_vec(),
-        names: ask.names.clone(),
-        is_controller: ask.is_controller,
+        secret: options.token.secret.to_vec(),
+        broker_key: options.broker_key.as_bytes().to_vec(),
+        client_key: options.client_key.as_bytes().to_vec(),
+        names: options.names.clone(),
+        is_controller: options.is_controller,
         ..JoinRequest::default()
     };
-    let (response, _) = call(&ask.at, address, Some(ask.token.fingerprint), &ask.sockets, request).await?;
+    let (response, _) =
+        call(&options.at, address, Some(options.token.fingerprint), &options.sockets, request).await?;
     match response.result {
-        Some(join_response::Result::Admission(admission)) => check(ask, admission).map_err(JoinError::Answer),
+        Some(join_response::Result::Admission(admission)) => {
+            check(options, admission).map_err(JoinError::Answer)
+        }
         Some(join_response::Result::Refusal(refusal)) => {
             let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
             let code = code.unwrap_or(ErrorCode::Internal);
@@ -157,8 +160,11 @@ pub(super) async fn call(
     };
     let endpoint = endpoint::open_to_connect(from, ResetKey(random()), sockets)
         .map_err(|e| unreachable(e.to_string()))?;
-    let pinned =
-        Arc::new(Pinned { provider: issuers::provider(), expected: authority, found: Mutex::default() });
+    let pinned = Arc::new(PinnedVerifier {
+        provider: issuers::provider(),
+        expected: authority,
+        found: Mutex::default(),
+    });
     let config = client_config(&pinned, address).map_err(JoinError::Answer)?;
     let connecting =
         endpoint.connect_with(config, address, "quire").map_err(|e| unreachable(e.to_string()))?;
@@ -184,8 +190,8 @@ async fn exchange(request: JoinRequest, connection: &Connection) -> Result<JoinR
 }
 
 /// Checks the admission for mistakes. The cluster itself is already authenticated.
-fn check(ask: &Ask, admission: Admission) -> Result<Admission, String> {
-    if Fingerprint::of_pem(&admission.authority_pem) != Some(ask.token.fingerprint) {
+fn check(options: &JoinOptions, admission: Admission) -> Result<Admission, String> {
+    if Fingerprint::of_pem(&admission.authority_pem) != Some(options.token.fingerprint) {
         return Err("the authority is not the one that the token names".to_owned());
     }
     check_certificate(admission)
@@ -201,7 +207,7 @@ pub(super) fn check_certificate(admission: Admission) -> Result<Admission, Strin
     }
 }
 
-fn client_config(pinned: &Arc<Pinned>, address: SocketAddr) -> Result<ClientConfig, String> {
+fn client_config(pinned: &Arc<PinnedVerifier>, address: SocketAddr) -> Result<ClientConfig, String> {
     let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&pinned.provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| error.to_string())?
@@ -219,7 +225,7 @@ fn client_config(pinned: &Arc<Pinned>, address: SocketAddr) -> Result<ClientConf
 
 /// Accepts only broker certificates signed by the certificate authority with this fingerprint.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedVerifier {
     provider: Arc<CryptoProvider>,
     /// `None` accepts every certificate: see [`call`].
     expected: Option<Fingerprint>,
@@ -227,7 +233,7 @@ struct Pinned {
     found: Mutex<Option<Fingerprint>>,
 }
 
-impl Pinned {
+impl PinnedVerifier {
     /// Converts a failed handshake into a [`JoinError`].
     fn explain(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
         let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
@@ -246,7 +252,7 @@ impl Pinned {
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -18,7 +18,7 @@ pub(super) async fn follow(metadata: RaftMetadata, peers: Peers, revoked: Arc<Re
     let mut known = BTreeSet::new();
     loop {
         let image = images.borrow_and_update().clone();
-        known = adopt(&image, &peers, &known);
+        known = update_addresses(&image, &peers, &known);
         let serials: BTreeSet<_> = image.revoked().map(|serial| serial.to_vec()).collect();
         if revoked.replace(serials) {
             peers.close_revoked(&revoked);
@@ -30,7 +30,7 @@ pub(super) async fn follow(metadata: RaftMetadata, peers: Peers, revoked: Arc<Re
 }
 
 /// Updates the peer addresses, drops removed brokers, and returns the registered ones.
-fn adopt(image: &Image, peers: &Peers, before: &BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
+fn update_addresses(image: &Image, peers: &Peers, before: &BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
     let mut known = BTreeSet::new();
     for broker in image.brokers() {
         known.insert(broker.id);

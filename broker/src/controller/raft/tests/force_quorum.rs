@@ -8,25 +8,25 @@ use quire_protocol::BrokerId;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::inspect;
 
-use super::mesh::{Cluster, Host, create, create_surely, register, timing};
+use super::mesh::{Cluster, Host, create, create_with_retries, register, timing};
 use super::{dir, disk};
 use crate::clock::SystemClock;
 use crate::controller::raft::files::Files;
-use crate::controller::raft::{Opened, RaftOpenError, anew::AnewError, offline};
+use crate::controller::raft::{Opened, RaftOpenError, force_quorum::ForceQuorumError, offline};
 use crate::metadata_log::Metadata;
 
 const LEFT: BrokerId = BrokerId(3);
 const NODE: u64 = 777;
 
 /// Recovers the metadata as `quire cluster recover` does.
-fn recover(disk: &SimDisk, host: &Host) -> Result<(), AnewError> {
+fn recover(disk: &SimDisk, host: &Host) -> Result<(), ForceQuorumError> {
     let shared = Arc::new(disk.clone());
     let left = offline::read(disk, &dir()).map_err(|error| std::io::Error::other(error.to_string()))?;
     match left.unfinished(LEFT) {
         Some(node) => left.finish(shared, &dir(), node),
         None => {
             let recovered = recovery::recover(&left.image, LEFT).expect("it was registered");
-            left.found_anew(shared, &dir(), NODE, host.member(), &recovered.image)
+            left.force_quorum(shared, &dir(), NODE, host.member(), &recovered.image)
         }
     }
 }
@@ -35,7 +35,7 @@ fn recover(disk: &SimDisk, host: &Host) -> Result<(), AnewError> {
 async fn killed(seed: u64) -> Cluster {
     let cluster = Cluster::start(seed, timing()).await;
     for name in ["a", "b", "c"] {
-        create_surely(&cluster.nodes[0], name).await;
+        create_with_retries(&cluster.nodes[0], name).await;
     }
     cluster.agree().await;
     for host in &cluster.hosts {
@@ -45,20 +45,20 @@ async fn killed(seed: u64) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_goes_on_alone_and_those_that_come_back_do_not_disturb_it() {
+async fn forced_quorum_works_and_ignores_the_old_nodes() {
     let mut cluster = killed(21).await;
     recover(&cluster.hosts[2].disk, &cluster.hosts[2]).expect("the disk is sound");
     cluster.reopen(2).await;
     cluster.active(&[2]).await;
-    create_surely(&cluster.nodes[2], "after").await;
+    create_with_retries(&cluster.nodes[2], "after").await;
     assert_eq!(cluster.names(2), ["a", "after", "b", "c"]);
 
     // The two old nodes still form a quorum of the old log, and continue separately.
     cluster.reopen(0).await;
     cluster.reopen(1).await;
     cluster.active(&[0, 1]).await;
-    create_surely(&cluster.nodes[1], "old").await;
-    create_surely(&cluster.nodes[2], "later").await;
+    create_with_retries(&cluster.nodes[1], "old").await;
+    create_with_retries(&cluster.nodes[2], "later").await;
     assert_eq!(cluster.names(2), ["a", "after", "b", "c", "later"]);
     assert_eq!(cluster.nodes[2].quorum().voters.into_keys().collect::<Vec<_>>(), [NODE]);
 
@@ -73,7 +73,7 @@ async fn it_goes_on_alone_and_those_that_come_back_do_not_disturb_it() {
 
 /// Recovery can be rerun after a kill at any point, and the broker does not start until it is finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_can_be_interrupted_anywhere_and_run_again() {
+async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
     let cluster = killed(22).await;
     let host = &cluster.hosts[2];
     let read = |disk: &SimDisk| {
@@ -125,7 +125,7 @@ async fn a_damaged_log_is_replaced() {
 }
 
 #[test]
-fn a_directory_that_never_was_in_a_cluster_says_so() {
+fn fresh_directory_has_no_brokers_and_no_quorum() {
     let disk = disk(1);
     crate::controller::raft::format(Arc::new(disk.clone()), &dir(), 5).expect("a new directory");
     let left = offline::read(&disk, &dir()).expect("it can be read");

@@ -1,0 +1,154 @@
+//! The broker's side of its controller session: when to send heartbeats, and when the session has expired. No
+//! I/O.
+
+use std::time::Duration;
+
+use quire_engine::Time;
+
+/// Schedules heartbeats, and tracks their responses.
+#[derive(Debug)]
+pub(super) struct HeartbeatSchedule {
+    interval: Duration,
+    session: Duration,
+    /// When the next heartbeat is due.
+    due: Time,
+    /// Whether a heartbeat is in flight; there is at most one.
+    is_in_flight: bool,
+    /// When the last accepted heartbeat was sent. The controller's session timer started no earlier.
+    accepted: Option<Time>,
+    status: SessionStatus,
+}
+
+/// The broker's state according to the last accepted heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct SessionStatus {
+    pub(super) is_fenced: bool,
+    pub(super) may_stop: bool,
+}
+
+/// The outcome of a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Accepted(SessionStatus),
+    /// The receiver is not the active controller, or none is known. The next heartbeat follows after a short
+    /// pause.
+    NotController,
+    /// No response arrived.
+    Lost,
+}
+
+impl HeartbeatSchedule {
+    /// The pause after [`Outcome::NotController`], long enough to learn the new controller.
+    const REDIRECT_PAUSE: Duration = Duration::from_millis(50);
+
+    pub(super) fn new(now: Time, interval: Duration, session: Duration) -> HeartbeatSchedule {
+        HeartbeatSchedule {
+            interval,
+            session,
+            due: now,
+            is_in_flight: false,
+            accepted: None,
+            status: SessionStatus { is_fenced: true, may_stop: false },
+        }
+    }
+
+    /// Returns when the next heartbeat is due; `None` while one is in flight.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        (!self.is_in_flight).then_some(self.due)
+    }
+
+    /// Returns whether a heartbeat is due, and if so marks it as in flight.
+    pub(super) fn try_start(&mut self, now: Time) -> bool {
+        let is_due = !self.is_in_flight && now >= self.due;
+        self.is_in_flight |= is_due;
+        if is_due {
+            self.due = now + self.interval;
+        }
+        is_due
+    }
+
+    /// Returns how long to wait for a response without endangering the session.
+    pub(super) fn response_timeout(&self) -> Duration {
+        (self.session / 2).max(self.interval)
+    }
+
+    pub(super) fn complete(&mut self, now: Time, sent: Time, outcome: Outcome) {
+        self.is_in_flight = false;
+        match outcome {
+            Outcome::Accepted(status) => {
+                self.accepted = Some(sent);
+                self.status = status;
+            }
+            Outcome::NotController => self.due = self.due.min(now + HeartbeatSchedule::REDIRECT_PAUSE),
+            Outcome::Lost => {}
+        }
+    }
+
+    /// Makes the next heartbeat due at once, because the broker's state has changed.
+    pub(super) fn send_now(&mut self, now: Time) {
+        self.due = self.due.min(now);
+    }
+
+    pub(super) fn status(&self) -> SessionStatus {
+        self.status
+    }
+
+    /// Whether the controller may have fenced this broker by now.
+    pub(super) fn has_expired(&self, now: Time) -> bool {
+        self.accepted.is_none_or(|accepted| now.since(accepted) >= self.session)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Time {
+        Time::after_origin(Duration::from_millis(ms))
+    }
+
+    fn schedule() -> HeartbeatSchedule {
+        HeartbeatSchedule::new(at(0), Duration::from_millis(200), Duration::from_secs(1))
+    }
+
+    const ACCEPTED: Outcome = Outcome::Accepted(SessionStatus { is_fenced: false, may_stop: false });
+
+    #[test]
+    fn heartbeats_follow_the_interval_with_one_in_flight() {
+        let mut schedule = schedule();
+        assert!(schedule.try_start(at(0)) && !schedule.try_start(at(0)));
+        assert_eq!(schedule.deadline(), None);
+        assert!(!schedule.try_start(at(500)), "the first is under way");
+        schedule.complete(at(510), at(0), ACCEPTED);
+        assert!(schedule.try_start(at(510)), "the second is overdue");
+        schedule.complete(at(520), at(510), ACCEPTED);
+        assert_eq!(schedule.deadline(), Some(at(710)));
+        assert!(!schedule.try_start(at(709)) && schedule.try_start(at(710)));
+    }
+
+    #[test]
+    fn heartbeat_is_sent_early_after_a_redirect_or_a_state_change() {
+        let mut schedule = schedule();
+        assert!(schedule.try_start(at(0)));
+        schedule.complete(at(3), at(0), Outcome::NotController);
+        assert_eq!(schedule.deadline(), Some(at(53)));
+        schedule.send_now(at(10));
+        assert!(schedule.try_start(at(10)));
+        schedule.complete(at(11), at(10), Outcome::Lost);
+        assert_eq!(schedule.deadline(), Some(at(210)), "what gives no answer is not pressed");
+    }
+
+    #[test]
+    fn session_runs_from_the_send_time_of_the_last_accepted_heartbeat() {
+        let mut schedule = schedule();
+        assert!(schedule.has_expired(at(0)) && schedule.status().is_fenced, "it was never accepted");
+        assert!(schedule.try_start(at(0)));
+        // The response was slow: the controller's timer may have started at any time since the send.
+        schedule.complete(at(400), at(0), ACCEPTED);
+        assert!(!schedule.status().is_fenced);
+        assert!(!schedule.has_expired(at(999)) && schedule.has_expired(at(1000)));
+        assert!(schedule.try_start(at(400)));
+        schedule.complete(at(900), at(400), Outcome::Lost);
+        assert!(schedule.has_expired(at(1000)), "no answer extends nothing");
+    }
+}
