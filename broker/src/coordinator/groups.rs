@@ -13,10 +13,11 @@ use quire_protocol::{OFFSETS_TOPIC, limits};
 use super::hosted::Hosted;
 use super::recent::{Departure, Recent};
 
-/// A commit takes another place for so many bytes: all places together fill the appends that may wait.
+/// A commit takes one more queue slot for each this many bytes, so that all slots together match the size of
+/// the append queue.
 const PLACE_BYTES: usize =
     limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
-/// The record of an offset without its texts, approximately (bytes).
+/// The estimated size of an offset record without its strings.
 const OFFSET_BYTES: usize = 48;
 
 /// Shared by the group coordinators of this broker.
@@ -40,7 +41,8 @@ impl Hosted for GroupMachine {
         request.patience()
     }
 
-    /// `None` for a request that waits for other members. It is parked outside the queue, and its member takes room of the group.
+    /// Joins and syncs take no slot: they are parked outside the queue, and the group quota limits their
+    /// number.
     fn queue_slots(request: &Request) -> Option<usize> {
         match request {
             Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,

@@ -59,7 +59,7 @@ pub(super) struct Runners<M: Hosted> {
     running: Mutex<HashMap<TopicPartition, Arc<Queue<M>>>>,
 }
 
-/// Where a group is coordinated.
+/// A coordinator's partition and the broker that leads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) partition: TopicPartition,
@@ -107,8 +107,8 @@ impl<M: Hosted> Runners<M> {
         self.running.lock().expect("the lock is not poisoned")
     }
 
-    /// Has a coordinator beside every replica of the internal topic that is held here; each finds out by itself when it is
-    /// to decide.
+    /// Keeps a runner for every local replica of the internal topic until shutdown. Each runner detects when
+    /// this broker leads.
     pub(super) async fn supervise(
         self: Arc<Self>,
         clock: SystemClock,
@@ -151,7 +151,7 @@ impl<M: Hosted> Runners<M> {
             }
             tokio::select! {
                 changed = image.changed() => if changed.is_err() { return },
-                // What they hold is let go of with them.
+                // Aborting the runners releases their partition handles.
                 () = stopping.requested() => return tasks.shutdown().await,
                 Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
                     let id = ended.expect("a coordinator does not panic");

@@ -1,4 +1,4 @@
-//! A coordinator's partition: everything in it read at the beginning, and decisions appended to it.
+//! Reads and appends the records of a coordinator's partition.
 
 use std::sync::Arc;
 
@@ -18,22 +18,19 @@ use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest};
 /// Bytes read at a time.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// Why a log can not be read.
+/// Why the log cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LogError {
-    /// Its bytes can not be had, or are damaged.
+    /// The read failed, or the data is corrupt.
     #[error(transparent)]
     Disk(#[from] ReadError),
-    /// They are intact, and not what a coordinator of this version writes.
+    /// The batch is intact, but this release cannot parse its records.
     #[error("the batch at offset {0} cannot be decoded")]
     Batch(Offset),
 }
 
-/// Reads everything below `below`, in order, and hands it over piece by piece; stops if nobody takes it any more. Blocks
-/// on the disk.
-///
-/// # Errors
-/// If the log can not be read.
+/// Reads all records below `below` and sends them in chunks, until the receiver is dropped. Blocks on disk
+/// I/O.
 pub(super) fn read_all(
     partition: &PartitionHandle,
     below: Offset,
@@ -43,7 +40,7 @@ pub(super) fn read_all(
     let mut next = reader.log_start();
     while next < below {
         let slice = match reader.read(next, READ_BYTES, below, Residency::Any) {
-            // Compaction or retention took the beginning away meanwhile.
+            // Compaction or retention has moved the log start meanwhile.
             Err(ReadError::OutOfRange { log_start, .. }) if log_start > next => {
                 next = log_start;
                 continue;
@@ -67,8 +64,8 @@ pub(super) fn read_all(
     Ok(())
 }
 
-/// Takes a frame off the front of those from an offset on. They were checked when they were read: what does not parse now is
-/// intact, and another version's.
+/// Decodes the first of `frames`, which start at offset `from`. Their checksums were verified when they were
+/// read, so a parse error means that another release wrote them.
 fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> Result<(), LogError> {
     let frame = FrameHeader::parse(frames).map_err(|_| LogError::Batch(from))?;
     let at = frame.base_offset;
@@ -84,7 +81,7 @@ fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> 
     Ok(())
 }
 
-/// Appends to the partition, in the order asked, and hears what became of it.
+/// Appends batches to the partition in order, like a produce stream.
 pub(super) struct Appender {
     partition: PartitionHandle,
     leader_epoch: LeaderEpoch,
@@ -93,7 +90,8 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// For one leadership. At most `under_way` appends may be unanswered; the answers come in the order of the appends.
+    /// Creates an appender for one leader epoch, and the receiver of its results, which arrive in order. At
+    /// most `under_way` appends may be in flight.
     pub(super) fn new(
         partition: PartitionHandle,
         leader_epoch: LeaderEpoch,
@@ -104,10 +102,10 @@ impl Appender {
         (Appender { partition, leader_epoch, reply, memory }, replies)
     }
 
-    /// Appends these together: all of them or none.
+    /// Appends the records atomically, in one batch.
     ///
     /// # Errors
-    /// If they are too many for one batch, or the shard has ended: nothing was appended.
+    /// If they do not fit into a batch, or the shard has stopped. Nothing was appended.
     pub(super) async fn append(
         &self,
         subject: &str,
@@ -144,7 +142,7 @@ impl Appender {
     }
 }
 
-/// The record as it is stored: the note of its value is a header.
+/// Builds the stored record, with the value's note as a header.
 fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
     let mut record = Record { key: Some(key.clone()), ..Record::default() };
     if let Some(bytes) = value {
@@ -161,7 +159,7 @@ fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
 mod tests {
     use super::*;
 
-    /// Released brokers refuse a value with more bytes than they know, and ignore headers.
+    /// Released brokers reject a value with trailing bytes, but ignore headers.
     #[test]
     fn a_note_is_not_stored_in_the_value() {
         let value = Bytes::from_static(&[1, 2, 3]);

@@ -1,7 +1,8 @@
-//! Coordinators of groups: one for each partition of the internal topic that this broker leads.
+//! The coordinators of this broker: one for each local replica of an internal topic, active where this broker
+//! leads.
 //!
-//! What is decided and how is `quire_engine::group`; here it is given its partition's log. `run` is the loop beside one
-//! partition, `log` reads and appends, `topic` is about the internal topic itself.
+//! `quire_engine` makes the decisions; this module does the I/O. `hosted`, `run`, `queue` and `log` work for
+//! any state machine. `groups` plugs in the group machine, and `topic` creates `__consumer_offsets`.
 
 mod groups;
 mod hosted;
@@ -39,7 +40,7 @@ pub(crate) use recent::{Departure, Rewind};
 /// A stuck coordinator must not hold back the metrics that show why.
 const POSITIONS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The way to the coordinators of this broker.
+/// A handle to this broker's group coordinators.
 #[derive(Clone)]
 pub(crate) struct Coordinators {
     groups: Arc<Runners<GroupMachine>>,
@@ -47,7 +48,7 @@ pub(crate) struct Coordinators {
 }
 
 impl Coordinators {
-    /// Starts coordinators where this broker leads, until it is to stop.
+    /// Starts the coordinators, which run until shutdown.
     pub(crate) fn start(
         metadata: Arc<dyn Metadata>,
         broker: BrokerId,
@@ -62,19 +63,19 @@ impl Coordinators {
         Coordinators { groups, rewinds: Arc::default() }
     }
 
-    /// Where the group is coordinated, as far as this broker knows.
+    /// Returns the location of the group's coordinator according to this broker's metadata.
     ///
     /// # Errors
-    /// If its partition has no leader at the moment, or this broker does not know the internal topic: whoever asks for a
-    /// coordinator has it made, so another broker may know it already.
+    /// If the partition has no leader, or the metadata lacks the internal topic. The first lookup of a
+    /// coordinator creates the topic, so other brokers may have it already.
     pub(crate) fn place(&self, group: &str) -> Result<Place, RequestError> {
         self.groups.locate(group)
     }
 
-    /// Asks the group's coordinator, which is this broker's.
+    /// Sends a request to the group's coordinator on this broker.
     ///
     /// # Errors
-    /// If another broker coordinates the group, or the coordinator refuses.
+    /// If another broker coordinates the group, or the coordinator rejects the request.
     pub(crate) async fn ask(
         &self,
         principal: &str,
@@ -82,7 +83,7 @@ impl Coordinators {
         request: Request,
     ) -> Result<Response, RequestError> {
         let place = self.place(group)?;
-        // There is a coordinator beside every replica, also where another broker leads.
+        // Followers have a coordinator too, but it is not active.
         if place.leader != self.groups.broker {
             let message = format!("broker {} coordinates group \"{group}\"", place.leader);
             return Err(RequestError::new(ErrorCode::NotCoordinator, message));
@@ -90,10 +91,8 @@ impl Coordinators {
         Ok(self.groups.ask_at(principal, place.partition, request).await?)
     }
 
-    /// The same, with the coordinator's own refusals. The answer to a classic member can take minutes; drop the future to stop waiting.
-    ///
-    /// # Errors
-    /// If another broker coordinates the group, or the coordinator refuses.
+    /// Like [`Self::ask`], but returns the coordinator's own error type. A classic member's response can take
+    /// minutes; drop the future to stop waiting.
     pub(crate) async fn ask_group(
         &self,
         principal: &str,
@@ -104,8 +103,8 @@ impl Coordinators {
         self.groups.ask_at(principal, place.ok_or(GroupRefusal::NotCoordinator)?.partition, request).await
     }
 
-    /// Asks every coordinator of this broker, all at once; those that do not decide yet, or do not answer in time, are named
-    /// instead.
+    /// Sends a request to all coordinators that this broker leads, concurrently. Returns the responses, and
+    /// the partitions whose coordinator failed or timed out.
     pub(crate) async fn ask_all(
         &self,
         principal: &str,
@@ -132,12 +131,12 @@ impl Coordinators {
         (responses, silent)
     }
 
-    /// The members of a group that were removed lately, the latest last.
+    /// Returns the members of a group that timed out recently, oldest first.
     pub(crate) fn departures(&self, group: &str) -> Vec<Departure> {
         self.groups.context.departures.lock().expect("the lock is not poisoned").of(group)
     }
 
-    /// The offsets of a group that members moved back lately, the latest last.
+    /// Returns the offsets of a group that members moved back recently, oldest first.
     pub(crate) fn rewinds(&self, group: &str) -> Vec<Rewind> {
         self.rewinds.lock().expect("the lock is not poisoned").of(group)
     }
@@ -172,7 +171,8 @@ mod tests {
     use super::*;
     use crate::replication::tests::{SharedMetadata, broker};
 
-    /// A member whose coordinator had not heard of the topic's creation was told that there is no such group, and ended.
+    /// The error must be retriable: a member that received `UnknownGroup` from a broker with stale metadata
+    /// would stop.
     #[tokio::test]
     async fn a_broker_that_does_not_know_of_groups_yet_is_no_reason_to_give_up() {
         let metadata = SharedMetadata::new();

@@ -1,4 +1,5 @@
-//! The request queue of one coordinator. Users share the places in it, so that the requests of one do not make it refuse those of others.
+//! The request queue of one coordinator. Its slots are shared fairly, so that one user cannot get the
+//! requests of others rejected.
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl<M: Hosted> Queue<M> {
         (Arc::new(Queue { asks, places: Budget::new(limits::GROUP_REQUESTS_MAX, 1) }), asked)
     }
 
-    /// Waits for a place of this user, and then for the answer.
+    /// Waits for a queue slot of this user, sends the request, and waits for the response.
     pub(super) async fn ask(&self, principal: &str, request: M::Request) -> Reply<M> {
         let places = match M::queue_slots(&request) {
             Some(count) => {
@@ -66,7 +67,7 @@ impl<M: Hosted> Queue<M> {
         })?;
         match timeout(patience, answered).await {
             Ok(Ok(answer)) => answer,
-            // It ended without an answer: the partition is not held here any more, or the broker is stopping.
+            // The runner has stopped: the replica was removed, or the broker is shutting down.
             Ok(Err(_)) => Err(Rejection::NotCoordinator.into()),
             Err(_) => Err(Rejection::Unknown.into()),
         }

@@ -1,5 +1,5 @@
-//! Recent events of groups, for people who ask what happened. They are kept in memory, and lost when another broker coordinates the
-//! group.
+//! Recent events of groups, for diagnostics. They are kept in memory, and do not follow a group to another
+//! coordinator.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Instant;
 use quire_engine::group::Overdue;
 use quire_protocol::{Offset, TopicPartition};
 
-/// How many of a kind are kept, over all groups.
+/// The number of events of one kind that are kept, over all groups.
 const EVENTS_MAX: usize = 1000;
 
 /// A member that missed a deadline.
@@ -46,7 +46,7 @@ impl<T: Clone> Recent<T> {
         self.0.push_back((group, event));
     }
 
-    /// Those of one group, the latest last.
+    /// Returns the events of one group, oldest first.
     pub(super) fn of(&self, group: &str) -> Vec<T> {
         self.0.iter().filter(|(of, _)| **of == *group).map(|(_, event)| event.clone()).collect()
     }

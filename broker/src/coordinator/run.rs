@@ -1,4 +1,5 @@
-//! The loop beside one partition of the internal topic: it reports events to the driver, and carries out its commands.
+//! The task of one partition's coordinator: it reports events to the driver, and executes the driver's
+//! commands.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -22,12 +23,12 @@ use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
-/// Pieces of the log that wait to be taken in.
+/// The number of chunks that a load reads ahead.
 const PIECES_AHEAD: usize = 4;
-/// Before the log is read again that could not be read.
+/// The pause before a failed open or read of the log is retried.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One partition's coordinator.
+/// Runs the coordinator of one partition of `M`'s topic.
 pub(super) struct Runner<M: Hosted> {
     id: TopicPartition,
     driver: Driver<M>,
@@ -36,7 +37,7 @@ pub(super) struct Runner<M: Hosted> {
     random: SplitMix64,
     asks: mpsc::Receiver<Ask<M>>,
     topics: watch::Receiver<Arc<Topics>>,
-    /// Of requests that are not answered yet. A classic member can wait for others for minutes.
+    /// The requests without a response yet. A classic member can wait for others for minutes.
     answers: HashMap<RequestId, Responder<M>>,
     asked: u64,
     appending: Option<Appending>,
@@ -44,7 +45,7 @@ pub(super) struct Runner<M: Hosted> {
     context: M::Context,
 }
 
-/// Appends under way, in order.
+/// The appends in flight, in order.
 struct Appending {
     appender: Appender,
     replies: mpsc::Receiver<ProduceReply>,
@@ -76,10 +77,10 @@ impl<M: Hosted> Runner<M> {
         }
     }
 
-    /// Until the partition is held here no more.
+    /// Runs until the replica is closed.
     pub(super) async fn run(mut self, partitions: Partitions) {
         let Some(handle) = self.opened(&partitions).await else {
-            // It is looked at again, and not at once.
+            // The supervisor restarts the runner; the pause avoids a busy loop.
             return tokio::time::sleep(READ_RETRY_INTERVAL).await;
         };
         let mut changes = handle.changes();
@@ -92,8 +93,8 @@ impl<M: Hosted> Runner<M> {
         self.report(&handle, Event::Partition(None)).await;
     }
 
-    /// The partition, once its log is open and the wall clock was compared: offsets expire by the time of their commit. Requests are
-    /// refused meanwhile.
+    /// Waits until the log is open and the wall clock has been checked, because offsets expire by their
+    /// commit time. Rejects requests meanwhile.
     async fn opened(&mut self, partitions: &Partitions) -> Option<PartitionHandle> {
         let (id, clock) = (self.id, self.clock.clone());
         let opened = async {
@@ -113,7 +114,7 @@ impl<M: Hosted> Runner<M> {
         }
     }
 
-    /// The next event; `None` once the partition is closed or the broker stops.
+    /// Waits for the next event. Returns `None` once the partition is closed or the broker stops.
     async fn next(
         &mut self,
         handle: &PartitionHandle,
@@ -164,7 +165,7 @@ impl<M: Hosted> Runner<M> {
         while let Some(event) = next.take() {
             for command in self.driver.handle(now, event, &mut self.random) {
                 match command {
-                    // No append may enter the log behind one that was refused.
+                    // No append may enter the log after a rejected one.
                     Command::Append { .. } if next.is_some() => {}
                     Command::Append { leader_epoch, serial, records } => {
                         if let Err(error) = self.append(handle, leader_epoch, serial, &records).await {
@@ -213,7 +214,7 @@ impl<M: Hosted> Runner<M> {
         appended
     }
 
-    /// Where the next task that drains or reads reports. An earlier one ends when it has something to report.
+    /// Returns the event channel for the next drain or read task. The previous task stops at its next send.
     fn replace_loading(&mut self) -> mpsc::Sender<Event<M>> {
         let (events, loading) = mpsc::channel(PIECES_AHEAD);
         self.loading = Some(loading);
@@ -221,7 +222,7 @@ impl<M: Hosted> Runner<M> {
     }
 }
 
-/// The outcome of the oldest append; `None` if there is no stream.
+/// Waits for the result of the oldest append. Returns `None` if there is no produce stream.
 async fn appended<M: Hosted>(
     handle: &PartitionHandle,
     appending: &mut Option<Appending>,
@@ -241,7 +242,8 @@ async fn sleep(time: Option<Duration>) {
     }
 }
 
-/// Waits for the end of a closed stream. Each batch holds a sender until it is answered, or dropped behind one that was refused.
+/// Waits until no batch of a closed stream is in flight. Each batch holds a sender until it completes, or is
+/// dropped after a rejected one.
 async fn drain<M: Hosted>(
     handle: PartitionHandle,
     load: Load,
@@ -254,7 +256,8 @@ async fn drain<M: Hosted>(
     let _ = events.send(Event::Drained(load, handle.reader().end_offset())).await;
 }
 
-/// Reads everything below `end`. Gives up if the log cannot be read and the leadership is over.
+/// Reads the log below `end`. Retries after a disk error for as long as this broker leads in the load's
+/// epoch.
 async fn read_log<M: Hosted>(
     handle: PartitionHandle,
     load: Load,
@@ -285,7 +288,8 @@ async fn read_log<M: Hosted>(
                 return;
             }
             Ok(Err(LogError::Disk(error))) if is_wanted => {
-                // Where it is damaged another replica leads soon; what is read twice means the same twice.
+                // If the log is corrupt, another replica takes over soon. Replaying records twice is
+                // harmless.
                 let error = handle.read_failed(error).await;
                 tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::SUBJECT);
                 tokio::time::sleep(READ_RETRY_INTERVAL).await;

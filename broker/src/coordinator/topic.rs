@@ -1,5 +1,4 @@
-//! The internal topic in which groups and their offsets are kept: its name, which of its partitions a group belongs to, and
-//! how it comes to be.
+//! Creates `__consumer_offsets`, and maps groups to its partitions.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +9,16 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, limits};
 use crate::error::RequestError;
 use crate::metadata_log::{Metadata, ProposeError};
 
-/// Each failover reads the whole log. By the dirty ratio alone, an old log would keep more and more outdated records.
+/// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
+/// more and more obsolete records.
 const COMPACTION_LAG_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 
-/// The group's partition among so many. Part of what is stored: never to be changed.
+/// Returns the partition for a group id. Stored data depends on this mapping, so it must never change.
 pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex(crc32fast::hash(group.as_bytes()) % partitions.max(1) as u32)
 }
 
-/// The settings that the topic is created with.
+/// Returns the settings that the topic is created with.
 pub fn offsets_topic_config() -> BTreeMap<String, String> {
     let config = [
         ("cleanup.policy", "compact".to_owned()),
@@ -29,10 +29,10 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
     config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The topic, made if it is not there yet.
+/// Returns the topic, and creates it if it does not exist.
 ///
 /// # Errors
-/// If it can not be made at the moment.
+/// If it cannot be created at the moment.
 pub(crate) async fn ensure(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>, RequestError> {
     if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
         return Ok(topic.clone());

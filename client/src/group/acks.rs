@@ -1,5 +1,5 @@
-//! Records that are processed elsewhere than where they are asked for, in whatever order: committed up to the first that is not
-//! acknowledged.
+//! Tracks records that are processed out of order. Each partition is committed up to its first unacknowledged
+//! record.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,11 +11,11 @@ use crate::consumer::{ConsumedRecord, Reached};
 
 use super::commits::Offsets;
 
-/// Acknowledges single records of a group, from any task or thread and in any order. Given to
-/// [`super::GroupConsumerBuilder::commit_acknowledged`]; clones are the same.
+/// Acknowledges single records of a group, from any task or thread and in any order. Pass it to
+/// [`super::GroupConsumerBuilder::commit_acknowledged`]; clones share their state.
 ///
-/// A partition is committed up to its first record that is not acknowledged. One that never is holds the partition's commits
-/// back, and takes some memory until then: acknowledge records that are given up, too.
+/// A partition is committed up to its first unacknowledged record. A record that is never acknowledged blocks the partition's
+/// commits and holds some memory, so also acknowledge records that you skip.
 ///
 /// ```no_run
 /// # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -25,7 +25,7 @@ use super::commits::Offsets;
 /// loop {
 ///     let (record, acks) = (consumer.next().await?, acks.clone());
 ///     tokio::spawn(async move {
-///         // … what takes long …
+///         // … slow processing …
 ///         acks.ack(&record);
 ///     });
 /// }
@@ -38,30 +38,31 @@ pub struct RecordAcks {
 
 type Windows = BTreeMap<(Arc<str>, PartitionIndex), Window>;
 
-/// One partition's records that were handed out and are not to be committed yet.
+/// One partition's delivered records that cannot be committed yet.
 #[derive(Debug)]
 struct Window {
     id: TopicPartition,
-    /// Acknowledged records that follow each other are one entry, at the offset of the first. The others alone take memory then,
-    /// however much is read behind them.
+    /// Consecutive acknowledged records share one entry, at the offset of the first, so memory grows only
+    /// with unacknowledged ones.
     records: BTreeMap<Offset, Handed>,
 }
 
 #[derive(Debug)]
 struct Handed {
-    /// Up to where the partition is processed with it, once those before it are.
+    /// The position to commit once this record and all earlier ones are acknowledged.
     reached: Reached,
     is_acked: bool,
 }
 
 impl RecordAcks {
-    /// Of no record yet.
+    /// Creates a tracker without records.
     pub fn new() -> RecordAcks {
         RecordAcks::default()
     }
 
-    /// The record is processed. It is committed with the next commit, once those before it in its partition are acknowledged
-    /// too. Nothing happens if its partition has been given up meanwhile: then it comes again, here or at another member.
+    /// Marks the record as processed. The next commit includes it once all earlier records of its partition
+    /// are acknowledged too. Has no effect if the partition has been revoked meanwhile: the record is then
+    /// delivered again, here or to another member.
     pub fn ack(&self, record: &ConsumedRecord) {
         let key = (Arc::clone(&record.topic), record.partition);
         if let Some(window) = self.lock().get_mut(&key) {
@@ -69,13 +70,13 @@ impl RecordAcks {
         }
     }
 
-    /// How many records were handed out and are not acknowledged.
+    /// Returns how many delivered records are not acknowledged.
     pub fn outstanding(&self) -> usize {
         let is_open = |handed: &&Handed| !handed.is_acked;
         self.lock().values().map(|window| window.records.values().filter(is_open).count()).sum()
     }
 
-    /// The record is handed out, with which its partition is read up to there.
+    /// Registers a delivered record, and the position after it.
     pub(super) fn hand_out(&self, id: TopicPartition, reached: Reached, record: &ConsumedRecord) {
         let mut windows = self.lock();
         let window = windows
@@ -85,7 +86,7 @@ impl RecordAcks {
         window.records.insert(record.offset, Handed { reached, is_acked: false });
     }
 
-    /// Reading has come there without another record. Whether that waits for a record before it.
+    /// Extends the last pending record over a gap in the log. Returns `false` if no record is pending.
     pub(super) fn pass(&self, id: TopicPartition, reached: Reached) -> bool {
         let mut windows = self.lock();
         let window = windows.values_mut().find(|window| window.id == id);
@@ -98,20 +99,20 @@ impl RecordAcks {
         }
     }
 
-    /// Up to where partitions are processed further than the last time.
+    /// Takes the positions that have become committable since the last call.
     pub(super) fn take(&self, is_wanted: impl Fn(TopicPartition) -> bool) -> Offsets {
         let mut windows = self.lock();
         let wanted = windows.values_mut().filter(|window| is_wanted(window.id));
         wanted.filter_map(|window| Some((window.id, window.take()?))).collect()
     }
 
-    /// The records of this partition that were handed out come again, or are passed over.
+    /// Drops a partition's pending records, because they are delivered again or skipped.
     pub(super) fn forget(&self, id: TopicPartition) {
         self.lock().retain(|_, window| window.id != id);
     }
 
     fn lock(&self) -> MutexGuard<'_, Windows> {
-        // Nothing that holds it panics half-way.
+        // No holder of the lock can panic and leave the state inconsistent.
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -189,7 +190,7 @@ mod tests {
         assert_eq!((taken(&acks), acks.outstanding()), (vec![], 0));
     }
 
-    /// All that was read behind it was remembered, record by record.
+    /// Acknowledged records behind it must not be stored one by one.
     #[test]
     fn one_record_that_is_never_acknowledged_takes_no_more_memory_the_more_is_read() {
         let acks = RecordAcks::new();

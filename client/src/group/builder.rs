@@ -24,7 +24,6 @@ use super::{Again, GroupConsumer, GroupPartition, RecordAcks};
 /// A year. Longer intervals make no difference, and could overflow a clock.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Time between two commits, by default.
 const COMMIT_INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 
 /// How a group's partitions are spread over its members.
@@ -44,7 +43,7 @@ impl Assignor {
     /// Every assignor.
     pub const ALL: [Assignor; 3] = [Assignor::Sticky, Assignor::Range, Assignor::RoundRobin];
 
-    /// The name, as the protocol and the command line have it.
+    /// Returns the name that the protocol and the command line use.
     pub fn name(self) -> &'static str {
         match self {
             Assignor::Sticky => "sticky",
@@ -57,7 +56,7 @@ impl Assignor {
 /// Called with the partitions that were assigned or taken away.
 pub(super) type Listener = Arc<dyn Fn(&[GroupPartition]) + Send + Sync>;
 
-/// A group consumer's settings. Made by [`crate::ConsumerBuilder::group`].
+/// A group consumer's settings. Created by [`crate::ConsumerBuilder::group`].
 #[derive(Clone)]
 pub struct GroupConsumerBuilder {
     client: Client,
@@ -82,8 +81,8 @@ impl fmt::Debug for GroupConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    /// Consumes as a member of this group instead, which says which partitions. Topic, [`ConsumerBuilder::from`], rack, memory and
-    /// retry timeout stay what they are.
+    /// Consumes as a member of this group, which assigns the partitions. Keeps the topic,
+    /// [`ConsumerBuilder::from`], rack, memory and retry timeout.
     pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
         let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, .. } = self.options;
         let builder = GroupConsumerBuilder::new(self.client, name.into())
@@ -141,10 +140,12 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// Where the group starts in partitions of which it has committed nothing. Default [`Position::Beginning`]. If the log lacks that
-    /// offset, the group starts at the nearest one, with a warning in the log; an offset that no partition has and that reads as a
-    /// time, such as `1371081600000`, is an error of the next record. The start is committed before the first record is
-    /// read, also with manual commits: the next member continues there. Partitions that are added later are read from their
+    /// Where the group starts in partitions without a committed offset. Default [`Position::Beginning`].
+    ///
+    /// If the offset is out of range, the group starts at the nearest one and logs a warning. An offset that
+    /// no partition has and that looks like a timestamp, such as `1371081600000`, is returned as an error
+    /// instead of the next record. The start is committed before the first record is read, also with manual
+    /// commits, so the next member continues there. Partitions that are added later are read from their
     /// beginning.
     #[must_use]
     pub fn from(mut self, position: Position) -> GroupConsumerBuilder {
@@ -152,7 +153,7 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// How partitions are spread over the members. If members differ, the choice of most of them counts. Default sticky.
+    /// How partitions are spread over the members. If members differ, the majority decides. Default sticky.
     #[must_use]
     pub fn assignor(mut self, assignor: Assignor) -> GroupConsumerBuilder {
         self.settings.assignor = assignor.name().to_owned();
@@ -192,16 +193,16 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// Most time to give up partitions, which happens at the next poll. After that the member is fenced. Default 60 s, at most an
-    /// hour.
+    /// The maximum time to revoke partitions, which happens at the next poll. After that the member is
+    /// fenced. Default 60 s, at most an hour.
     #[must_use]
     pub fn rebalance_timeout(mut self, timeout: Duration) -> GroupConsumerBuilder {
         self.settings.rebalance_timeout = timeout;
         self
     }
 
-    /// Most time between two requests for a record; waiting for one counts as a request. After that the member leaves, so that others
-    /// get its partitions, and joins again at the next request. Default 5 min.
+    /// The maximum time between two requests for a record; waiting for one counts as a request. After that
+    /// the member leaves, so that others get its partitions, and rejoins at the next request. Default 5 min.
     #[must_use]
     pub fn poll_interval(mut self, interval: Duration) -> GroupConsumerBuilder {
         self.options.poll_interval = interval;
@@ -224,9 +225,10 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// Commits records once they are acknowledged there, instead of when the next one is asked for: for pools of workers, and to
-    /// acknowledge what a listener of [`GroupConsumerBuilder::on_revoked`] finishes. Every commit interval, when partitions are
-    /// given up, and on leaving; with [`GroupConsumerBuilder::commit_manually`], when it is told to.
+    /// Commits records once they are acknowledged to `acks`, instead of when the next one is requested. Use
+    /// it for worker pools, or to acknowledge records in [`GroupConsumerBuilder::on_revoked`]. Commits happen
+    /// every commit interval, when partitions are revoked, and on leaving; with
+    /// [`GroupConsumerBuilder::commit_manually`], only on request.
     #[must_use]
     pub fn commit_acknowledged(mut self, acks: &RecordAcks) -> GroupConsumerBuilder {
         self.acks = Some(acks.clone());
@@ -269,10 +271,11 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// As [`GroupConsumerBuilder::build`], and checks that every topic exists.
+    /// Like [`GroupConsumerBuilder::build`], but first checks that every topic exists.
     ///
     /// # Errors
-    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; or if no broker can be reached.
+    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; or if no broker
+    /// can be reached.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
@@ -283,11 +286,12 @@ impl GroupConsumerBuilder {
         self.build()
     }
 
-    /// Starts to join, and waits for topics that do not exist yet. Records follow after partitions are assigned. If the group refuses
-    /// the member, the next record is an error.
+    /// Starts joining the group, also for topics that do not exist yet. Records follow once partitions are
+    /// assigned. If the coordinator rejects the member, the next record is an error.
     ///
     /// # Errors
-    /// If the name is not valid for a group, no topic is given, a text has control characters, or a time is zero.
+    /// If the group name is invalid, no topic is given, a string has control characters, or a duration is
+    /// zero.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
@@ -358,13 +362,12 @@ impl GroupConsumerBuilder {
     }
 }
 
-/// 16 random bytes, in hexadecimal.
+/// Returns 16 random bytes in hexadecimal.
 fn member_id() -> String {
     let mut random = Jitter::from_entropy();
     format!("{:016x}{:016x}", random.next_u64(), Jitter::from_entropy().next_u64())
 }
 
-/// The partition as its listener sees it.
 pub(super) fn listed(id: TopicPartition, topic: &Arc<str>, is_lost: bool) -> GroupPartition {
     GroupPartition { topic: Arc::clone(topic), id, is_lost }
 }

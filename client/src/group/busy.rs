@@ -1,29 +1,30 @@
-//! Whether the consumer's owner still asks for records.
+//! Tracks whether the application still polls the consumer.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-/// When the consumer was polled last: by its owner, who gets a record or waits for one. Who waits polls again now and then.
+/// The time of the application's last poll. An application that waits for a record is woken regularly, so
+/// that it polls again.
 #[derive(Debug)]
 pub(super) struct Busy {
     origin: Instant,
     /// Milliseconds since the origin.
     polled_at: AtomicU64,
     polled: Notify,
-    /// Set while somebody waits to hear of the next poll.
+    /// Set while the task waits for the next poll.
     is_awaited: AtomicBool,
 }
 
 impl Busy {
-    /// Nobody asked for a record yet: as good as busy with one.
+    /// Starts as if the application had polled at `now`.
     pub(super) fn new(now: Instant) -> Busy {
         let (polled_at, polled) = (AtomicU64::new(0), Notify::new());
         Busy { origin: now, polled_at, polled, is_awaited: AtomicBool::new(false) }
     }
 
-    /// The next record is asked for, or still waited for.
+    /// Records a poll.
     pub(super) fn polled(&self, now: Instant) {
         let at = now.saturating_duration_since(self.origin).as_millis() as u64;
         self.polled_at.store(at, Ordering::SeqCst);
@@ -32,12 +33,11 @@ impl Busy {
         }
     }
 
-    /// When it was polled last.
     pub(super) fn polled_at(&self) -> Instant {
         self.origin + Duration::from_millis(self.polled_at.load(Ordering::SeqCst))
     }
 
-    /// Waits for a poll after this one. Dropping the future loses nothing.
+    /// Waits for a poll after `last`. Cancel-safe.
     pub(super) async fn polled_after(&self, last: Instant) {
         self.is_awaited.store(true, Ordering::SeqCst);
         while self.polled_at() <= last {

@@ -1,4 +1,4 @@
-//! The way to a group's coordinator: looked up, kept until it is another, asked again while that may help.
+//! Finds a group's coordinator, caches it, and retries requests to it.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -29,11 +29,11 @@ impl Coordinator {
         &self.group
     }
 
-    /// One attempt: asks the coordinator, which is looked up first if it is not known.
+    /// Sends a request once, and looks up the coordinator first if it is not cached.
     ///
     /// # Errors
-    /// If there is none at the moment, it cannot be reached, or it refuses. What was known of it is forgotten where that
-    /// may be why.
+    /// If there is no coordinator, it is unreachable, or it rejects the request. Clears the cache if the
+    /// coordinator may have moved.
     pub(crate) async fn ask(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
         let broker = match known {
@@ -41,7 +41,7 @@ impl Coordinator {
             None => self.find().await?,
         };
         let answer = async { self.client.metadata().broker(broker).await?.rpc(what, body).await }.await;
-        // One that reads its log may be one that does not know yet that it is another by now.
+        // A broker that reports `CoordinatorLoading` may have lost the leadership without knowing it yet.
         let may_be_another = |error: &Error| {
             let code = error.code();
             code.is_none_or(|code| matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoading))
@@ -52,10 +52,8 @@ impl Coordinator {
         answer
     }
 
-    /// As [`Coordinator::ask`], again for so long while what failed may come right.
-    ///
-    /// # Errors
-    /// The last attempt's.
+    /// Like [`Coordinator::ask`], but retries retriable errors for up to `time`, and then returns the last
+    /// one.
     pub(crate) async fn ask_within(
         &self,
         time: Duration,
@@ -78,7 +76,7 @@ impl Coordinator {
         }
     }
 
-    /// Any broker knows. One that cannot say yet is asked again by the caller.
+    /// Looks up the coordinator at any broker. The caller retries after an error.
     async fn find(&self) -> Result<BrokerId, Error> {
         let body =
             request::Body::FindCoordinator(control::FindCoordinatorRequest { group: self.group.clone() });
@@ -92,7 +90,7 @@ impl Coordinator {
     }
 }
 
-/// The error for an answer of another kind.
+/// Returns the error for a response of the wrong type.
 pub(crate) fn unexpected(what: &str) -> Error {
     Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
 }

@@ -47,28 +47,29 @@ pub struct GroupPartition {
     pub topic: Arc<str>,
     /// The topic's id and the partition's number.
     pub id: TopicPartition,
-    /// Whether it was taken away without a request: the member was fenced, and others may have read the partition already.
+    /// Whether it was lost rather than revoked: the member was fenced, and others may have read the partition
+    /// already.
     pub is_lost: bool,
 }
 
-/// How far a member is in one of its partitions.
+/// A member's lag in one of its partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupLag {
     /// The topic.
     pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The offset of the next record to be handed out.
+    /// The offset of the next record to be returned.
     pub position: Offset,
     /// The first offset not yet committed by the brokers, as last reported.
     pub high_watermark: Offset,
-    /// The offsets between both.
+    /// The high watermark minus the position.
     pub records: u64,
     /// Whether it is paused.
     pub is_paused: bool,
 }
 
-/// Reads the partitions that its group assigns to it. It is a [`Stream`] of records that does not end. Made by
+/// Reads the partitions that its group assigns to it, as an endless [`Stream`] of records. Created by
 /// [`GroupConsumerBuilder::build`].
 ///
 /// # Delivery
@@ -82,7 +83,7 @@ pub struct GroupLag {
 /// - with manual commits, whenever a partition changes hands: those since the last commit;
 /// - after a seek back, by this consumer or by `quire group reset`.
 ///
-/// If other tasks process the records, or several at a time, [`RecordAcks`] report each processed record; then asking for the next
+/// If other tasks process the records, or several at a time, [`RecordAcks`] report each processed record; then requesting the next
 /// record reports nothing.
 ///
 /// To have the effect of each record exactly once, store the offset together with the effect, and ignore records that are not above
@@ -93,7 +94,7 @@ pub struct GroupLag {
 /// timeout, and is tried again. If retention removed records before they were read, the error says so, and reading continues after
 /// the gap. After a truncated log or an unclean election, reading goes back to the first record that differs from what was
 /// read, with a warning in the log (`tracing`). A member that restarted may go back further, and receives records twice.
-/// A batch with malformed records returns [`ConsumeError::UnreadableBatch`] once; reading and commits continue behind it.
+/// A batch with malformed records returns [`ConsumeError::UnreadableBatch`] once; reading and commits continue after it.
 /// An error that ends the membership is returned by every further call.
 pub struct GroupConsumer {
     member: Arc<str>,
@@ -103,7 +104,7 @@ pub struct GroupConsumer {
     /// `None` once it has left.
     commands: Option<mpsc::UnboundedSender<Command>>,
     busy: Arc<Busy>,
-    /// Wakes the application while it waits for a record, so that it polls again: without polls, it does not wait.
+    /// Wakes an application that waits for a record, so that it keeps polling and does not count as idle.
     poll_again: Again,
     /// The timer of the next commit.
     commit_again: Again,
@@ -111,9 +112,9 @@ pub struct GroupConsumer {
     is_manual: bool,
     /// Processed records whose commit is not requested yet.
     processed: Offsets,
-    /// The partition of the record that was handed out last, and the position after that record.
+    /// The partition of the record that was returned last, and the position after that record.
     in_hand: Option<(TopicPartition, Reached)>,
-    /// Who says what was processed, if that is not to ask for the next record.
+    /// If set, records count as processed when they are acknowledged, not when the next one is requested.
     acks: Option<RecordAcks>,
     on_assigned: Option<Listener>,
     on_revoked: Option<Listener>,
@@ -131,7 +132,7 @@ impl std::fmt::Debug for GroupConsumer {
 }
 
 impl GroupConsumer {
-    /// The next record.
+    /// Returns the next record.
     ///
     /// Cancel-safe: no record is lost when the future is dropped.
     ///
@@ -141,8 +142,8 @@ impl GroupConsumer {
         std::future::poll_fn(|context| self.poll_record(context)).await
     }
 
-    /// As [`GroupConsumer::next`], in the form that [`Consumer::try_next`](crate::Consumer::try_next) has too. Never `None`: a
-    /// group has no end.
+    /// Like [`GroupConsumer::next`], with the signature of [`Consumer::try_next`](crate::Consumer::try_next).
+    /// Never returns `None`: a group has no end.
     ///
     /// # Errors
     /// See [`GroupConsumer`].
@@ -150,23 +151,23 @@ impl GroupConsumer {
         self.next().await.map(Some)
     }
 
-    /// The group's name.
+    /// Returns the group's name.
     pub fn group(&self) -> &str {
         self.coordinator.group()
     }
 
-    /// This member's id, as the group's description shows it.
+    /// Returns this member's id, as the group's description shows it.
     pub fn member(&self) -> &str {
         &self.member
     }
 
-    /// The partitions it reads.
+    /// Returns the partitions that this member reads.
     pub fn assignment(&self) -> Vec<GroupPartition> {
         let of = |id| self.assigned.topic_of(id).map(|topic| listed(id, &topic.name, false));
         self.assigned.ids().filter_map(of).collect()
     }
 
-    /// The lag of each of its partitions.
+    /// Returns the lag of each of its partitions.
     pub fn lag(&self) -> Vec<GroupLag> {
         let standings = self.assigned.standings().into_iter();
         standings
@@ -181,17 +182,18 @@ impl GroupConsumer {
             .collect()
     }
 
-    /// Commits everything that was handed out so far, including the current record, without waiting for the result.
+    /// Commits all records returned so far, including the current one, without waiting for the result.
     pub fn commit(&mut self) {
         let offsets = self.take_processed();
         self.command(Command::Commit(offsets, None));
     }
 
-    /// As [`GroupConsumer::commit`], and returns when the offsets are committed. They are as durable as acknowledged records.
+    /// Like [`GroupConsumer::commit`], but waits until the offsets are committed. They are as durable as
+    /// acknowledged records.
     ///
     /// # Errors
-    /// If the offsets were not committed: the member was fenced, or the coordinator refused. Also if an earlier commit without
-    /// waiting failed, and no later offset of its partition was committed.
+    /// If the member was fenced, or the coordinator rejected the commit. Also if an earlier asynchronous
+    /// commit failed, and no later offset of its partition was committed.
     pub async fn commit_sync(&mut self) -> Result<(), Error> {
         let offsets = self.take_processed();
         let (reply, replied) = oneshot::channel();
@@ -199,13 +201,14 @@ impl GroupConsumer {
         replied.await.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(has_left)))
     }
 
-    /// Hands out no records of this partition until it is resumed. The partition stays assigned. `false` if it is not assigned to this
-    /// member.
+    /// Stops returning records of this partition until it is resumed. The partition stays assigned. Returns
+    /// `false` if it is not assigned to this member.
     pub fn pause(&mut self, topic: &str, partition: PartitionIndex) -> bool {
         self.assigned.id_of(topic, partition).is_some_and(|id| self.assigned.pause(id))
     }
 
-    /// Continues after [`GroupConsumer::pause`]. `false` if the partition is not assigned to this member.
+    /// Continues after [`GroupConsumer::pause`]. Returns `false` if the partition is not assigned to this
+    /// member.
     pub fn resume(&mut self, topic: &str, partition: PartitionIndex) -> bool {
         self.assigned.id_of(topic, partition).is_some_and(|id| self.assigned.resume(id))
     }
@@ -217,7 +220,7 @@ impl GroupConsumer {
     /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.id_of(topic, partition) else { return false };
-        // It is read again, or skipped. The application did not say that it was processed.
+        // The current record is read again or skipped, and was not reported as processed.
         self.in_hand.take_if(|(in_hand, _)| *in_hand == id);
         self.forget_acks(id);
         self.assigned.jump(id, offset)
@@ -237,7 +240,7 @@ impl GroupConsumer {
         replied.await.unwrap_or(Ok(()))
     }
 
-    /// Polls the stream, and everything beside it.
+    /// Polls for a record, and handles the task's events and the timers.
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         self.settle();
         let polled = self.poll_assigned(context);
@@ -275,14 +278,14 @@ impl GroupConsumer {
         }
     }
 
-    /// The record in hand is processed.
+    /// Marks the current record as processed.
     fn settle(&mut self) {
         if let Some((id, reached)) = self.in_hand.take() {
             self.processed.insert(id, reached);
         }
     }
 
-    /// What is committed on request. The record in hand is part of it.
+    /// Takes the offsets for an explicit commit, which includes the current record.
     fn take_processed(&mut self) -> Offsets {
         self.settle();
         let mut offsets = self.pass_gaps();
@@ -291,7 +294,7 @@ impl GroupConsumer {
         offsets
     }
 
-    /// What is committed automatically. The record in hand is not part of it.
+    /// Takes the offsets for an automatic commit, which excludes the current record.
     fn unhanded(&mut self) -> Offsets {
         let mut offsets = self.pass_gaps();
         self.take_acked(&BTreeSet::new());
@@ -302,8 +305,9 @@ impl GroupConsumer {
         offsets
     }
 
-    /// Positions after offsets without a record. Compaction, retention and transactions leave such offsets, and a group that commits
-    /// only after records would keep a lag. Where processed records before them are not committed yet, both are committed together.
+    /// Returns the positions after gaps in the log. Compaction, retention and transactions leave offsets
+    /// without a record, and a group that only commits after records would keep a lag. A gap that follows
+    /// uncommitted records is committed with them.
     fn pass_gaps(&mut self) -> Offsets {
         let in_hand = self.in_hand.map(|(id, _)| id);
         let mut gaps = Offsets::new();
@@ -319,7 +323,7 @@ impl GroupConsumer {
         gaps
     }
 
-    /// What was acknowledged is processed, of partitions that are read or were until now.
+    /// Marks acknowledged records as processed, in the assigned partitions and in `released`.
     fn take_acked(&mut self, released: &BTreeSet<TopicPartition>) {
         if let Some(acks) = &self.acks {
             let is_ours = |id| released.contains(&id) || self.assigned.topic_of(id).is_some();
@@ -347,7 +351,7 @@ impl GroupConsumer {
             Event::Release(life, ids) => {
                 let mut offsets = self.pass_gaps();
                 self.revoke(&ids, false);
-                // Its listener may have acknowledged more.
+                // The `on_revoked` listener may have acknowledged more records.
                 self.take_acked(&ids);
                 ids.iter().for_each(|id| self.forget_acks(*id));
                 let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
@@ -387,7 +391,8 @@ impl GroupConsumer {
         }
     }
 
-    /// Continues where the log diverges from what was read. Returns whether the error was about that.
+    /// Continues at the offset where the log diverges from the records read. Returns whether the error was a
+    /// truncation.
     fn go_back(&mut self, error: &ConsumeError) -> bool {
         let ConsumeError::Truncated { topic, partition, offset, end, leader_epoch } = error else {
             return false;
@@ -398,7 +403,7 @@ impl GroupConsumer {
             "the log was truncated, or an unclean election took place: it differs from offset {end} on from the records that \
              were read up to offset {offset}; reading continues at {end}"
         );
-        // Its records are no longer in the log.
+        // The processed records are no longer in the log.
         self.processed.remove(&id);
         self.forget_acks(id);
         let reached = Reached { offset: *end, last_epoch: *leader_epoch };
@@ -406,7 +411,8 @@ impl GroupConsumer {
         self.assigned.go_back(id, reached)
     }
 
-    /// Continues after retention removed records, or at the end if the offset lies beyond it. The application gets the error as well.
+    /// Handles an offset that is out of range: continues at the log start or the log end. The application
+    /// still gets the error.
     fn go_on_behind(&mut self, error: &ConsumeError) {
         if let ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark } = error
             && let Some(id) = self.assigned.id_of(topic, *partition)
@@ -427,7 +433,7 @@ impl GroupConsumer {
 }
 
 impl Drop for GroupConsumer {
-    /// Leaves in the background, as far as the runtime lives on.
+    /// Leaves the group in the background, as long as the runtime keeps running.
     fn drop(&mut self) {
         let offsets = self.unhanded();
         let (reply, _) = oneshot::channel();
@@ -454,7 +460,7 @@ impl Again {
         Again { every, due: Box::pin(tokio::time::sleep(every)) }
     }
 
-    /// Whether it expired since the last call. Wakes the caller when it expires again.
+    /// Returns whether the timer has fired since the last call. Wakes the caller when it fires again.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
         let mut was_due = false;
         while self.due.as_mut().poll(context).is_ready() {

@@ -1,4 +1,5 @@
-//! Finds out where to read assigned partitions: at the committed offset, or at the start if there is none.
+//! Looks up the start offsets of newly assigned partitions: the committed offset, or the configured position
+//! if there is none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use crate::position::Position;
 use super::coordinator::{Coordinator, unexpected};
 use super::membership::{self, Life, Partitions};
 
-/// How long partitions wait for others of their topic that cannot be read yet.
+/// How long partitions wait for unavailable partitions of the same topic.
 const SPARED_AFTER: Duration = Duration::from_secs(1);
 
-/// Assigned partitions, and where to read them. Those without a result cannot be read yet.
+/// The start offsets of assigned partitions. Partitions that are missing from `found` cannot be read yet.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub life: Life,
@@ -32,12 +33,12 @@ pub(super) struct Prepared {
     pub found: Result<Vec<Addition>, NotFound>,
 }
 
-/// Why nobody knows where to read.
+/// Why a start offset could not be determined.
 #[derive(Debug)]
 pub(super) enum NotFound {
     /// A later attempt may succeed.
     Yet(Error),
-    /// The group was told to start at an offset that reads as a time.
+    /// The configured start offset is out of range, and looks like a timestamp.
     Ever(Error),
 }
 
@@ -47,18 +48,17 @@ impl From<Error> for NotFound {
     }
 }
 
-/// What finding out needs.
+/// The parameters of a lookup of start offsets.
 #[derive(Debug, Clone)]
 pub(super) struct Preparation {
     pub client: Client,
     pub coordinator: Arc<Coordinator>,
     /// Where the group starts in partitions without a committed offset.
     pub from: Position,
-    /// Most time for it.
+    /// The timeout of each request, including retries.
     pub time_max: Duration,
 }
 
-/// The committed offsets.
 type Committed = BTreeMap<TopicPartition, Stored>;
 
 /// A committed offset.
@@ -71,15 +71,16 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// The position to ask the partition's leader for. The offset of a Kafka client is compared with the end of the log, and a new
-    /// leader confirms its high watermark only before it answers for the end.
+    /// Returns the position to look up at the partition's leader. A Kafka client's offset is compared with
+    /// the log end, and a new leader waits for a confirmed high watermark only when the end is requested.
     fn position_to_list(&self) -> Position {
         if self.is_by_kafka_client { Position::End } else { Position::Beginning }
     }
 }
 
 impl Preparation {
-    /// Finds out, after this pause. Each topic has a result of its own, so that a topic without leaders delays no other.
+    /// Starts the lookup after `pause`. Each topic yields its own result, so that a topic without leaders
+    /// delays no other.
     pub(super) fn begin(
         self,
         pause: Duration,
@@ -110,7 +111,7 @@ impl Preparation {
         fetch_committed(&self.coordinator, self.time_max, partitions.keys().copied().collect()).await
     }
 
-    /// For the partitions of one topic.
+    /// Looks up the start offsets for the partitions of one topic.
     async fn find(
         self,
         topic: TopicId,
@@ -149,7 +150,7 @@ impl Preparation {
     }
 }
 
-/// The committed offsets of these partitions.
+/// Fetches the committed offsets of these partitions.
 pub(super) async fn fetch_committed(
     coordinator: &Coordinator,
     time_max: Duration,
@@ -164,7 +165,7 @@ pub(super) async fn fetch_committed(
     Ok(answer.offsets.iter().filter_map(id_and_stored).collect())
 }
 
-/// Whether a partition has this offset, or may have it because its leader did not answer.
+/// Returns whether some partition has reached this offset, or may have because its leader did not respond.
 fn may_have(offset: Offset, ends: &[Result<PartitionOffset, Refused>]) -> bool {
     ends.iter().any(|end| !matches!(end, Ok(end) if end.high_watermark < offset))
 }
@@ -180,7 +181,7 @@ fn time_as_offset(topic: &str, offset: Offset, time: Timestamp) -> Error {
     }
 }
 
-/// Asks separately for the partitions of each topic.
+/// Runs `find` concurrently for the partitions of each topic.
 fn each_topic(
     life: Life,
     partitions: Partitions,
@@ -197,7 +198,7 @@ fn each_topic(
     by_topic.into_iter().map(prepared).collect()
 }
 
-/// Where a partition is read; `None` if that is not known yet. If the log lacks the offset, it is the nearest one.
+/// Returns a partition's start offset, or the nearest one in range; `None` if it is not known yet.
 fn addition(
     group: &str,
     topic: &Arc<TopicMetadata>,
@@ -222,7 +223,7 @@ fn addition(
         }
     };
     let mut committed = committed.get(&topic.partition(partition)).copied();
-    // Such an offset does not say which records the group has processed.
+    // An offset beyond the log end does not show which records the group has processed.
     let is_foreign =
         |stored: &mut Stored| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
     if let Some(stored) = committed.take_if(is_foreign) {
@@ -265,7 +266,7 @@ mod tests {
         TopicPartition { topic: TopicId([topic; 16]), partition: PartitionIndex(0) }
     }
 
-    /// Topics were asked about one after another, and the first one's leaders were away for a minute.
+    /// The leaders of the first topic may be unavailable for a minute.
     #[test]
     fn a_topic_that_waits_for_its_leaders_holds_up_no_other() {
         let partitions: Partitions = [1, 2, 3].map(|topic| (id(topic), "t".into())).into();
@@ -298,8 +299,8 @@ mod tests {
         assert!(may_have(time, &[end(7), Err(Refused::UnknownPartition(partition))]), "nobody knows");
     }
 
-    /// A new leader reported a high watermark that was not confirmed yet. The group treated its offset as foreign, and went back to
-    /// the log start.
+    /// With an unconfirmed high watermark from a new leader, the group would treat its offset as foreign and
+    /// go back to the log start.
     #[test]
     fn the_offset_of_a_kafka_client_is_compared_with_the_confirmed_end() {
         let topic = Arc::new(led_by(7, &[None]));
@@ -310,7 +311,8 @@ mod tests {
                 committed_at: Timestamp(0),
                 is_by_kafka_client: true,
             };
-            // As a new leader answers: at once for the log start, and only after the confirmation for the end.
+            // A new leader responds at once for the log start, but only after confirming its high watermark
+            // for the end.
             let (offset, high_watermark) = match stored.position_to_list() {
                 Position::Beginning => (log_start, Offset(12)),
                 _ => (end, end),
@@ -322,7 +324,7 @@ mod tests {
         assert_eq!([15, 20, 21].map(start), [Some((15, false)), Some((20, false)), Some((10, true))]);
     }
 
-    /// The partition was asked for again and again, and never read, without a warning.
+    /// Otherwise the lookup would be retried forever, without a warning.
     #[test]
     fn a_partition_that_lacks_the_offset_to_start_at_is_read_from_the_nearest_one() {
         let topic = Arc::new(led_by(7, &[None]));
@@ -337,7 +339,7 @@ mod tests {
         assert_eq!(begun(70, &BTreeMap::new()), Some((20, 20, true)));
         let unknown = Err(Refused::UnknownPartition(partition));
         assert!(addition("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
-        // What is committed counts.
+        // A committed offset takes precedence.
         let answer =
             PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
         let stored =

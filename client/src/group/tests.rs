@@ -13,13 +13,13 @@ fn id(partition: u32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
 }
 
-/// Positions after records of leader epoch 0, as all records here are.
+/// Returns positions in leader epoch 0, which all records here have.
 fn offsets(of: &[(u32, u64)]) -> Offsets {
     let reached = |offset| Reached { offset: Offset(offset), last_epoch: Some(LeaderEpoch(0)) };
     of.iter().map(|(partition, offset)| (id(*partition), reached(*offset))).collect()
 }
 
-/// One that reads partitions 0 and 1 from their beginning, and whose task and fetchers are this test.
+/// Returns a consumer that reads partitions 0 and 1 from the start. The test plays its task and its fetchers.
 fn reading(is_manual: bool) -> GroupConsumer {
     let client = Client::of_nobody();
     let reading = Reading { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None };
@@ -53,7 +53,7 @@ fn reading(is_manual: bool) -> GroupConsumer {
 }
 
 impl GroupConsumer {
-    /// The offsets of the records that there are.
+    /// Polls all available records, and returns their offsets.
     fn drain(&mut self) -> Vec<u64> {
         let mut offsets = Vec::new();
         while let Poll::Ready(record) = self.poll_record(&mut Context::from_waker(Waker::noop())) {
@@ -63,7 +63,7 @@ impl GroupConsumer {
     }
 }
 
-/// Compaction had removed the last records of a partition, and the group lagged behind them forever.
+/// Otherwise a group would lag forever after compaction has removed the last records of a partition.
 #[tokio::test]
 async fn offsets_without_a_record_are_committed() {
     let mut consumer = reading(false);
@@ -71,12 +71,12 @@ async fn offsets_without_a_record_are_committed() {
     assert_eq!(consumer.drain(), [0, 3]);
     assert_eq!(consumer.unhanded(), offsets(&[(0, 6)]));
     assert_eq!(consumer.unhanded(), Offsets::new(), "once");
-    // Also of a group that is given no record at all.
+    // Also if the group receives no record at all.
     consumer.assigned.receive(id(0), 6, 1, |_| false);
     consumer.assigned.receive(id(1), 0, 3, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
     assert_eq!(consumer.unhanded(), offsets(&[(0, 9), (1, 9)]));
-    // Not the record in hand, nor what somebody passed over.
+    // Neither the current record nor the records that a seek skipped are committed.
     consumer.assigned.receive(id(0), 9, 1, |_| true);
     assert!(consumer.poll_record(&mut Context::from_waker(Waker::noop())).is_ready());
     assert!(consumer.seek("t", PartitionIndex(1), Offset(20)));

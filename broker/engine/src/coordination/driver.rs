@@ -1,4 +1,4 @@
-//! Between a machine and its partition.
+//! Connects a coordinator to its partition. A load takes these steps:
 //!
 //! ```text
 //!  Load ──► Drain ──► Drained at an end ──► that end is committed ──► Read
@@ -10,10 +10,10 @@ use super::coordinator::Coordinator;
 use super::machine::{Action, Input, KeyValue, Load, Now, Reply, RequestId, Serial, StateMachine};
 use crate::Random;
 
-/// The state of a partition that this node leads.
+/// The state of a partition that this broker leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
-    /// Its epoch.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Whether enough replicas are in sync for a commit.
     pub has_enough_replicas: bool,
@@ -21,11 +21,11 @@ pub struct Leadership {
     pub committed: Option<Offset>,
 }
 
-/// What the owner reports.
+/// An event that the driver's owner reports.
 pub enum Event<M: StateMachine> {
     /// A request, the topics, the time, or a result of [`Command::Read`].
     Input(Input<M::Request, M::Topics>),
-    /// The partition's state; `None` if this node does not lead it. Cheap to repeat.
+    /// The partition's state; `None` if this broker does not lead it. Cheap to repeat.
     Partition(Option<Leadership>),
     /// The outcome of [`Command::Append`]: committed, or the error of the partition.
     Appended(Serial, Result<(), ErrorCode>),
@@ -33,7 +33,7 @@ pub enum Event<M: StateMachine> {
     Drained(Load, Offset),
 }
 
-/// What the owner has to do.
+/// I/O that the driver's owner must perform.
 pub enum Command<M: StateMachine> {
     /// Append one batch. All appends between two drains go through one produce stream.
     Append {
@@ -48,13 +48,13 @@ pub enum Command<M: StateMachine> {
     Drain(Load),
     /// Read the log below this offset. Report [`Input::Loaded`] for each piece, then [`Input::LoadEnd`] or [`Input::Unreadable`].
     Read(Load, Offset),
-    /// Answer a request.
+    /// Send the response to a request.
     Answer(RequestId, Reply<M>),
-    /// Report something to people.
+    /// Report an event to the operator.
     Notice(M::Notice),
 }
 
-/// Drives the machine of one partition.
+/// Translates between a partition and its [`Coordinator`].
 #[derive(Debug)]
 pub struct Driver<M: StateMachine> {
     coordinator: Coordinator<M>,
@@ -64,7 +64,7 @@ pub struct Driver<M: StateMachine> {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// The driver of a node that does not lead.
+    /// Creates the driver of a broker that does not lead.
     pub fn new(machine: M) -> Driver<M> {
         Driver { coordinator: Coordinator::new(machine), leadership: None, load: None }
     }
@@ -93,7 +93,7 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             Event::Appended(serial, Ok(())) => give(Input::Committed(serial)),
-            // A partition reports these before it appends anything.
+            // A partition returns these errors before it appends anything.
             Event::Appended(serial, Err(code @ (ErrorCode::NotEnoughReplicas | ErrorCode::DiskFull))) => {
                 give(Input::Refused { serial, code });
             }
@@ -118,7 +118,7 @@ impl<M: StateMachine> Driver<M> {
             Action::Append { leader_epoch, serial, records } => {
                 Command::Append { leader_epoch, serial, records }
             }
-            // Only the leader gets a record committed.
+            // Committing a no-op record proves leadership.
             Action::Confirm { leader_epoch, serial } => {
                 Command::Append { leader_epoch, serial, records: vec![(M::MARK_KEY.into(), None)] }
             }
@@ -127,7 +127,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// The log is read once all of it is committed, in the leadership that the load is for.
+    /// Starts reading once the whole log is committed, if the load's leader epoch is still current.
     fn start_reading(&mut self) -> Option<Command<M>> {
         let (load, Some(end)) = self.load? else { return None };
         let leadership = self.leadership.filter(|led| led.leader_epoch == load.leader_epoch)?;

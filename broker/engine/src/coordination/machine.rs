@@ -110,45 +110,45 @@ pub struct RequestId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Serial(pub u64);
 
-/// The present, on both clocks.
+/// The current time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// For sessions.
+    /// The monotonic time, for timers.
     pub time: Time,
-    /// For what is stored.
+    /// The wall-clock time, for stored timestamps.
     pub wall: Timestamp,
-    /// Whether entries that are old by the wall clock may be deleted.
+    /// Whether the wall clock is reliable enough to delete entries by age.
     pub is_trusted: bool,
     /// Whether some broker of the cluster cannot read the newest kinds of records: then none are written.
     pub has_older_brokers: bool,
 }
 
-/// An event.
+/// An input of a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input<Request, Topics> {
-    /// This node leads the partition. Repeated or late events have no effect.
+    /// This broker leads the partition. Repeated or stale events have no effect.
     Leads(LeaderEpoch),
-    /// The next records of the log, in answer to [`Action::Load`].
+    /// The next records of the log, after [`Action::Load`].
     Loaded {
-        /// The load that it belongs to.
+        /// The load that read them.
         load: Load,
-        /// In the order of the log.
+        /// The records, in log order.
         records: Vec<KeyValue>,
     },
-    /// The log contains something else than records. An answer to [`Action::Load`].
+    /// A load found a batch whose records cannot be parsed.
     Unreadable {
         /// The load that found it.
         load: Load,
         /// The offset of the batch.
         at: Offset,
     },
-    /// The log has no more records.
+    /// A load has reached the end of the log.
     LoadEnd(Load),
-    /// This node does not lead the partition any more.
+    /// This broker no longer leads the partition.
     Follows,
-    /// A request.
+    /// A client's request.
     Asked {
-        /// Identifies it in the answer.
+        /// Identifies the request in the response.
         id: RequestId,
         /// The request.
         request: Request,
@@ -157,25 +157,25 @@ pub enum Input<Request, Topics> {
     Committed(Serial),
     /// The outcome of an append is unknown, or the leadership could not be confirmed.
     Failed(Serial),
-    /// An append was refused: none of its records is in the log, or ever will be.
+    /// The partition rejected an append: none of its records is in the log, or ever will be.
     Refused {
-        /// Which one.
+        /// The append.
         serial: Serial,
-        /// Why.
+        /// The partition's error.
         code: ErrorCode,
     },
-    /// Whether enough replicas are in sync for a commit. Assumed until the first such event. Cheap to repeat.
+    /// The ISR has changed. It is assumed to be large enough until the first such event. Cheap to repeat.
     Replicas {
-        /// Whether they are enough.
+        /// Whether enough replicas are in sync for a commit.
         are_enough: bool,
     },
     /// The topics of the cluster. Cheap to repeat.
     Topics(Topics),
-    /// The deadline has come.
+    /// The coordinator's deadline has passed.
     TimePassed,
 }
 
-/// What the driver has to do.
+/// An action that a coordinator requests from its driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action<Answer, Notice> {
     /// Read the partition from its start.
@@ -189,30 +189,29 @@ pub enum Action<Answer, Notice> {
         /// Never empty.
         records: Vec<KeyValue>,
     },
-    /// Confirm that this node still leads. The answer is
-    /// [`Input::Committed`] or [`Input::Failed`].
+    /// Confirm that this broker still leads. The result is [`Input::Committed`] or [`Input::Failed`].
     Confirm {
-        /// The leadership.
+        /// The leader epoch to confirm.
         leader_epoch: LeaderEpoch,
-        /// Identifies it like an append.
+        /// Identifies the confirmation, like an append.
         serial: Serial,
     },
-    /// Answer a request.
+    /// Send the response to a request.
     Answer {
-        /// Which one.
+        /// The request.
         id: RequestId,
-        /// With what.
+        /// The response or error.
         result: Answer,
     },
-    /// Report something to people.
+    /// Report an event to the operator.
     Notice(Notice),
 }
 
-/// Identifies one reading of the log.
+/// Identifies one attempt to load the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Load {
-    /// The leader epoch that it is for.
+    /// The leader epoch in which the load started.
     pub leader_epoch: LeaderEpoch,
-    /// The last append before it. No append up to this one enters the log after the reading started.
+    /// The last append before the load. No append up to this one enters the log after reading has started.
     pub after: Serial,
 }

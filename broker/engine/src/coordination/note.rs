@@ -1,7 +1,7 @@
-//! Notes: facts about a record that a broker may ignore. In the log a note is a header of its record. Releases without notes do not
+//! Notes: optional data about a record, which a broker may ignore. The log stores it as a record header. Releases without notes do not
 //! read headers, so a note needs no feature level and prevents no rollback.
 //!
-//! Outside the log a note stands before its value:
+//! In memory a note is a prefix of the value:
 //! ```text
 //! | 255 | length | note | value
 //! | 1   | u16    |      |
@@ -9,13 +9,13 @@
 
 use bytes::Bytes;
 
-/// The key of the header.
+/// The key of the record header that holds a note.
 pub const HEADER: &str = "note";
-/// No value has this version.
+/// The first byte of a value with a note. No value uses this version number.
 const MARKER: u8 = 255;
 const PREFIX_LEN: usize = 3;
 
-/// The value with its note. A note that is empty, or too long to be one of ours, is left out.
+/// Returns the value prefixed with its note. An empty or oversized note is omitted.
 pub fn attach(value: Bytes, note: &[u8]) -> Bytes {
     match u16::try_from(note.len()) {
         Ok(0) | Err(_) => value,
@@ -23,7 +23,7 @@ pub fn attach(value: Bytes, note: &[u8]) -> Bytes {
     }
 }
 
-/// The value and its note, which is empty if there is none.
+/// Splits bytes into the value and its note, which is empty if there is none.
 pub fn detach(bytes: &[u8]) -> (&[u8], &[u8]) {
     let parts = match bytes.split_first_chunk::<PREFIX_LEN>() {
         Some((&[MARKER, low, high], rest)) => rest.split_at_checked(u16::from_le_bytes([low, high]).into()),

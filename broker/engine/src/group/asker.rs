@@ -1,4 +1,4 @@
-//! How requests of both protocols name their member.
+//! The identity of a member in requests of both protocols.
 
 use std::sync::Arc;
 
@@ -7,12 +7,13 @@ use super::records::Generation;
 /// The member that sends a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Asker {
-    /// Its id.
+    /// The member id.
     pub member: Arc<str>,
-    /// Its epoch; of a classic member the generation that was last reported to it.
+    /// The member epoch, or a classic member's generation.
     pub epoch: Generation,
     /// The principal that sends the request.
     pub principal: Arc<str>,
-    /// The instance id of a classic member, if it has one. If another member has it by now, the request is refused as such.
+    /// The instance id of a static classic member. The request is rejected if another member has taken it
+    /// over.
     pub instance: Option<Arc<str>>,
 }

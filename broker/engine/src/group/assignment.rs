@@ -38,7 +38,7 @@ impl Assignor {
     /// Every assignor.
     pub const ALL: [Assignor; 3] = [Assignor::Range, Assignor::RoundRobin, Assignor::Sticky];
 
-    /// The name in settings.
+    /// Returns the name that settings use.
     pub fn name(self) -> &'static str {
         match self {
             Assignor::Range => "range",
@@ -47,7 +47,7 @@ impl Assignor {
         }
     }
 
-    /// The assignor with this name, if there is one.
+    /// Returns the assignor with this name.
     pub fn named(name: &str) -> Option<Assignor> {
         Assignor::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
@@ -79,11 +79,11 @@ pub fn assign(
     members.into_iter().map(|(id, _)| id.clone()).zip(given).collect()
 }
 
-/// The partitions that are to be assigned.
+/// The partitions that an assignor distributes.
 #[derive(Clone, Copy)]
 struct Offer<'a> {
     topics: &'a Topics,
-    /// These are left out.
+    /// Partitions that exceed the read limits, and are left out.
     beyond: &'a Partitions,
 }
 
@@ -131,7 +131,7 @@ fn takers(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item = usize> 
         .map(|(index, _)| index)
 }
 
-/// The sticky assignor at work.
+/// The working state of the sticky assignor.
 struct Sticky<'a> {
     members: &'a Members<'a>,
     offer: Offer<'a>,
@@ -139,7 +139,7 @@ struct Sticky<'a> {
     given: Vec<Partitions>,
     /// Those of them that the member had before. Other partitions can move at no cost.
     kept: Vec<Partitions>,
-    /// Members by number of partitions, lowest first.
+    /// Pairs of partition count and member, lowest count first.
     by_load: BTreeSet<(usize, usize)>,
     has_racks: bool,
 }
@@ -222,8 +222,8 @@ impl<'a> Sticky<'a> {
         }
     }
 
-    /// With equal subscriptions: moves partitions from the member with most to the one with fewest, until both differ by at most
-    /// one.
+    /// Balances members with equal subscriptions: moves partitions from the most to the least loaded, until
+    /// they differ by at most one.
     fn level(&mut self) {
         while let (Some((most, from)), Some((fewest, to))) =
             (self.by_load.last().copied(), self.by_load.first().copied())
@@ -233,8 +233,8 @@ impl<'a> Sticky<'a> {
         }
     }
 
-    /// The same among the subscribers of each topic, until no partition moves. Each move brings two loads closer, so that it
-    /// ends.
+    /// Balances the subscribers of each topic until no partition moves. This terminates, because each move
+    /// brings two loads closer.
     fn level_by_topic(&mut self) {
         let subscribed = subscribed(self.members);
         let mut has_moved = true;
@@ -257,7 +257,7 @@ impl<'a> Sticky<'a> {
         (self.given[from].len() >= self.given[to].len() + 2).then_some((from, to))
     }
 
-    /// Moves the partition that costs the first member least and suits the second one best.
+    /// Moves one partition. Prefers one that `from` did not own before, then one in the rack of `to`.
     fn shift(&mut self, from: usize, to: usize, topic: Option<TopicId>) {
         let worth = |partition: &&TopicPartition| {
             let is_new = !self.kept[from].contains(*partition);

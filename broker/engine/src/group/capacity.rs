@@ -1,8 +1,8 @@
-//! How many partitions members can read. A consumer needs one stream for each partition, and a broker limits the streams of a
+//! Applies read limits to assignments. A consumer needs one stream for each partition, and a broker limits the streams of a
 //! client. A member with more partitions than that fails, the next member gets the same partitions, and fails as well.
 //!
 //! ```text
-//!  all partitions ── beyond ──► assignor ── fit ──► targets
+//!  all partitions ── excess ──► assignor ── fit ──► targets
 //!                      └─ more than all members together can read ─┘ (assigned if a member has room after all)
 //! ```
 //! A partition counts for its preferred leader. A failover therefore moves no partition between members.
@@ -18,7 +18,8 @@ use crate::mutant::{self, Mutant};
 
 type Targets = BTreeMap<Arc<str>, Partitions>;
 
-/// Whether a member could be assigned more partitions than it can read. Most groups have fewer partitions than that.
+/// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions for
+/// that.
 pub(super) fn is_scarce(members: &Members<'_>, topics: &Topics) -> bool {
     if mutant::is_on(Mutant::ReadableAssignment) {
         return false;
@@ -30,7 +31,8 @@ pub(super) fn is_scarce(members: &Members<'_>, topics: &Topics) -> bool {
     })
 }
 
-/// Partitions that exceed what all members together can read. Partitions that a member had before are left out as far as possible.
+/// Returns the partitions that exceed the members' combined read limit. Previously unassigned ones are chosen
+/// first.
 pub(super) fn beyond(members: &Members<'_>, topics: &Topics, previous: &Targets) -> Partitions {
     let capacity = members.iter().map(|(_, subscriber)| subscriber.reads_max).sum::<usize>();
     let mut by_broker: BTreeMap<Option<BrokerId>, Vec<TopicPartition>> = BTreeMap::new();
@@ -51,8 +53,8 @@ pub(super) fn beyond(members: &Members<'_>, topics: &Topics, previous: &Targets)
     beyond.collect()
 }
 
-/// Takes partitions from members that cannot read them, and assigns these and `beyond` to members that can. The rest stay
-/// unassigned.
+/// Takes partitions from members that exceed their read limit, and assigns these and `beyond` to members with
+/// spare capacity. The rest stay unassigned.
 pub(super) fn fit(
     members: &Members<'_>,
     topics: &Topics,
@@ -64,7 +66,7 @@ pub(super) fn fit(
     let mut over = Vec::new();
     for (member, given) in given.iter_mut().enumerate() {
         let had = previous.get(members[member].0);
-        // Partitions that it had before come first.
+        // The member keeps its previous partitions first.
         let (kept, new): (Vec<_>, Vec<_>) =
             given.iter().copied().partition(|partition| had.is_some_and(|had| had.contains(partition)));
         for partition in kept.into_iter().chain(new) {
@@ -93,7 +95,7 @@ pub(super) fn fit(
     given
 }
 
-/// Whether no member has more partitions than it can read, and no unassigned partition could be read by a member.
+/// Returns whether no member exceeds its read limit, and no member has capacity for an unassigned partition.
 pub(super) fn is_used(members: &Members<'_>, topics: &Topics, targets: &Targets) -> bool {
     let mut rooms = Rooms::new(members, topics);
     let mut given = Partitions::new();
@@ -109,13 +111,13 @@ pub(super) fn is_used(members: &Members<'_>, topics: &Topics, targets: &Targets)
     all.filter(|partition| !given.contains(partition)).all(|partition| rooms.able(partition).is_empty())
 }
 
-/// How many more partitions of each broker the members can read.
+/// Tracks how many more partitions of each broker the members can read.
 struct Rooms<'a> {
     members: &'a Members<'a>,
     topics: &'a Topics,
-    /// Partitions by broker and member. Members without a partition of a broker have no entry.
+    /// The number of assigned partitions, by broker and member.
     taken: BTreeMap<Option<BrokerId>, BTreeMap<usize, usize>>,
-    /// How many members can read no more partitions of a broker.
+    /// The number of members at their read limit, by broker.
     full: BTreeMap<Option<BrokerId>, usize>,
 }
 
@@ -124,7 +126,7 @@ impl<'a> Rooms<'a> {
         Rooms { members, topics, taken: BTreeMap::new(), full: BTreeMap::new() }
     }
 
-    /// Assigns a partition to this member, if the member has room for it.
+    /// Counts a partition against a member's limit. Returns `false` if the member is at its limit.
     fn take(&mut self, member: usize, partition: TopicPartition) -> bool {
         let broker = self.topics.leader(partition);
         let reads_max = self.members[member].1.reads_max;
@@ -139,7 +141,7 @@ impl<'a> Rooms<'a> {
         true
     }
 
-    /// The members that subscribe to the partition's topic and have room for it.
+    /// Returns the members that subscribe to the partition's topic and have capacity for it.
     fn able(&self, partition: TopicPartition) -> Vec<usize> {
         let broker = self.topics.leader(partition);
         if self.full.get(&broker) == Some(&self.members.len()) {

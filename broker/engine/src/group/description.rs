@@ -1,4 +1,4 @@
-//! Descriptions of groups and their members, for people.
+//! The results of describing and listing groups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ pub enum GroupState {
     Stable,
 }
 
-/// A group, in short.
+/// A group's entry in a list of groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Its id.
+    /// The group id.
     pub group: Arc<str>,
     /// The state of its assignment.
     pub state: GroupState,
@@ -42,10 +42,10 @@ pub struct GroupSummary {
     pub topics: BTreeSet<Arc<str>>,
 }
 
-/// How far a group has come.
+/// A group's committed offsets, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPosition {
-    /// Its id.
+    /// The group id.
     pub group: Arc<str>,
     /// How many members it has.
     pub members: usize,
@@ -53,84 +53,85 @@ pub struct GroupPosition {
     pub offsets: Vec<(TopicPartition, Offset)>,
 }
 
-/// A group, in full.
+/// The full description of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// In short.
+    /// The fields that a list of groups also shows.
     pub summary: GroupSummary,
     /// How partitions are assigned to members.
     pub assignor: Assignor,
     /// When it was created.
     pub created_at: Timestamp,
-    /// Since when it has had no members, if it has none.
+    /// When its last member left; `None` if it has members.
     pub empty_since: Option<Timestamp>,
-    /// How long it has been rebalancing, as far as this coordinator knows.
+    /// How long this coordinator has seen it rebalancing.
     pub rebalancing_for: Option<Duration>,
     /// Its members, sorted by id.
     pub members: Vec<MemberDescription>,
     /// How long offsets are kept without members and commits; `None`: as long as their topics.
     pub offsets_retention: Option<Duration>,
-    /// Partitions that its members subscribe to and that no member has room for.
+    /// Subscribed partitions that are unassigned because all members are at their read limit.
     pub unassigned: Partitions,
     /// The committed offset of each partition, with its time.
     pub offsets: Vec<(TopicPartition, Committed)>,
 }
 
-/// A member.
+/// The description of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberDescription {
-    /// Its id.
+    /// The member id.
     pub member: Arc<str>,
-    /// What it reported about itself.
+    /// Its metadata and subscription.
     pub about: MemberRecord,
-    /// The generation that it has reached.
+    /// The member epoch: the generation that it has reached.
     pub epoch: Generation,
-    /// The partitions that it has.
+    /// Its current assignment.
     pub assigned: Partitions,
-    /// The partitions that it is to have.
+    /// Its target assignment.
     pub target: Partitions,
-    /// Why it has not reached its target.
+    /// Its progress towards the target.
     pub state: MemberState,
-    /// Time since its last heartbeat, as far as this coordinator knows.
+    /// The time since its last heartbeat, or since this coordinator loaded the group.
     pub silent_for: Option<Duration>,
-    /// What a classic member and its leader sent each other; `None` for a native member.
+    /// The protocol data of a classic member; `None` for a native member.
     pub classic: Option<ClassicDescription>,
 }
 
-/// What a classic member and its leader sent each other.
+/// The opaque protocol data that a classic member and its group leader exchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClassicDescription {
-    /// What the member sent for the group's protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
     /// Its assignment.
     pub assignment: Bytes,
 }
 
-/// Why a member has not reached its target.
+/// A member's progress towards its target assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberState {
     /// It has reached its target.
     Stable,
     /// Its target has changed since its last heartbeat. It receives the change with the next one.
     Behind,
-    /// It has to give up partitions, and has not confirmed that yet.
+    /// It must revoke partitions, and has not acknowledged that yet.
     Revoking {
         /// The partitions.
         partitions: Partitions,
-        /// For how long, as far as this coordinator knows.
+        /// How long this coordinator has seen it revoking.
         revoking_for: Option<Duration>,
     },
-    /// Other members have not given up its partitions yet.
+    /// Other members have not yet revoked partitions of its target.
     Waiting {
         /// The partitions, with their current owners.
         partitions: Vec<(TopicPartition, Arc<str>)>,
     },
-    /// It is a static member that left for a while.
+    /// It is a static member that has left temporarily.
     Away,
 }
 
 impl Groups {
-    /// The positions of the first groups by name: at most `limit` groups, and `limit` offsets in all.
+    /// Returns the committed offsets of the first groups by id: at most `limit` groups, and `limit` offsets
+    /// in total.
     pub fn positions(&self, limit: usize) -> Vec<GroupPosition> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
@@ -199,7 +200,7 @@ impl Group {
         }
     }
 
-    /// Of a consumer, the partitions are those that its leader assigned. What others send each other is not read.
+    /// Describes a classic member. Only the assignments of the `consumer` protocol type are decoded.
     fn describe_classic(
         &self,
         id: &Arc<str>,

@@ -1,4 +1,4 @@
-//! Decides about members: they join, send heartbeats and leave. A new generation follows if the assignment changes.
+//! Handles the heartbeats of native members, which also join and leave with them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Groups {
         Ok((change.finish(), answer))
     }
 
-    /// The static member that it replaces, if there is one.
+    /// Validates a join, and returns the static member that it replaces, if any.
     fn check_join(
         &self,
         request: &Heartbeat,
@@ -108,7 +108,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks that the member's texts fit, beside what is stored already.
+    /// Checks that the growth of the member's record fits into the quota.
     fn check_grows(
         &self,
         group: &Arc<str>,
@@ -121,7 +121,7 @@ impl Groups {
         self.check_room(group, principal, record.stored_bytes().saturating_sub(known))
     }
 
-    /// Checks that a group's assignment can be stored and sent.
+    /// Checks that the group has few enough partitions for its assignment to be stored and sent.
     fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<(), GroupRefusal> {
         let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
@@ -146,7 +146,7 @@ impl Groups {
             topics,
             assignor: request.assignor,
             session,
-            // A member without answers counts itself as fenced after a session, and no earlier.
+            // A member that gets no responses considers itself fenced only after a session timeout.
             rebalance: whole(rebalance.clamp(session, limits::GROUP_REBALANCE_MAX)),
             principal: Some(request.principal.clone()),
         }
@@ -197,7 +197,7 @@ impl Groups {
         Ok((change.finish(), Response::Left))
     }
 
-    /// A static member leaves for a while. No other member gets its partitions until its session ends.
+    /// Lets a static member leave temporarily. No other member gets its partitions until its session ends.
     fn pause(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
         let (record, current) = self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
@@ -214,7 +214,7 @@ impl Groups {
         Ok((change.finish(), Response::Left))
     }
 
-    /// A member of a group, with its partitions.
+    /// Returns a native member and its current assignment.
     pub(super) fn member(
         &self,
         group: &Arc<str>,
@@ -228,12 +228,12 @@ impl Groups {
 }
 
 impl MemberRecord {
-    /// Members that joined with an older broker have no stored principal: any principal is accepted.
+    /// Members that joined through an older broker have no stored principal: any principal is accepted.
     fn is_spoken_for_by(&self, principal: &str) -> bool {
         self.principal.as_deref().is_none_or(|known| known == principal)
     }
 
-    /// Whether the changes may require a new assignment.
+    /// Returns whether the difference between two records may require a new assignment.
     fn is_assigned_unlike(&self, other: &MemberRecord) -> bool {
         self.topics != other.topics
             || self.assignor != other.assignor
@@ -250,7 +250,7 @@ impl Change<'_> {
         }
     }
 
-    /// Stores how many partitions a member can read. Returns whether that requires a new assignment.
+    /// Stores a member's read limit. Returns whether that requires a new assignment.
     fn note_reads_max(&mut self, request: &Heartbeat) -> bool {
         let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
         let given = request.reads_max.map_or(limits::GROUP_MEMBER_READS_DEFAULT, |max| max.max(1) as usize);
@@ -276,7 +276,7 @@ impl Change<'_> {
         record
     }
 
-    /// Removes a member, and frees its partitions. A new generation has to follow.
+    /// Removes a member, and frees its partitions. The caller must start a new generation.
     pub(super) fn remove_member(&mut self, member: &Arc<str>) {
         let (group, member) = (self.id.clone(), member.clone());
         self.add(Record::Current { group: group.clone(), member: member.clone(), value: None });
@@ -295,8 +295,8 @@ impl Change<'_> {
         }
     }
 
-    /// Removes members of the protocol that the group does not have. The log has such members only if their end was missed. Returns
-    /// whether the group is a classic one.
+    /// Removes members whose protocol differs from the group's. They exist only if this replica missed their
+    /// tombstones. Returns whether the group is a classic one.
     pub(super) fn drop_others(&mut self) -> bool {
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
@@ -315,10 +315,11 @@ impl Change<'_> {
         is_classic
     }
 
-    /// Removes members that contradict later records: they hold a partition that another member got since, or are ahead of the
-    /// group. Returns whether there were any; then a new generation has to follow.
+    /// Removes members that contradict later records: they hold a partition that another member got since, or
+    /// their epoch is above the group's. If it returns `true`, the caller must start a new generation.
     ///
-    /// A replica that was away for longer than tombstones are kept has records of members that were removed.
+    /// A replica that was offline for longer than tombstones are kept still has the records of removed
+    /// members.
     pub(super) fn drop_contradicted(&mut self) -> bool {
         let state = self.state();
         let is_contradicted = |(member, current): (&Arc<str>, &Current)| {
@@ -398,8 +399,8 @@ impl Change<'_> {
     }
 }
 
-/// After a lost answer, a member still sends its previous epoch. It is accepted if the member owns only partitions that are
-/// assigned to it.
+/// Checks the member epoch. After a lost response a member still sends its previous epoch, which is accepted
+/// if it owns only partitions that are assigned to it.
 fn check_epoch(request: &Heartbeat, current: &Current) -> Result<(), GroupRefusal> {
     let is_told_again = request.epoch == current.previous
         && request.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned));
@@ -436,7 +437,7 @@ fn check(request: &Heartbeat) -> Result<(), GroupRefusal> {
     topics.iter().try_for_each(|topic| check_text("topic's name", topic, limits::TOPIC_NAME_BYTES_MAX))
 }
 
-/// Texts of clients are shown to people. They are limited in length, and have no control characters.
+/// Checks a client's string for its length and for control characters, because it is displayed to operators.
 pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), GroupRefusal> {
     if text.len() > max {
         return Err(GroupRefusal::TooLong { what, given: text.len(), max });
@@ -455,7 +456,7 @@ fn subscription(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
     request.topics.as_ref().map(|topics| topics.iter().cloned().collect())
 }
 
-/// Rounded as it is stored.
+/// Truncates to whole milliseconds, as in the log.
 pub(super) fn whole(duration: Duration) -> Duration {
     Duration::from_millis(duration.as_millis() as u64)
 }

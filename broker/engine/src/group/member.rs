@@ -1,14 +1,14 @@
-//! How a member comes from what it has to what it is to have.
+//! Reconciles a native member's current assignment with its target.
 //!
 //! ```text
-//!            target without some of it               says that it gave them up
+//!            target drops a partition                acknowledges the revocation
 //!  stable ─────────────────────────────► revoking ─────────────────────────────┐
 //!    ▲  ▲                                                                      │
 //!    │  └───────── all of the target is free ──────────────────────────────────┤
 //!    └─ the rest is free ── waiting ◄── some of the target has another owner ──┘
 //! ```
-//! A member that revokes stays in its epoch: it may commit what it gives up. It reaches the group's generation once it
-//! has nothing that is another's; what others have not given up yet comes to it later, in the same epoch.
+//! A revoking member stays in its epoch, so that it can still commit those partitions. Afterwards it reaches the group's
+//! generation. Partitions that others are still revoking are added later, in the same epoch.
 
 use quire_protocol::TopicPartition;
 
@@ -16,25 +16,24 @@ use super::records::{Current, Generation};
 use super::topics::Partitions;
 
 impl Current {
-    /// What nobody else may have.
+    /// Returns the partitions that no other member may get: the assigned ones and those being revoked.
     pub(super) fn held(&self) -> impl Iterator<Item = &TopicPartition> {
         self.assigned.iter().chain(&self.revoking)
     }
 
-    /// Whether a partition is this member's, be it on its way out.
+    /// Returns whether a partition is assigned to this member or being revoked.
     pub(super) fn holds(&self, partition: &TopicPartition) -> bool {
         self.assigned.contains(partition) || self.revoking.contains(partition)
     }
 
-    /// Whether what a member says it owns shows that it gave up what it should.
-    ///
-    /// What it said before it was asked shows nothing: it may have got the partition since.
+    /// Returns whether a heartbeat acknowledges the pending revocation. A heartbeat from an earlier revision
+    /// does not: the member may have received the partition since.
     pub(super) fn is_given_up(&self, owned: Option<&Partitions>, seen: Option<u32>) -> bool {
         let has_seen = seen.is_none_or(|seen| seen == self.revision);
         has_seen && owned.is_some_and(|owned| owned.is_disjoint(&self.revoking))
     }
 
-    /// The next step towards a target of this generation. `is_free` says whether nobody else has a partition.
+    /// Returns the next step towards the target. `is_free` returns whether no other member holds a partition.
     pub(super) fn towards(
         &self,
         target: &Partitions,

@@ -1,19 +1,18 @@
-//! Consumer groups: their members, their partitions and their committed offsets.
+//! Consumer groups: their members, assignments and committed offsets.
 //!
-//! The state of a group is keyed records in one partition of an internal topic. The leader of that partition coordinates the
-//! group. A group has members of one of two protocols:
+//! A group is stored as keyed records in one partition of `__consumer_offsets`, whose leader is the group's
+//! coordinator. All members of a group use the same protocol:
 //!
-//! - Native members send heartbeats, and the coordinator assigns partitions, as in KIP-848. A partition goes to another member after the
-//!   previous one has given it up. Other partitions are read on meanwhile.
-//! - [`classic`] members, those of Kafka's clients, assign partitions among themselves.
+//! - Native members send heartbeats, and the coordinator assigns partitions, as in KIP-848. A partition moves
+//!   to another member after its previous owner has revoked it. Other partitions are consumed meanwhile.
+//! - [`classic`] members, which are Kafka's clients, assign partitions among themselves.
 //!
-//! - [`Groups`] is the replicated state machine. `heartbeat` decides about members, and `offsets` about offsets. [`assignment`]
-//!   computes the target of each member, and `member` the steps towards it.
-//! - [`coordinator`] runs it on its partition: reads the log, appends the decisions, and answers after they are committed.
+//! [`Groups`] is the replicated state. `heartbeat` handles membership and `offsets` handles offsets.
+//! [`assignment`] computes each member's target assignment, and `member` reconciles towards it.
+//! [`coordinator`] adds the timers.
 //!
-//! Decisions change the state at once, but every answer waits until they are committed, also of refusals and reads. Applied and
-//! pending changes are therefore one state. If an append fails, or the leadership ends, the state is dropped and read from the
-//! log again.
+//! Requests change the state at once, and responses wait for the commit, so there is no separate pending
+//! state. If an append fails or the leadership ends, the state is reloaded from the log.
 
 mod asker;
 pub mod assignment;
@@ -51,24 +50,25 @@ use room::Room;
 use state::Group;
 pub use topics::{Additions, Partitions, Topics};
 
-/// The settings of groups.
+/// The broker's settings for groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSettings {
     /// How long an offset is kept after its commit and after the group's last member left; `None`: as long as its topic.
     pub offsets_retention: Option<Duration>,
-    /// The session of members that do not ask for another one.
+    /// The default session timeout.
     pub session: Duration,
-    /// Most time to give up partitions, for members that do not ask for another one.
+    /// The default rebalance timeout: how long a member may take to revoke partitions.
     pub rebalance: Duration,
     /// The time between two heartbeats.
     pub heartbeat_interval: Duration,
-    /// How long a group without members waits for more after its first classic member joined.
+    /// How long an empty group waits for more members after its first classic member has joined.
     pub first_rebalance_delay: Duration,
-    /// Most members of one group.
+    /// The maximum number of members in a group.
     pub members_max: usize,
-    /// Most memory for the groups of one user, see [`limits::GROUPS_BYTES_MAX`].
+    /// The memory quota for one user's groups, see [`limits::GROUPS_BYTES_MAX`].
     pub bytes_max: usize,
-    /// Appends under way at once. More than one requires a log that accepts no further append after one was refused or lost.
+    /// The maximum number of appends in flight. More than one requires a log that accepts no further append
+    /// after one was rejected or lost.
     pub appends_max: usize,
 }
 
@@ -90,15 +90,15 @@ impl Default for GroupSettings {
 /// Why a member was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Overdue {
-    /// No heartbeat arrived for a whole session.
+    /// Its session timed out.
     Silent,
-    /// It did not give up partitions in time.
+    /// It did not revoke partitions within its rebalance timeout.
     Revoking,
     /// A classic member did not rejoin in time, or did not fetch its assignment.
     Late,
 }
 
-/// The state machine: all groups of one partition of the internal topic.
+/// The replicated state of all groups in one partition of the internal topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Groups {
     settings: GroupSettings,
@@ -108,12 +108,12 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Without groups, and with these topics.
+    /// Creates a state without groups.
     pub fn new(settings: GroupSettings, topics: Arc<Topics>) -> Groups {
         Groups { settings, topics, ..Groups::default() }
     }
 
-    /// Every group's id.
+    /// Returns the ids of all groups.
     pub fn ids(&self) -> impl Iterator<Item = &Arc<str>> {
         self.groups.keys()
     }
@@ -123,8 +123,9 @@ impl Groups {
         self.topics = topics;
     }
 
-    /// Brings a group in line with the topics: starts a new generation if partitions were added or removed, commits offset 0 of
-    /// partitions that were added recently, and removes the offsets of deleted topics. Returns no records if it is in line.
+    /// Updates a group after a change of topics: starts a new generation if partitions were added or removed,
+    /// commits offset 0 for recently added partitions, and removes the offsets of deleted topics. Also
+    /// repairs inconsistent records. Returns no records if the group is up to date.
     pub fn refresh(&mut self, now: Timestamp, group: &Arc<str>, added: &Additions) -> Vec<Record> {
         let mut change = Change::of(self, group, now);
         change.forget_deleted();
@@ -159,19 +160,19 @@ impl Groups {
         change.finish()
     }
 
-    /// How many partitions of a group are unassigned, because its members can read no more.
+    /// Returns how many partitions of a group are unassigned because all members are at their read limit.
     pub fn unassigned(&self, group: &str) -> usize {
         self.groups.get(group).map_or(0, |state| state.unassigned(&self.topics).len())
     }
 
-    /// Removes old offsets of a group that has been without members for too long, and then the group.
+    /// Removes the expired offsets of a group, and then the group if it is empty.
     pub fn expire_offsets(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
         let mut change = Change::of(self, group, now);
         change.expire();
         change.finish()
     }
 
-    /// Whether every member of a group has reached its target. True for a group that does not exist.
+    /// Returns whether every member has reached its target assignment. True for an unknown group.
     pub fn is_stable(&self, group: &str) -> bool {
         let is_settled = |group: &Group| group.native().members.keys().all(|member| group.is_settled(member));
         self.groups.get(group).is_none_or(is_settled)
@@ -212,7 +213,8 @@ impl Replicated for Groups {
     type Refusal = GroupRefusal;
     type Conflict = Infallible;
 
-    /// Decides a request, and changes the state at once. No answer may leave before the records are committed.
+    /// Decides a request, and changes the state at once. The response must wait until the records are
+    /// committed.
     fn decide(
         &mut self,
         now: Timestamp,
@@ -243,20 +245,20 @@ impl Replicated for Groups {
         Ok(Decision { records, response })
     }
 
-    /// Applies a record of the log. Applying one again has no effect, because only the last record of a key counts.
+    /// Applies a record of the log. Idempotent, because only the last record of a key counts.
     fn apply(&mut self, record: &Record) -> Result<(), Infallible> {
         self.put(record);
         Ok(())
     }
 
-    /// Drops the state, which has to be read from the log.
+    /// Discards all groups. They must be reloaded from the log.
     fn discard_pending(&mut self) {
         let (settings, topics) = (self.settings.clone(), self.topics.clone());
         *self = Groups::new(settings, topics);
     }
 }
 
-/// A change of one group: its records, each of which is applied as soon as it is added.
+/// Collects the records of one group's update, and applies each as it is added.
 struct Change<'a> {
     groups: &'a mut Groups,
     id: Arc<str>,

@@ -1,4 +1,4 @@
-//! Decides about offsets: what is committed, fetched, reset, and forgotten.
+//! Commits, fetches, resets, deletes and expires offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Groups {
             Some(asker) => self.check_asker(&request.group, asker)?,
             None => self.check_vacant(&request.group, &request.principal)?,
         }
-        // Classic members know among themselves who owns which partition.
+        // The coordinator does not track which classic member owns which partition.
         let owner = request.asker.as_ref().filter(|_| !is_classic).map(|asker| &asker.member);
         let mut change = Change::of(self, &request.group, now);
         let outcomes = request.offsets.iter();
@@ -108,7 +108,7 @@ impl Groups {
             .classic_protocol()
             .is_none_or(|protocol| *protocol.protocol_type == *subscription::CONSUMER);
         if !is_consumers {
-            // Their members do not say what they read.
+            // Other protocol types have no known subscriptions, so the group must be empty.
             self.empty(&request.group)?;
         }
         let subscribed = state.subscribed_names();
@@ -145,7 +145,7 @@ impl Groups {
         change.finish()
     }
 
-    /// Whoever asks as a member is one, in its current epoch, and who it joined as.
+    /// Checks the member id, principal and epoch of a native member's commit.
     fn check_asker(&self, group: &Arc<str>, asker: &Asker) -> Result<(), GroupRefusal> {
         let (_, current) = self.member(group, &asker.member)?;
         self.check_principal(group, &asker.member, &asker.principal)?;
@@ -156,8 +156,9 @@ impl Groups {
         Ok(())
     }
 
-    /// A classic member commits in its current generation, also while the group waits for it to rejoin: it commits before it gives
-    /// partitions up. In between, nobody owns a partition.
+    /// Checks a classic member's commit. It is also accepted while the group waits for rejoins, because
+    /// members commit before they revoke partitions. While the group waits for the assignment, no member owns
+    /// a partition.
     fn check_classic_asker(&self, group: &Arc<str>, asker: &Asker) -> Result<(), GroupRefusal> {
         self.check_classic_member(group, asker)?;
         let state = self.state(group)?;
@@ -171,7 +172,7 @@ impl Groups {
         Ok(())
     }
 
-    /// The group has no members, or does not exist and may.
+    /// Checks that the group is empty, or may be created.
     fn check_vacant(&self, group: &Arc<str>, principal: &str) -> Result<(), GroupRefusal> {
         if self.groups.contains_key(group) {
             return self.empty(group).map(|_| ());
@@ -187,7 +188,7 @@ impl Change<'_> {
         owner: Option<&Arc<str>>,
         offset: &OffsetToCommit,
     ) -> CommitOutcome {
-        // What is stored has 63 bits: more would be read as damage by every later coordinator.
+        // Offsets are stored in 63 bits: a larger one would fail every later load.
         if offset.offset > Offset::MAX {
             return CommitOutcome::BeyondAll;
         }
@@ -254,8 +255,9 @@ impl Change<'_> {
         }
     }
 
-    /// Commits offset 0 of partitions that were added to the group's topics. A group that started at the end reads these from their
-    /// beginning: by the time that a member looks up their end, they may have records that no member has read.
+    /// Commits offset 0 for partitions that were added to the group's topics. Otherwise a group that starts
+    /// at the log end would skip the records that were produced before a member looked up the new partition's
+    /// end.
     pub(super) fn begin_added(&mut self, added: &Additions) {
         if added.is_empty() {
             return;
@@ -273,7 +275,7 @@ impl Change<'_> {
                 .map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
         });
         let new: Vec<_> = new.filter(|id| topics.has(*id) && !state.offsets.contains_key(id)).collect();
-        // This is no use of the group.
+        // This commit does not count as a use of the group.
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
             let value = Committed {
@@ -291,18 +293,19 @@ impl Change<'_> {
         }
     }
 
-    /// A topic that is merely not known here may be one that is not known yet.
+    /// Removes the offsets of deleted topics. A topic that is merely unknown is kept: the metadata may be
+    /// behind.
     pub(super) fn forget_deleted(&mut self) {
         let topics = self.groups.topics.clone();
         self.forget_topics(|topic| topics.is_deleted(topic), |_| true);
     }
 
-    /// Removes offsets that no member will need: those of a topic that the metadata has not contained for a long time, and those
-    /// older than the operator's limit. Removes the group after its last offset.
+    /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
+    /// Removes the group after its last offset.
     pub(super) fn expire(&mut self) {
         let (topics, now) = (self.groups.topics.clone(), self.now);
         let is_over = |since: Timestamp, time: Duration| later(since, time) <= now;
-        // A topic may have been deleted and its deletion forgotten before this coordinator took over.
+        // The metadata may have dropped a topic's deletion before this coordinator took over.
         self.forget_topics(
             |topic| topics.topic(topic).is_none(),
             |committed| is_over(committed.committed_at, limits::GROUP_REMNANT_TIME_MAX),
@@ -323,7 +326,7 @@ impl Change<'_> {
         }
     }
 
-    /// Removes these offsets of these topics.
+    /// Removes the offsets that match both the topic filter and the offset filter.
     fn forget_topics(&mut self, of: impl Fn(TopicId) -> bool, which: impl Fn(&Committed) -> bool) {
         let state = self.state();
         let partitions = state.committed_topics().filter(|topic| of(*topic));
@@ -335,7 +338,7 @@ impl Change<'_> {
 }
 
 impl OffsetToCommit {
-    /// Whether a native commit replaces the committed offset. See [`Commit`] for the rules.
+    /// Decides whether a native commit replaces the committed offset. See [`Commit`] for the rules.
     fn compare(&self, have: &Committed, is_by_member: bool) -> CommitOutcome {
         let named = OffsetChange::Replace { offset: have.offset, committed_at: have.committed_at };
         let replaces = self.change == named || (is_by_member && have.is_by_kafka_client);
@@ -348,9 +351,9 @@ impl OffsetToCommit {
         }
     }
 
-    /// Whether the group has committed a later position. Within one history of a partition, leader epochs grow with the offsets. A
-    /// lower offset in a later leader epoch therefore shows that the log lost the committed position: the log was truncated, or an
-    /// unclean election took place. Then the lower offset counts.
+    /// Returns whether the group has committed a later position. In one log, leader epochs grow with offsets.
+    /// A lower offset in a later leader epoch therefore shows that a truncation or an unclean election
+    /// removed the committed position, and is accepted.
     fn is_behind(&self, have: &Committed) -> bool {
         match (self.leader_epoch, have.leader_epoch) {
             (Some(given), Some(known)) if given != known => given < known,

@@ -1,4 +1,4 @@
-//! Why a group coordinator refuses a request: a sentence for users and a code for programs.
+//! The errors of group requests, each with a message and an error code.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use super::records::{DecodeError, Generation};
 use super::request::CommitOutcome;
 use crate::coordination::Rejection;
 
-/// Why a request is refused. Nothing changed, except perhaps after [`GroupRefusal::Unknown`].
+/// Why a group request failed. Nothing has changed, except possibly after [`GroupRefusal::Unknown`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GroupRefusal {
-    /// This node does not coordinate the group.
+    /// This broker does not coordinate the group.
     #[error("this broker does not coordinate the group")]
     NotCoordinator,
-    /// This node coordinates the group, and has not read the group's log yet.
+    /// The coordinator is still loading the log.
     #[error("this broker has just become the group's coordinator, and is still reading the group's log")]
     Loading,
-    /// Too many requests wait for the log.
+    /// Too many requests wait for a commit.
     #[error("too many requests wait for the log of the group's coordinator")]
     Busy,
-    /// The log accepts no records.
+    /// The partition of the internal topic rejects appends.
     #[error("the group's log accepts no records at the moment ({code}); nothing was changed")]
     NotAppended {
-        /// Why.
+        /// The partition's error.
         code: ErrorCode,
     },
-    /// The change may have been made or not.
+    /// The change may or may not be committed.
     #[error("it is not known whether the change was made")]
     Unknown,
     /// The log cannot be read.
@@ -36,7 +36,7 @@ pub enum GroupRefusal {
     /// No such group.
     #[error("no group \"{group}\"")]
     UnknownGroup {
-        /// Its id.
+        /// The group id.
         group: Arc<str>,
     },
     /// No such member.
@@ -55,44 +55,44 @@ pub enum GroupRefusal {
         /// The member's id.
         member: Arc<str>,
     },
-    /// A heartbeat of another epoch: the member has lost its partitions, and has to join again.
+    /// A heartbeat has the wrong member epoch: the member has lost its partitions, and must rejoin.
     #[error("member \"{member}\" is in epoch {have}, not in {given}")]
     FencedMemberEpoch {
         /// The member's id.
         member: Arc<str>,
-        /// Its epoch.
+        /// The member's current epoch.
         have: Generation,
-        /// The epoch given.
+        /// The epoch in the request.
         given: Generation,
     },
-    /// A commit or a fetch of another epoch.
+    /// A commit, or a classic member's request, has the wrong epoch or generation.
     #[error("member \"{member}\" is in epoch {have}, not in {given}")]
     StaleMemberEpoch {
         /// The member's id.
         member: Arc<str>,
-        /// Its epoch.
+        /// The current epoch or generation.
         have: Generation,
-        /// The epoch given.
+        /// The one in the request.
         given: Generation,
     },
-    /// A classic member has to join with this id.
+    /// A classic member must repeat its join with this id.
     #[error("the member joins with a second request, as \"{member}\"")]
     MemberIdRequired {
-        /// The id.
+        /// The assigned member id.
         member: Arc<str>,
     },
-    /// The classic group rebalances: the member has to rejoin.
+    /// The classic group is rebalancing: the member must rejoin.
     #[error("group \"{group}\" is rebalancing; the member has to rejoin")]
     Rebalancing {
         /// The group.
         group: Arc<str>,
     },
-    /// The members of the group have another protocol.
+    /// The group's members use an incompatible protocol.
     #[error("group \"{group}\" has members of another protocol: {have}")]
     OtherProtocol {
         /// The group.
         group: Arc<str>,
-        /// Theirs.
+        /// The members' protocol.
         have: Arc<str>,
     },
     /// A broker of the cluster cannot read the records of classic groups.
@@ -103,7 +103,7 @@ pub enum GroupRefusal {
     GroupNotEmpty {
         /// The group.
         group: Arc<str>,
-        /// How many.
+        /// The number of members.
         members: usize,
     },
     /// Another member has the instance id.
@@ -117,33 +117,33 @@ pub enum GroupRefusal {
     /// The request is not valid.
     #[error("{0}")]
     Invalid(&'static str),
-    /// A name that no group can have.
+    /// The group id is not valid.
     #[error(transparent)]
     InvalidName(#[from] GroupNameError),
-    /// A text with a control character, which could break lines where it is shown.
+    /// A string has a control character, which could corrupt the output that displays it.
     #[error("the {what} has {control:?}; all characters are allowed but control characters")]
     ControlCharacter {
-        /// Of what.
+        /// The name of the field.
         what: &'static str,
-        /// What is in it.
+        /// The character.
         control: char,
     },
-    /// A text beyond the limit.
+    /// A field is too long.
     #[error("the {what} has {given} bytes, at most {max} are allowed")]
     TooLong {
-        /// Of what.
+        /// The name of the field.
         what: &'static str,
-        /// Its length.
+        /// Its length in bytes.
         given: usize,
         /// The limit.
         max: usize,
     },
-    /// More than the limit.
+    /// A count exceeds its limit.
     #[error("{given} {what}, at most {max} are allowed")]
     TooMany {
-        /// Of what.
+        /// The things that are counted.
         what: &'static str,
-        /// How many there would be.
+        /// The count that the request would lead to.
         given: usize,
         /// The limit.
         max: usize,
@@ -151,7 +151,7 @@ pub enum GroupRefusal {
 }
 
 impl GroupRefusal {
-    /// The error code.
+    /// Returns the error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             GroupRefusal::NotCoordinator => ErrorCode::NotCoordinator,
@@ -193,7 +193,7 @@ impl From<Rejection> for GroupRefusal {
 }
 
 impl CommitOutcome {
-    /// The code of an offset that was not committed; `None` for one that was.
+    /// Returns the error code; `None` if the offset was committed.
     pub fn code(self) -> Option<ErrorCode> {
         match self {
             CommitOutcome::Taken | CommitOutcome::Rewound { .. } => None,

@@ -1,4 +1,4 @@
-//! The requests to a group coordinator, and their answers.
+//! The requests to a group coordinator, and their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::topics::Partitions;
 /// A request to a group coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// A heartbeat of a member. It also joins and leaves with one.
+    /// A native member's heartbeat. It also joins and leaves with one.
     Heartbeat(Heartbeat),
     /// A request of a classic member.
     Classic(ClassicRequest),
@@ -25,7 +25,7 @@ pub enum Request {
     FetchOffsets(FetchOffsets),
     /// Describes a group.
     Describe {
-        /// Its id.
+        /// The group id.
         group: Arc<str>,
     },
     /// Lists all groups.
@@ -41,68 +41,69 @@ pub enum Request {
     },
 }
 
-/// A heartbeat of a member, with its subscription and its partitions.
+/// A native member's heartbeat, with its subscription and its partitions.
 ///
-/// A member sends one heartbeat at a time. If an answer is missing or late, the next heartbeat contains everything: subscription,
-/// assignor, `owned`.
+/// A member sends one heartbeat at a time. After a missing or late response, the next one repeats
+/// subscription, assignor and `owned`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The group.
     pub group: Arc<str>,
-    /// The member's id. The member draws a new one for each process and after each leave. If it is empty, the coordinator draws
-    /// one.
+    /// The member id. The member generates a new one for each process and after each leave. If it is empty,
+    /// the coordinator generates one.
     pub member: Arc<str>,
-    /// The epoch that was last reported to the member. [`Generation::JOINS`] joins, and gives up all partitions.
-    /// [`Generation::LEAVES`] leaves. [`Generation::PAUSES`] leaves with an instance id: the member can come back within its
-    /// session and gets its partitions back.
+    /// The member epoch from the last response. [`Generation::JOINS`] joins, and gives up all partitions.
+    /// [`Generation::LEAVES`] leaves. With [`Generation::PAUSES`] a static member leaves, and gets its
+    /// partitions back if it returns within its session.
     pub epoch: Generation,
     /// The principal that sends the request. After a join, only that one can send requests for the member.
     pub principal: Arc<str>,
-    /// Identifies the member across restarts.
+    /// The instance id of a static member, which identifies it across restarts.
     pub instance: Option<Arc<str>>,
     /// The member's rack, named like the racks of brokers. Only joins set it.
     pub rack: Option<Arc<str>>,
-    /// A name for descriptions of the group. Only joins set it.
+    /// The client's name, for descriptions of the group. Only joins set it.
     pub client: Arc<str>,
     /// The member's address, as the broker sees it. Only joins set it.
     pub host: Arc<str>,
-    /// How long the session lasts without a heartbeat; `None`: the default. Only joins set it.
+    /// The session timeout; `None`: the default. Only joins set it.
     pub session: Option<Duration>,
-    /// Most time to give up partitions, at least the session; `None`: the default. Only joins set it.
+    /// The rebalance timeout, at least the session timeout; `None`: the default. Only joins set it.
     pub rebalance: Option<Duration>,
     /// The names of the topics that it subscribes to, existing or not; `None`: as before. A join needs at least one.
     pub topics: Option<Vec<Arc<str>>>,
-    /// Most partitions of one broker that the member can read at once. `None`:
+    /// The read limit: how many partitions of one broker the member can read at once. `None`:
     /// [`GROUP_MEMBER_READS_DEFAULT`](quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT).
     pub reads_max: Option<u32>,
-    /// The preferred assignor, if the member has one. The choice of most members counts. Only used together with `topics`.
+    /// The preferred assignor. The majority of members decides. Only used together with `topics`.
     pub assignor: Option<Assignor>,
-    /// All partitions that it owns at the moment; `None`: those that were last reported to it.
+    /// All partitions that the member owns; `None`: those of the last response.
     pub owned: Option<Partitions>,
-    /// The revision of the last answer that it applied. `owned` gives up only partitions that were requested up to that revision.
-    /// Without it, heartbeats must arrive in order.
+    /// The revision of the last response that the member applied. `owned` acknowledges only revocations up to
+    /// that revision. Without it, heartbeats must arrive in order.
     pub seen: Option<u32>,
 }
 
-/// Offsets to be committed. Each one is accepted or refused separately.
+/// An offset commit. Each offset is accepted or rejected separately.
 ///
-/// An offset lower than the committed one is refused with [`CommitOutcome::Behind`], because its commit may be a late one. It is
-/// accepted where it cannot be late:
+/// An offset below the committed one is rejected with [`CommitOutcome::Behind`], because the request may have
+/// been delayed. It is accepted where that is impossible:
 ///
 /// - It has a later leader epoch.
 /// - It names the offset that it replaces ([`OffsetChange::Replace`]).
-/// - A member replaces the offset of a Kafka client. That one was committed before the member joined.
+/// - A member replaces the offset of a Kafka client, which was committed before the member joined.
 ///
-/// Kafka's clients can always go back.
+/// Kafka's clients can always commit lower offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
     /// The group. It is created if it does not exist and no member sends the request.
     pub group: Arc<str>,
     /// The member, in its current epoch; `None`: a consumer that is not a member, while the group has no members.
     pub asker: Option<Asker>,
-    /// The offsets. A member can commit partitions that it owns or is giving up; a classic member can commit any.
+    /// The offsets. A native member can commit partitions that it owns or is revoking; a classic member can
+    /// commit any.
     pub offsets: Vec<OffsetToCommit>,
-    /// Whether a Kafka client sends it. Then lower offsets replace the committed ones.
+    /// Whether lower offsets replace the committed ones. True for Kafka's clients.
     pub may_go_back: bool,
     /// The principal that sends the request.
     pub principal: Arc<str>,
@@ -117,7 +118,7 @@ pub struct OffsetToCommit {
     pub offset: Offset,
     /// The leader epoch of the last processed record, if it is known.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// A text that is stored with it.
+    /// The client's metadata string, stored with the offset.
     pub metadata: Arc<str>,
     /// The change to the committed offset. Resets ignore it.
     pub change: OffsetChange,
@@ -128,7 +129,8 @@ pub struct OffsetToCommit {
 pub enum OffsetChange {
     /// Sets it.
     Set,
-    /// Sets it, also back if exactly this one is still committed. A member sends it when the log lacks the committed position.
+    /// Sets it, even to a lower offset, if exactly this one is still committed. A member sends it when the
+    /// committed position is no longer in the log.
     Replace {
         /// The committed offset.
         offset: Offset,
@@ -139,10 +141,10 @@ pub enum OffsetChange {
     Remove,
 }
 
-/// Which committed offsets to return.
+/// A request for committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchOffsets {
-    /// The group. Without such a group, the answer is empty.
+    /// The group. The response is empty if it does not exist.
     pub group: Arc<str>,
     /// Only these partitions; `None`: all.
     pub partitions: Option<Vec<TopicPartition>>,
@@ -153,7 +155,7 @@ pub struct FetchOffsets {
 pub struct ResetOffsets {
     /// The group.
     pub group: Arc<str>,
-    /// Replace the committed offsets, also by lower ones.
+    /// The new offsets, which may be lower than the committed ones.
     pub offsets: Vec<OffsetToCommit>,
     /// The committed offsets of these partitions are removed.
     pub forget: Vec<TopicPartition>,
@@ -170,14 +172,14 @@ pub struct DeleteOffsets {
     pub partitions: Vec<TopicPartition>,
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// To a heartbeat of a member.
+    /// The response to a native heartbeat.
     Heartbeat(HeartbeatAnswer),
     /// The member has left.
     Left,
-    /// To a classic member.
+    /// The response to a classic member.
     Classic(ClassicResponse),
     /// The outcome of each offset, in the order of the request.
     Commit(Vec<(TopicPartition, CommitOutcome)>),
@@ -193,23 +195,23 @@ pub enum Response {
     Done,
 }
 
-/// The answer to a heartbeat.
+/// The response to a native heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeartbeatAnswer {
-    /// Its id.
+    /// The member id.
     pub member: Arc<str>,
-    /// Its epoch from now on.
+    /// The new member epoch.
     pub epoch: Generation,
     /// Counts the changes of its assignment. The member returns it as [`Heartbeat::seen`].
     pub revision: u32,
-    /// All partitions that it owns from now on; `None`: no change. If it owns others, it stops processing and commits them, and
-    /// gives them up with its next heartbeat.
+    /// The member's whole assignment; `None`: unchanged. The member stops and commits any other partition
+    /// that it owns, and acknowledges that in its next heartbeat.
     pub assignment: Option<Partitions>,
-    /// The coordinator removes the member unless it has given up these partitions within this time after sending the heartbeat.
-    /// By then it has to stop processing all partitions.
+    /// The time to acknowledge a pending revocation, counted from when the heartbeat was sent. After it the
+    /// coordinator removes the member, which must have stopped processing all partitions.
     pub revoke_within: Option<Duration>,
-    /// The length of its session. The member loses all partitions unless a later heartbeat is sent and answered within this time
-    /// after sending this one.
+    /// The session timeout, counted from when the heartbeat was sent. The member loses all partitions unless
+    /// it gets the response to a later heartbeat before then.
     pub session: Duration,
     /// When to send the next heartbeat, if nothing changes before.
     pub interval: Duration,
@@ -221,7 +223,7 @@ pub enum CommitOutcome {
     /// It is committed.
     #[error("it is committed")]
     Taken,
-    /// It is committed in place of a later offset, which a native member found not to be in the log.
+    /// It replaced a higher offset, which a native member found not to be in the log.
     #[error("it is committed in place of offset {from}")]
     Rewound {
         /// The offset that was committed before.
@@ -242,10 +244,10 @@ pub enum CommitOutcome {
     /// It is above [`Offset::MAX`].
     #[error("an offset is at most 9223372036854775807")]
     BeyondAll,
-    /// The text beside it is too long.
+    /// Its metadata string is too long.
     #[error("the text beside it is longer than 4096 bytes")]
     MetadataTooLong,
-    /// The group has offsets of too many partitions, or the groups of its owner take too much memory.
+    /// The group has too many offsets, or its owner's quota is exhausted.
     #[error(
         "no more offsets can be committed: the group, or all groups of its user, have reached their limit"
     )]
@@ -262,7 +264,7 @@ pub enum DeleteOutcome {
 }
 
 impl Request {
-    /// The principal of a request that can create a group or make it larger.
+    /// Returns the principal if the request can create a group or make it larger.
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match self {
             Request::Heartbeat(Heartbeat { principal, .. })
@@ -274,7 +276,7 @@ impl Request {
         }
     }
 
-    /// How long the answer can take.
+    /// Returns how long to wait for the response.
     pub fn patience(&self) -> Duration {
         match self {
             Request::Classic(request) => request.patience(),

@@ -1,10 +1,12 @@
-//! The room for groups on one partition of the internal topic, and how users share it.
+//! Per-user quotas for the groups in one partition of the internal topic.
 //!
-//! A group counts for its owner, the user that created it. Each user has the same limits on groups and on bytes. Beyond them, a user's
-//! request removes that user's own unused groups, or is refused. It never removes a group of another user.
+//! A group counts against its owner, the user that created it. Every user has the same limits on groups and
+//! bytes. A request that exceeds them evicts that user's own unused groups, or is rejected. It never evicts
+//! another user's group.
 //!
-//! All users together have room for two full users. Beyond that only small users grow, into a reserve of the same size as one user's
-//! room. Groups without an owner, which older releases wrote, are within one user's limits and count for no user.
+//! All users together may use two full quotas. Beyond that only small users may grow, into a reserve of one
+//! more quota. Groups without an owner, written by older releases, fit into one quota and count against no
+//! user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,25 +17,25 @@ use super::records::{GroupRecord, Record};
 use super::state::Group;
 use super::{Change, GroupRefusal, Groups};
 
-/// The owner of groups that have none.
+/// The placeholder owner of groups without one.
 const NO_OWNER: &str = "";
 
 static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
 
-/// A group that was removed to make room for others of its owner.
+/// A group that was evicted because its owner exceeded its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forgotten {
-    /// Its id.
+    /// The group id.
     pub group: Arc<str>,
     /// The user that owned it.
     pub owner: Arc<str>,
-    /// When it was used last.
+    /// When it was last used.
     pub unused_since: Timestamp,
     /// How many committed offsets it had.
     pub offsets: usize,
 }
 
-/// How much room each user takes.
+/// The quota usage of all users.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Room {
     users: BTreeMap<Arc<str>, Usage>,
@@ -41,7 +43,7 @@ pub(super) struct Room {
     bytes: usize,
 }
 
-/// The groups of one user.
+/// The quota usage of one user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Usage {
     groups: usize,
@@ -52,7 +54,7 @@ struct Usage {
 }
 
 impl Room {
-    /// Counts a group, after a change.
+    /// Adds a group's usage, after a change.
     pub(super) fn add(&mut self, id: &Arc<str>, group: &Group) {
         if group.is_gone() {
             return;
@@ -67,7 +69,7 @@ impl Room {
         }
     }
 
-    /// Stops counting a group, before a change.
+    /// Subtracts a group's usage, before a change.
     pub(super) fn remove(&mut self, id: &Arc<str>, group: &Group) {
         if group.is_gone() {
             return;
@@ -103,8 +105,8 @@ impl Groups {
         change.finish()
     }
 
-    /// Removes the principal's group that has been unused for longest, if the principal has more groups or bytes than allowed. Groups
-    /// with members stay, and so does the group that needs the room.
+    /// Evicts the principal's least recently used group if the principal exceeds its quota. Never evicts a
+    /// group with members, or the group `used`.
     pub(super) fn make_room(
         &mut self,
         now: Timestamp,
@@ -121,8 +123,8 @@ impl Groups {
         Some((Forgotten { group, owner: principal.clone(), unused_since, offsets }, records))
     }
 
-    /// Checks that a request of this principal may add so many bytes to a group. A record that is no larger than the one it replaces
-    /// always fits.
+    /// Checks that a request of this principal may add `more` bytes to a group. A request that adds none
+    /// always passes.
     pub(super) fn check_room(&self, group: &str, principal: &str, more: usize) -> Result<(), GroupRefusal> {
         if more == 0 {
             return Ok(());
@@ -131,7 +133,7 @@ impl Groups {
         let owner = group.and_then(Group::owner).map_or(principal, |owner| owner);
         let (usage, max) = (self.room.of(owner), self.settings.bytes_max);
         let (more, removable) = match group {
-            // The request makes the principal its owner.
+            // The request makes the principal the group's owner.
             Some(group) if owner_name(group) != owner => (more + group.bytes, usage.unused_bytes),
             Some(_) if owner != principal => (more, 0),
             Some(group) if group.unused_since().is_some() => (more, usage.unused_bytes - group.bytes),
@@ -146,7 +148,7 @@ impl Groups {
         check_all_users(what, self.room.bytes - self.room.of(NO_OWNER).bytes, usage.bytes, more, max)
     }
 
-    /// Checks that this principal may have one more group, or that one of its unused groups can be removed for it.
+    /// Checks that this principal may create a group, if necessary by evicting an unused one.
     pub(super) fn check_is_room_for_a_group(&self, principal: &str) -> Result<(), GroupRefusal> {
         let (usage, max) = (self.room.of(principal), limits::GROUPS_MAX);
         if usage.groups >= max && usage.unused.is_empty() {
@@ -156,8 +158,8 @@ impl Groups {
         check_all_users("groups of all users", all, usage.groups, 1, max)
     }
 
-    /// Whether the offsets of added partitions fit. No group is removed for them. Those of a group with members may exceed the
-    /// limit by what its owner's next request can remove.
+    /// Returns whether the offsets of added partitions fit without an eviction. A group with members may
+    /// exceed the quota by as much as its owner's next request can evict.
     pub(super) fn has_room_for_additions(&self, id: &str, more: usize) -> bool {
         let Some(group) = self.groups.get(id) else { return false };
         let owner = owner_name(group);
@@ -170,7 +172,7 @@ fn owner_name(group: &Group) -> &str {
     group.owner().map_or(NO_OWNER, |owner| owner)
 }
 
-/// Checks the limit of all users, who have `all` together, for a user that has `own` and wants `more`.
+/// Checks the limit for all users together. They use `all`; the requesting user has `own` and needs `more`.
 fn check_all_users(
     what: &'static str,
     all: usize,
@@ -178,7 +180,7 @@ fn check_all_users(
     more: usize,
     user_max: usize,
 ) -> Result<(), GroupRefusal> {
-    // Beyond its own limit, a user's groups replace each other.
+    // Beyond its quota a user's groups evict each other, so the total does not grow.
     let after = (own + more).min(user_max);
     let is_small = after <= user_max / limits::GROUP_SMALL_USER_DIVISOR;
     let max = user_max.saturating_mul(limits::GROUP_FULL_USERS + usize::from(is_small));

@@ -1,7 +1,7 @@
-//! Who has been heard of, and until when others may wait for it.
+//! The session and revocation timers of native members.
 //!
-//! None of this is in the log. A coordinator that has just loaded its groups knows nothing of it, and gives every member a
-//! whole session, and a whole time to give up partitions, anew.
+//! They are not in the log. After a load, every member gets a full session timeout and a full rebalance
+//! timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use super::Overdue;
 use super::state::Group;
 use crate::Time;
 
-/// Members of one group that are taken for gone, and why.
+/// The members of one group that have timed out, with the reason.
 pub(super) type OverdueMembers = BTreeMap<Arc<str>, Overdue>;
 
-/// The sessions of all members of all groups here.
+/// The timers of all native members at one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     groups: BTreeMap<Arc<str>, Watched>,
-    /// When which member is overdue unless something happens before.
+    /// Each member's next deadline, with its group id and member id.
     due: BTreeSet<(Time, Arc<str>, Arc<str>)>,
 }
 
@@ -37,7 +37,7 @@ struct Session {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Revoking {
-    /// Of what the member has; with another one, it is asked for something else.
+    /// The revision of the member's assignment. A new revision is a new revocation.
     revision: u32,
     since: Time,
     until: Time,
@@ -51,7 +51,8 @@ impl Session {
 }
 
 impl Sessions {
-    /// A group changed: new members begin a session, those that are gone end theirs.
+    /// Updates the timers after a group has changed: starts those of new members, and drops those of removed
+    /// ones.
     pub(super) fn follow(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
         let mut watched = self.groups.remove(id).unwrap_or_default();
         for (member, session) in &watched.members {
@@ -75,7 +76,7 @@ impl Sessions {
         self.groups.insert(id.clone(), watched);
     }
 
-    /// A member is heard of.
+    /// Restarts a member's session timer.
     pub(super) fn hear(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {
         let watched = self.groups.get_mut(group).and_then(|watched| watched.members.get_mut(member));
         let Some(session) = watched else { return };
@@ -84,17 +85,15 @@ impl Sessions {
         self.due.insert((session.ends(), group.clone(), member.clone()));
     }
 
-    /// Forgets everybody.
     pub(super) fn clear(&mut self) {
         *self = Sessions::default();
     }
 
-    /// When the next member is overdue.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.due.first().map(|(due, _, _)| *due)
     }
 
-    /// The group with the member that is overdue for longest, if any is, and all its members that are.
+    /// Returns the group with the earliest passed deadline, and all its members that have timed out.
     pub(super) fn overdue(&self, now: Time) -> Option<(Arc<str>, OverdueMembers)> {
         let (_, group, _) = self.due.first().filter(|(due, _, _)| *due <= now)?;
         let overdue = |(member, session): (&Arc<str>, &Session)| {
@@ -105,22 +104,22 @@ impl Sessions {
         Some((group.clone(), members.map(overdue).collect()))
     }
 
-    /// How long a member still has to give up partitions, if it is to.
+    /// Returns the time that a member has left to revoke partitions.
     pub(super) fn revoke_within(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(self.session(group, member)?.revoking?.until.since(now))
     }
 
-    /// For how long a member has been giving up partitions, if it does.
+    /// Returns how long a member has been revoking partitions.
     pub(super) fn revoking_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.revoking?.since))
     }
 
-    /// For how long a member has been silent.
+    /// Returns the time since a member's last heartbeat.
     pub(super) fn silent_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.heard))
     }
 
-    /// For how long a group has been rebalancing, if it is.
+    /// Returns how long a group has been rebalancing.
     pub(super) fn rebalancing_for(&self, now: Time, group: &str) -> Option<Duration> {
         Some(now.since(self.groups.get(group)?.rebalancing_since?))
     }

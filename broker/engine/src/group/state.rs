@@ -1,4 +1,4 @@
-//! The state of one group, according to its records.
+//! The in-memory state of one group, built from its records.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,12 +45,13 @@ pub(super) static NO_GROUP: Group = Group {
     bytes: 0,
 };
 
-/// Memory of a record beside its texts and partitions, approximately: key, maps, counts (bytes).
+/// The estimated memory of a record without its strings and partitions: key, map entries and counters.
 const RECORD_BYTES: usize = 96;
-/// Memory of a partition in a set (bytes).
+/// The estimated memory of one partition in a set.
 const PARTITION_BYTES: usize = 24;
 
-/// The state of one group. A compacted log may contain its records in any order, so that every part stands by itself.
+/// The state of one group. A compacted log may hold its records in any order, so no field may depend on
+/// another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) record: Option<GroupRecord>,
@@ -89,8 +90,8 @@ pub(super) struct NativeMembers {
     reads_max: ReadsMax,
 }
 
-/// Most partitions of one broker that each member can read at once. Every heartbeat contains it, and the log does not: groups
-/// are equal if they differ in nothing else.
+/// Each member's read limit: how many partitions of one broker it can read at once. Heartbeats carry it and
+/// the log does not, so comparisons of groups ignore it.
 #[derive(Debug, Clone, Default)]
 struct ReadsMax(BTreeMap<Arc<str>, usize>);
 
@@ -155,7 +156,7 @@ impl Group {
         self.bytes += self.stored_bytes(record);
     }
 
-    /// Memory of the value that is stored for a record's key.
+    /// Returns the memory of the value that is currently stored for a record's key.
     fn stored_bytes(&self, record: &Record) -> usize {
         let partitions = |count: usize| RECORD_BYTES + count * PARTITION_BYTES;
         let bytes = match record {
@@ -233,7 +234,8 @@ impl Group {
         put(&mut self.offsets, partition, value);
     }
 
-    /// When it was used last: when its last member left, or the last commit. `None` if it has members, or does not exist.
+    /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
+    /// group has members or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
         if self.member_count() > 0 || self.is_gone() {
             return None;
@@ -243,17 +245,16 @@ impl Group {
         Some(empty_since.max(committed_at).unwrap_or(Timestamp::NONE))
     }
 
-    /// The user whose room it takes.
+    /// Returns the user whose quota the group counts against.
     pub(super) fn owner(&self) -> Option<&Arc<str>> {
         self.record.as_ref()?.owner.as_ref()
     }
 
-    /// How many members it has, of either protocol.
     pub(super) fn member_count(&self) -> usize {
         self.native().members.len() + self.classic().len()
     }
 
-    /// The state of the classic protocol, if the group is of that kind.
+    /// Returns the classic protocol's state if the group record is a classic one.
     pub(super) fn classic_protocol(&self) -> Option<&ClassicProtocol> {
         match &self.record.as_ref()?.protocol {
             Protocol::Classic(protocol) => Some(protocol),
@@ -261,7 +262,7 @@ impl Group {
         }
     }
 
-    /// The topics that it has offsets of. Skips from topic to topic.
+    /// Returns the topics with committed offsets, without visiting every partition.
     pub(super) fn committed_topics(&self) -> impl Iterator<Item = TopicId> {
         let next = |after: Bound<TopicPartition>| {
             let (id, _) = self.offsets.range((after, Bound::Unbounded)).next()?;
@@ -271,13 +272,13 @@ impl Group {
         std::iter::successors(next(Bound::Unbounded), move |topic| next(Bound::Excluded(last(*topic))))
     }
 
-    /// Its committed offsets of one topic.
+    /// Returns the committed offsets of one topic.
     pub(super) fn committed_of(&self, topic: TopicId) -> impl Iterator<Item = (&TopicPartition, &Committed)> {
         let at = |index| TopicPartition { topic, partition: PartitionIndex(index) };
         self.offsets.range(at(0)..=at(u32::MAX))
     }
 
-    /// Whether the group does not exist any more.
+    /// Returns whether no record of the group is left.
     pub(super) fn is_gone(&self) -> bool {
         self.record.is_none() && self.kind == GroupKind::Empty && self.offsets.is_empty()
     }
@@ -294,7 +295,8 @@ impl Group {
         self.native().currents.get(member).unwrap_or(&NO_CURRENT)
     }
 
-    /// Whether a member has reached its target. A member that left for a while counts as settled.
+    /// Returns whether a member has reached its target assignment. True for a static member that has left
+    /// temporarily.
     pub(super) fn is_settled(&self, member: &str) -> bool {
         let current = self.current(member);
         current.epoch == Generation::PAUSES
@@ -303,7 +305,8 @@ impl Group {
                 && current.assigned == *self.target(member)
     }
 
-    /// The assignor that most members prefer, or the first of several. The default if no member has a preference.
+    /// Returns the assignor that most members prefer: the first one in a tie, the default if there are no
+    /// preferences.
     pub(super) fn preferred_assignor(&self) -> Assignor {
         let votes = |assignor: Assignor| {
             self.native().members.values().filter(|member| member.assignor == Some(assignor)).count()
@@ -312,14 +315,14 @@ impl Group {
         first_of_most.filter(|assignor| votes(*assignor) > 0).unwrap_or_default()
     }
 
-    /// Most partitions of one broker that a member can read at once. Until its first heartbeat at this coordinator a member can
-    /// read what it was assigned: it would lose partitions otherwise, and get them back.
+    /// Returns a member's read limit. Until its first heartbeat at this coordinator, the limit is assumed to
+    /// cover its target: otherwise the member would lose partitions only to get them back.
     fn reads_max(&self, member: &str) -> usize {
         let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target(member).len());
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
-    /// Stores how many partitions of one broker a member can read. Returns whether that differs from what was assumed.
+    /// Stores a member's read limit, and returns whether it has changed.
     pub(super) fn set_reads_max(&mut self, member: &Arc<str>, given: usize) -> bool {
         let before = self.reads_max(member);
         if let GroupKind::Native(native) = &mut self.kind {
@@ -328,7 +331,7 @@ impl Group {
         before != given
     }
 
-    /// Its members, as assignors see them.
+    /// Returns the members as input for an assignor.
     pub(super) fn subscribers(&self, topics: &Topics) -> BTreeMap<Arc<str>, Subscriber> {
         let subscriber = |(id, member): (&Arc<str>, &MemberRecord)| {
             let order = member.instance.as_ref().unwrap_or(id).clone();
@@ -340,7 +343,7 @@ impl Group {
         self.native().members.iter().map(subscriber).collect()
     }
 
-    /// Names of the topics that its members subscribe to, existing or not.
+    /// Returns the names of the subscribed topics, including those that do not exist.
     pub(super) fn subscribed_names(&self) -> BTreeSet<Arc<str>> {
         let native = self.native().members.values().flat_map(|member| member.topics.iter().cloned());
         let classic = self.classic_protocol().into_iter();
@@ -349,19 +352,18 @@ impl Group {
         native.chain(classic).collect()
     }
 
-    /// The topics that its native members subscribe to.
+    /// Returns the existing topics that native members subscribe to.
     fn subscribed(&self, topics: &Topics) -> BTreeSet<TopicId> {
         let names: BTreeSet<&Arc<str>> =
             self.native().members.values().flat_map(|member| &member.topics).collect();
         names.into_iter().filter_map(|name| topics.named(name)).map(|topic| topic.id).collect()
     }
 
-    /// How many partitions its members subscribe to.
     pub(super) fn subscribed_partitions(&self, topics: &Topics) -> usize {
         self.subscribed(topics).into_iter().map(|id| topics.count(id)).sum()
     }
 
-    /// Partitions that its members subscribe to and that are assigned to no member.
+    /// Returns the subscribed partitions that are in no member's target.
     pub(super) fn unassigned(&self, topics: &Topics) -> Partitions {
         let given: usize = self.native().targets.values().map(BTreeSet::len).sum();
         if given >= self.subscribed_partitions(topics) {
@@ -373,8 +375,8 @@ impl Group {
         left
     }
 
-    /// Whether the targets assign every subscribed partition to exactly one subscriber. Partitions that no subscriber has room for
-    /// are exempt.
+    /// Returns whether the targets assign every subscribed partition to exactly one subscriber, as far as the
+    /// read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
         let subscribers = self.subscribers(topics);
         let expected = self.subscribed_partitions(topics);
@@ -395,7 +397,8 @@ impl Group {
         }
     }
 
-    /// The previous targets. A member whose target exceeds what it can read keeps only the partitions that it has.
+    /// Returns the previous targets for an assignor. A member whose target exceeds its read limit keeps only
+    /// the partitions that it already owns.
     pub(super) fn kept_targets(&self, subscribers: &BTreeMap<Arc<str>, Subscriber>) -> Cow<'_, Targets> {
         let mut kept = Cow::Borrowed(&self.native().targets);
         for (member, subscriber) in subscribers {
@@ -425,7 +428,7 @@ impl Group {
 }
 
 impl MemberRecord {
-    /// Memory of it, approximately.
+    /// Returns the estimated memory.
     pub(super) fn stored_bytes(&self) -> usize {
         let texts = [&self.instance, &self.rack, &self.principal].into_iter().flatten();
         let texts = texts.chain([&self.client, &self.host]).map(|text| text.len()).sum::<usize>();
@@ -435,7 +438,7 @@ impl MemberRecord {
 }
 
 impl ClassicMember {
-    /// Memory of it, approximately.
+    /// Returns the estimated memory.
     pub(super) fn stored_bytes(&self) -> usize {
         let texts = self.instance.iter().chain([&self.client, &self.host, &self.principal]);
         let protocols = self
@@ -448,7 +451,7 @@ impl ClassicMember {
 }
 
 impl Committed {
-    /// Memory of it, approximately.
+    /// Returns the estimated memory.
     pub(super) fn stored_bytes(&self) -> usize {
         RECORD_BYTES + self.metadata.len()
     }

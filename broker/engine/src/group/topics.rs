@@ -1,4 +1,4 @@
-//! What a coordinator knows of the topics that groups subscribe to.
+//! The topic metadata that a group coordinator needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,9 +20,9 @@ pub struct Topic {
     pub name: Arc<str>,
     /// How many partitions it has.
     pub partitions: u32,
-    /// The racks of each partition's replicas, by the partition's number; empty if no broker has a rack.
+    /// The racks of each partition's replicas, by partition index; empty if no broker has a rack.
     pub racks: Vec<BTreeSet<Arc<str>>>,
-    /// The preferred leader of each partition, by the partition's number; empty if one broker leads all of them.
+    /// The preferred leader of each partition, by partition index; empty if one broker leads all of them.
     pub leaders: Vec<BrokerId>,
 }
 
@@ -32,15 +32,15 @@ pub type Additions = BTreeMap<TopicId, Added>;
 /// Partitions that were added to a topic, or all of a new topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Added {
-    /// Their numbers.
+    /// The partition indexes.
     pub partitions: Range<u32>,
     /// When this broker received the metadata that contains them.
     pub at: Timestamp,
 }
 
-/// The topics of the cluster, as of some metadata image.
+/// The topics of the cluster, from one metadata image.
 ///
-/// A topic that is missing here may be one that this broker has not heard of yet; one that is deleted is named as such.
+/// A missing topic may be newer than the image. Deleted topics are listed explicitly.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topics {
     topics: BTreeMap<TopicId, Topic>,
@@ -49,7 +49,7 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// These topics, and the ids of topics that are known to be deleted.
+    /// Creates the metadata from the existing topics and the ids of deleted ones.
     pub fn new(
         topics: impl IntoIterator<Item = Topic>,
         deleted: impl IntoIterator<Item = TopicId>,
@@ -59,7 +59,7 @@ impl Topics {
         Topics { topics, names, deleted: deleted.into_iter().collect() }
     }
 
-    /// Those of an image.
+    /// Extracts the topics from a metadata image.
     pub fn from_image(image: &Image) -> Topics {
         let racks: BTreeMap<_, Arc<str>> = image
             .brokers()
@@ -84,7 +84,7 @@ impl Topics {
         Topics::new(image.topics().map(topic), image.deleted_topics().map(|topic| topic.id))
     }
 
-    /// Partitions that an earlier image does not contain.
+    /// Returns the partitions that an earlier image does not contain.
     pub fn added_since(&self, before: &Topics, at: Timestamp) -> Additions {
         let added = |topic: &Topic| {
             let known = before.topic(topic.id).map_or(0, |before| before.partitions);
@@ -94,44 +94,44 @@ impl Topics {
         self.topics.values().filter_map(added).collect()
     }
 
-    /// A topic by its id.
+    /// Returns a topic by id.
     pub fn topic(&self, id: TopicId) -> Option<&Topic> {
         self.topics.get(&id)
     }
 
-    /// A topic by its name.
+    /// Returns a topic by name.
     pub fn named(&self, name: &str) -> Option<&Topic> {
         self.topics.get(self.names.get(name)?)
     }
 
-    /// How many partitions a topic has.
+    /// Returns a topic's number of partitions; 0 if it is unknown.
     pub(super) fn count(&self, id: TopicId) -> usize {
         self.topic(id).map_or(0, |topic| topic.partitions as usize)
     }
 
-    /// The preferred leader of a partition, if it is known.
+    /// Returns the preferred leader of a partition.
     pub(super) fn leader(&self, partition: TopicPartition) -> Option<BrokerId> {
         self.topic(partition.topic)?.leaders.get(partition.partition.0 as usize).copied()
     }
 
-    /// Whether there is such a partition.
+    /// Returns whether the partition exists.
     pub fn has(&self, partition: TopicPartition) -> bool {
         self.topic(partition.topic).is_some_and(|topic| partition.partition.0 < topic.partitions)
     }
 
-    /// Whether a topic existed and does no more.
+    /// Returns whether a topic is known to be deleted.
     pub fn is_deleted(&self, id: TopicId) -> bool {
         self.deleted.contains(&id)
     }
 
-    /// The racks of a partition's replicas, as far as they are known.
+    /// Returns the racks of a partition's replicas.
     pub fn racks(&self, partition: TopicPartition) -> Option<&BTreeSet<Arc<str>>> {
         self.topic(partition.topic)?.racks.get(partition.partition.0 as usize)
     }
 }
 
 impl Topic {
-    /// All its partitions.
+    /// Returns all its partitions.
     pub fn all(&self) -> impl Iterator<Item = TopicPartition> + use<> {
         let topic = self.id;
         (0..self.partitions).map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })

@@ -1,5 +1,5 @@
-//! The commits of a member, as plain code. Offsets, answers and the time go in; requests and their consequences come out. One
-//! request is under way at a time, so that no commit overtakes another.
+//! The state machine for a member's offset commits, without I/O. One request is in flight at a time, so that
+//! no commit overtakes another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,18 +18,18 @@ pub(super) type Offsets = BTreeMap<TopicPartition, Reached>;
 /// Offsets that were not committed, and why.
 pub(super) type Refused = BTreeMap<TopicPartition, Error>;
 
-/// What waits for a commit.
+/// An operation that waits for a commit.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    /// Gets the result: whether all earlier offsets are committed as well.
+    /// A caller that receives the result, which covers all earlier offsets too.
     Reply(oneshot::Sender<Result<(), Error>>),
-    /// These partitions are released after the commit, or at this time.
+    /// These partitions are released after the commit, or at `until` if it keeps failing.
     Release { life: Life, partitions: BTreeSet<TopicPartition>, until: Instant },
     /// These partitions are read after their start is committed. Otherwise the next member would start elsewhere.
     Take { life: Life, additions: Vec<Addition>, until: Instant },
 }
 
-/// What follows after a commit has ended.
+/// An operation that can proceed because its commit has ended.
 #[derive(Debug)]
 pub(super) enum Settled {
     /// These partitions are released.
@@ -38,36 +38,37 @@ pub(super) enum Settled {
     Take(Life, Vec<Addition>),
 }
 
-/// The offsets that are to be committed, and those of the commit under way.
+/// The pending offsets, and the commit in flight.
 #[derive(Debug)]
 pub(super) struct Commits {
     group: String,
     wanted: Offsets,
-    /// Positions to which the member went back, because the log lacks later ones.
+    /// Positions to which the member went back, because later records are no longer in the log.
     rewinds: Offsets,
     waiters: Vec<Waiter>,
     under_way: Option<UnderWay>,
     retry_at: Option<Instant>,
     failures: u32,
-    /// Why these were not committed. Kept until a caller got the error, or a later offset of the partition is committed.
+    /// The error of each failed partition. Kept until a caller has received it, or a later offset of the
+    /// partition is committed.
     refused: Refused,
 }
 
 #[derive(Debug)]
 struct UnderWay {
-    /// The life in which it was requested.
+    /// The member's incarnation when the commit was sent.
     life: Life,
     offsets: Offsets,
     rewinds: Offsets,
     waiters: Vec<Waiter>,
 }
 
-/// What is to be done.
+/// The result of starting a commit.
 #[derive(Debug, Default)]
 pub(super) struct Begun {
-    /// Offsets to commit in this epoch.
+    /// The member epoch and the offsets to send.
     pub request: Option<(i32, Offsets)>,
-    /// What follows at once.
+    /// Operations that need no request and can proceed at once.
     pub settled: Vec<Settled>,
 }
 
@@ -85,18 +86,19 @@ impl Commits {
         }
     }
 
-    /// Adds offsets, and perhaps something that waits for their commit.
+    /// Queues offsets, and optionally an operation that waits for their commit.
     pub(super) fn want(&mut self, offsets: Offsets, waiter: Option<Waiter>) {
         self.wanted.extend(offsets);
         self.waiters.extend(waiter);
     }
 
-    /// The log lacks what follows this position. If a later offset is committed, the position replaces it.
+    /// Queues a rewind: the records after `to` are no longer in the log, so `to` replaces a higher committed
+    /// offset.
     pub(super) fn rewind(&mut self, id: TopicPartition, to: Reached) {
         if let Some(wanted) = self.wanted.get_mut(&id).filter(|wanted| wanted.offset > to.offset) {
             *wanted = to;
         }
-        // It may be sent again, after the rewind.
+        // The commit in flight may be retried after the rewind.
         let sent = self.under_way.as_mut().and_then(|under_way| under_way.offsets.get_mut(&id));
         if let Some(sent) = sent.filter(|sent| sent.offset > to.offset) {
             *sent = to;
@@ -111,17 +113,17 @@ impl Commits {
         }
     }
 
-    /// The rewinds of the commit under way. They come before its offsets.
+    /// Returns the rewinds of the commit in flight. They are sent before its offsets.
     pub(super) fn rewinding(&self) -> Offsets {
         self.under_way.as_ref().map(|under_way| under_way.rewinds.clone()).unwrap_or_default()
     }
 
-    /// When to call [`Commits::begin`] again, if nothing happens before.
+    /// Returns when to call [`Commits::begin`] for a retry.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
-    /// Starts the next commit, unless one is under way or has just failed.
+    /// Starts the next commit, unless one is in flight or a retry is not due yet.
     pub(super) fn begin(&mut self, now: Instant, membership: &Membership) -> Begun {
         if self.under_way.is_some() || self.retry_at.is_some_and(|at| now < at) {
             return Begun::default();
@@ -142,8 +144,8 @@ impl Commits {
         Begun { request: Some((epoch, offsets)), settled: Vec::new() }
     }
 
-    /// Takes the answer to the commit under way. Offsets with a retriable error are committed again, if the member still has the
-    /// partition.
+    /// Handles the response to the commit in flight. Offsets with a retriable error are queued again if the
+    /// member still owns the partition.
     pub(super) fn answered(
         &mut self,
         now: Instant,
@@ -157,7 +159,7 @@ impl Commits {
             Ok(refused) => refused,
             Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect(),
         };
-        // Partitions of other members are left alone.
+        // Partitions that the member has lost are not retried.
         let is_own = |id| life == membership.life() && membership.owns(id);
         let mut is_rewind_left = false;
         for (id, to) in rewinds {
@@ -207,7 +209,7 @@ impl Commits {
         self.finish(late)
     }
 
-    /// The member was fenced: offsets of these partitions are not committed any more.
+    /// Fails the pending offsets of partitions that the member lost when it was fenced.
     pub(super) fn lose(&mut self, partitions: &BTreeSet<TopicPartition>) {
         let lost = self.wanted.extract_if(.., |id, _| partitions.contains(id)).collect();
         self.refuse(lost);
@@ -218,12 +220,12 @@ impl Commits {
         }
     }
 
-    /// Whether any offset is still to be committed.
+    /// Returns whether any offset is still uncommitted.
     pub(super) fn has_more(&self) -> bool {
         self.under_way.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
     }
 
-    /// The error of an offset that was not committed, if no caller got it yet.
+    /// Returns a commit error that no caller has received yet.
     pub(super) fn refusal(&self) -> Result<(), Error> {
         self.refused.values().next().map_or(Ok(()), |error| Err(error.clone()))
     }

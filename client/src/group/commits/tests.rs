@@ -33,14 +33,14 @@ impl Rig {
         Rig { member: Member::reading(&[0, 1]), commits: Commits::new("billing") }
     }
 
-    /// As somebody does who waits for it.
+    /// Queues a synchronous commit.
     fn commit(&mut self, of: &[(u32, u64)]) -> Reply {
         let (reply, replied) = oneshot::channel();
         self.commits.want(offsets(of), Some(Waiter::Reply(reply)));
         replied
     }
 
-    /// What is asked for now.
+    /// Returns the offsets of the next request, if one is due.
     fn begin(&mut self) -> Option<Offsets> {
         let begun = self.commits.begin(self.member.now, &self.member.membership);
         assert!(begun.settled.is_empty());
@@ -76,7 +76,7 @@ fn one_request_at_a_time_and_what_failed_again_after_a_pause() {
     assert_eq!(rig.commits.deadline(), None);
 }
 
-/// Nothing was left to be committed when the time to try again had come, and the time stayed: it had come for ever.
+/// A retry deadline without pending offsets would stay in the past, and the task would spin.
 #[test]
 fn nothing_is_due_once_the_member_was_fenced() {
     let mut rig = Rig::new();
@@ -113,7 +113,7 @@ fn who_asks_later_is_told_what_was_refused_before() {
     let mut reply = rig.commit(&[]);
     rig.begin();
     assert_eq!(code_of(&mut reply), Some(ErrorCode::NotAuthorized));
-    // Unless something later was committed.
+    // A later successful commit clears the error.
     rig.commits.want(offsets(&[(1, 6)]), None);
     rig.begin();
     rig.answer(Err(error(ErrorCode::NotAuthorized)));
@@ -136,7 +136,7 @@ fn one_partition_that_is_tried_again_hides_no_other_that_was_refused() {
     assert_eq!(code_of(&mut reply), Some(ErrorCode::UnknownPartition));
 }
 
-/// What was processed in an earlier life is not committed in a later one.
+/// Offsets from before the member was fenced are not committed after it has rejoined.
 #[test]
 fn what_was_under_way_when_it_was_fenced_is_not_tried_again() {
     let mut rig = Rig::new();

@@ -1,6 +1,6 @@
-//! The membership in a group, as plain code. Answers and the time go in; heartbeats and changes of the partitions that are read
-//! come out. The protocol is that of KIP-848: the coordinator assigns. A member gives up the partitions that it is no longer
-//! assigned, confirms that, and takes the new ones. Other members continue meanwhile.
+//! The client's side of the KIP-848 membership protocol, without I/O. The coordinator assigns partitions. A
+//! member releases those that were revoked, acknowledges that, and takes the new ones. Other members continue
+//! meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::error::Error;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;
-/// The epoch with which a member leaves that has an instance id and comes back.
+/// The epoch with which a static member leaves temporarily.
 const LEAVES_FOR_A_WHILE: i32 = -2;
 
-/// If another member has the instance id, a new one waits for a session, and so much longer.
+/// A join whose instance id is in use is retried for one session timeout plus this margin.
 const INSTANCE_TIME_SPARE: Duration = Duration::from_secs(2);
 
 /// The settings of a member.
@@ -28,16 +28,17 @@ pub(super) struct Settings {
     pub instance_id: String,
     pub rack: String,
     pub client_name: String,
-    /// After so long without a heartbeat, the coordinator removes the member, and the member counts itself as fenced.
+    /// After this long without a heartbeat, the coordinator removes the member, and the member considers
+    /// itself fenced.
     pub session_timeout: Duration,
-    /// Most time for giving up partitions.
+    /// The maximum time for releasing partitions.
     pub rebalance_timeout: Duration,
-    /// Most partitions of one broker that it can read at once.
+    /// How many partitions of one broker the member can read at once.
     pub reads_max: usize,
 }
 
 impl Settings {
-    /// Texts that the member sends for descriptions of the group.
+    /// Returns the free-form strings that the member sends, with their names.
     pub(super) fn texts(&self) -> [(&'static str, &str); 3] {
         [("instance id", &self.instance_id), ("rack", &self.rack), ("client name", &self.client_name)]
     }
@@ -46,13 +47,12 @@ impl Settings {
 /// Partitions, with the names of their topics.
 pub(crate) type Partitions = BTreeMap<TopicPartition, Arc<str>>;
 
-/// How often the member has been fenced. Whatever started in an earlier life no longer counts.
+/// Counts how often the member has lost its session. Results of work from an earlier incarnation are ignored.
 pub(super) type Life = u64;
 
-/// An event.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// The result of the heartbeat under way.
+    /// The result of the heartbeat in flight.
     Answered(Result<GroupHeartbeatResponse, Error>),
     /// These partitions are no longer read, and their processed records are committed.
     Released(Life, BTreeSet<TopicPartition>),
@@ -67,12 +67,11 @@ pub(super) enum Input {
     Returned,
 }
 
-/// What is to be done.
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
-    /// Send a heartbeat. There is one at a time.
+    /// Send a heartbeat. At most one is in flight.
     Heartbeat(Box<GroupHeartbeatRequest>),
-    /// Stop reading these partitions, and commit what was processed.
+    /// Stop reading these partitions, and commit their processed records.
     Release(Life, BTreeSet<TopicPartition>),
     /// Start reading these partitions at their committed offsets.
     Take(Life, Partitions),
@@ -116,7 +115,7 @@ enum State {
 struct Heartbeats {
     interval: Duration,
     due: Instant,
-    /// When the heartbeat in flight was sent, and in which life.
+    /// When the heartbeat in flight was sent, and in which incarnation.
     in_flight: Option<(Instant, Life)>,
     /// Consecutive errors, for the backoff.
     failures: u32,
@@ -254,7 +253,8 @@ impl Membership {
         let mut actions = Vec::new();
         match (input, self.state.session_mut()) {
             (Input::Answered(result), _) => {
-                // A response from an earlier life is ignored: the member has lost its partitions since, and rejoins next.
+                // A response for an earlier incarnation is ignored: the member has lost its partitions since,
+                // and rejoins next.
                 match (self.heartbeats.in_flight.take().filter(|(_, life)| *life == self.life), result) {
                     (Some((sent_at, _)), Ok(response)) => {
                         self.on_response(now, sent_at, &response, &mut actions)
@@ -398,7 +398,7 @@ impl Membership {
         now < since + session + INSTANCE_TIME_SPARE
     }
 
-    /// Drops all partitions without committing, and starts the next life.
+    /// Drops all partitions without committing, and starts the next incarnation.
     fn end_session(&mut self, actions: &mut Vec<Action>) {
         if let Some(session) = self.state.session().filter(|session| !session.owned.is_empty()) {
             actions.push(Action::Lose(session.owned.keys().copied().collect()));

@@ -1,4 +1,4 @@
-//! What a member says and does, told by answers and times alone.
+//! Tests of the membership state machine, driven by responses and time.
 
 use super::*;
 
@@ -59,7 +59,7 @@ impl Member {
         Member { membership: Membership::new(now, settings, "m".into()), now }
     }
 
-    /// One that has joined and reads these.
+    /// Returns a member that has joined and reads these partitions.
     pub(in crate::group) fn reading(partitions: &[u32]) -> Member {
         let mut member = Member::new("");
         member.pass(0);
@@ -115,7 +115,7 @@ fn what_it_is_no_longer_assigned_is_told_once_it_is_given_up() {
     let actions = member.tell(answer(1, Some(&[0, 1])));
     assert_eq!(actions, [Action::Release(0, ids(&[2, 3]))]);
     assert_eq!(member.pass(10), [], "still in hand");
-    // A heartbeat that is due meanwhile does not say that they are given up.
+    // A heartbeat that is due meanwhile still lists them as owned.
     let actions = member.pass(1000);
     assert_eq!(owned(request(&actions)), [0, 1, 2, 3]);
     member.tell(answer(1, None));
@@ -144,14 +144,14 @@ fn who_does_not_give_up_in_time_has_lost_everything() {
     assert!(lost && member.membership.epoch().is_none());
 }
 
-/// Whatever it has been assigned it may begin to read at any moment: a coordinator that took it for free meanwhile would
-/// give it to two.
+/// The member may start reading an assigned partition at any moment. A coordinator that considered it free
+/// would assign it twice.
 #[test]
 fn what_it_is_about_to_read_counts_as_owned() {
     let mut member = Member::reading(&[0]);
     member.pass(1000);
     member.tell(answer(2, Some(&[0, 1])));
-    // A lost answer makes it tell everything again.
+    // After a failed heartbeat the member sends its full state.
     member.pass(1000);
     member.tell(refused(ErrorCode::CoordinatorLoading));
     let actions = member.pass(200);
@@ -179,7 +179,7 @@ fn a_fenced_member_loses_everything_and_joins_again() {
     let join = request(&actions);
     assert_eq!((join.member_epoch, join.has_subscription, owned(join)), (0, true, vec![]));
     assert_eq!(member.membership.epoch(), None, "nothing is committed");
-    // What was begun before is void.
+    // Results from the previous incarnation are ignored.
     assert_eq!(member.tell(Input::Released(0, ids(&[0]))), []);
     assert_eq!(member.tell(answer(5, Some(&[1]))), [Action::Take(1, named(&[1]))]);
     member.tell(Input::Taken(0, ids(&[0])));
@@ -187,7 +187,7 @@ fn a_fenced_member_loses_everything_and_joins_again() {
     assert!(member.membership.is_settled());
 }
 
-/// The coordinator counts from the last heartbeat that it saw; that is not before the last one that was answered was sent.
+/// The coordinator's timer starts no earlier than when the last successful heartbeat was sent.
 #[test]
 fn one_that_is_not_answered_for_its_session_takes_itself_for_dead() {
     let mut member = Member::reading(&[0]);
@@ -215,8 +215,8 @@ fn one_that_is_not_answered_for_its_session_takes_itself_for_dead() {
     assert_eq!(request(&actions).member_epoch, 0);
 }
 
-/// A heartbeat was answered after its member had fenced itself. It took the epoch for its own, had nothing and was told
-/// nothing, so that the partitions that it was still assigned were read by nobody.
+/// If the member adopted the epoch of a late response, it would own nothing and get no assignment, and its
+/// partitions would go unread.
 #[test]
 fn what_comes_after_it_took_itself_for_dead_is_not_believed() {
     for late in [answer(1, None), answer(5, Some(&[0, 1])), refused(ErrorCode::NotAuthorized)] {
@@ -262,7 +262,7 @@ fn a_static_member_leaves_for_a_while_and_any_other_for_good() {
         let mut member = Member::new(instance);
         assert_eq!(member.membership.leaving(), None, "it never asked to join");
         member.pass(0);
-        // It may be a member before it knows.
+        // The join may have succeeded before its response arrives.
         assert_eq!(member.membership.leaving().map(|leaving| leaving.member_epoch), Some(epoch));
         member.tell(answer(1, Some(&[0])));
         let leaving = member.membership.leaving().expect("it has joined");
@@ -294,7 +294,8 @@ fn a_member_whose_right_was_taken_away_leaves() {
     assert_eq!(member.membership.leaving().map(|leaving| leaving.member_epoch), Some(-1));
 }
 
-/// A static member that crashed was refused for as long as its own session from before went on, and ended with an error.
+/// A static member that restarts after a crash is rejected until its previous session ends, and must not fail
+/// before then.
 #[test]
 fn an_instance_id_is_waited_for_until_a_session_is_over() {
     let join = |seconds: u64| {

@@ -1,5 +1,5 @@
-//! The background task of a group's consumer. It carries out the actions of the membership, prepares assigned partitions, and
-//! commits: one request at a time, so that no commit overtakes another.
+//! The background task of a group consumer. It executes the membership's actions, looks up start offsets, and
+//! sends commits.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -27,22 +27,22 @@ use super::coordinator::{Coordinator, unexpected};
 use super::membership::{Action, Input, Life, Membership, Partitions};
 use super::preparing::{NotFound, Preparation, Prepared, fetch_committed};
 
-/// Most time that leaving may take.
+/// The timeout for leaving the group.
 pub(super) const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two attempts to find out where to read, if the first one failed although a broker answered.
+/// The pause before a failed lookup of start offsets is retried.
 const PREPARE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// From the consumer to the task.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// These partitions are no longer read. The offsets are to be committed.
+    /// These partitions are no longer read. Commit their offsets.
     Released(Life, BTreeSet<TopicPartition>, Offsets),
     /// These partitions are read from now on.
     Taken(Life, BTreeSet<TopicPartition>),
     /// Commit these offsets, and send the result.
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
-    /// The log lacks what follows this position: a later committed offset must go back to it.
+    /// The records after this position are no longer in the log: move a higher committed offset back to it.
     Rewind(TopicPartition, Reached),
     /// Commit these offsets and leave. Also sent when the consumer is dropped.
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
@@ -67,11 +67,10 @@ pub(super) struct Options {
     /// Where the group starts in partitions without a committed offset.
     pub from: Position,
     pub retry_timeout: Duration,
-    /// Most time between two polls. A consumer that waits for a record polls again and again.
+    /// The maximum time between two polls. A consumer that waits for a record polls regularly.
     pub poll_interval: Duration,
 }
 
-/// The task's state.
 pub(super) struct Task {
     pub client: Client,
     pub coordinator: Arc<Coordinator>,
@@ -81,14 +80,14 @@ pub(super) struct Task {
     pub busy: Arc<Busy>,
     heartbeats: FuturesUnordered<BoxFuture<'static, Result<GroupHeartbeatResponse, Error>>>,
     preparing: SelectAll<BoxStream<'static, Prepared>>,
-    /// The pause before the next attempt to find out where to read.
+    /// The pause before the next lookup of start offsets.
     prepare_after: Duration,
     commits: Commits,
-    /// The commit under way.
+    /// The commit in flight.
     committing: Option<BoxFuture<'static, Result<Refused, Error>>>,
-    /// The last poll before the member left because of a missing poll.
+    /// The time of the last poll, while the member has left because the application stopped polling.
     away_since: Option<Instant>,
-    /// Why it has not joined yet.
+    /// The last heartbeat error, for the warning about a slow join.
     hindrance: Arc<Hindrance>,
     joining: Option<BoxFuture<'static, Infallible>>,
 }
@@ -243,8 +242,9 @@ impl Task {
         }
     }
 
-    /// Starts reading these partitions. Where the group starts is committed first. Otherwise the next member, or this one after a
-    /// restart, would look it up again, and would find a later end of the log.
+    /// Starts reading these partitions. A start offset that is not committed yet is committed first.
+    /// Otherwise the next member, or this one after a restart, would look it up again and find a later log
+    /// end.
     fn take(&mut self, life: Life, additions: Vec<Addition>) {
         let (new, known): (Vec<_>, Vec<_>) = additions.into_iter().partition(|addition| addition.is_new);
         if !known.is_empty() {
@@ -266,7 +266,7 @@ impl Task {
         }
     }
 
-    /// Commits what is wanted, unless a commit is under way.
+    /// Sends the pending offsets, unless a commit is in flight.
     fn begin_commit(&mut self) {
         let begun = self.commits.begin(Instant::now(), &self.membership);
         if let Some((epoch, offsets)) = begun.request {
@@ -295,7 +295,7 @@ impl Task {
         }
     }
 
-    /// Logs that joining takes long, and why.
+    /// Starts or stops the periodic warning about a slow join.
     fn say_while_joining(&mut self) {
         if !self.membership.is_joining() {
             self.joining = None;
@@ -360,23 +360,23 @@ impl Task {
         }
     }
 
-    /// Waits for the heartbeat under way: it may be the one that makes it a member.
+    /// Waits for the heartbeat in flight, which may be a successful join.
     async fn settle(&mut self) {
         while let Some(answer) = self.heartbeats.next().await {
             for action in self.membership.handle(Instant::now(), Input::Answered(answer)) {
                 match action {
                     Action::Lose(partitions) => self.commits.lose(&partitions),
                     Action::Fail(error) => self.show(Event::Fail(error)),
-                    // It is about to leave.
+                    // The member is about to leave.
                     Action::Heartbeat(_) | Action::Release(..) | Action::Take(..) => {}
                 }
             }
         }
     }
 
-    /// Reports to the coordinator that it leaves, if the coordinator may count it as a member.
+    /// Sends the leave request, if the coordinator may have this consumer as a member.
     async fn tell_leaving(&mut self, end: Instant) -> Result<(), Error> {
-        // An unanswered heartbeat gets at most half of the time.
+        // The heartbeat in flight gets at most half of the time.
         let half = Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
         let _ = timeout_at(half.into(), self.settle()).await;
         let Some(request) = self.membership.leaving() else { return Ok(()) };
@@ -384,14 +384,14 @@ impl Task {
         let body = request::Body::GroupHeartbeat(request);
         let told = self.coordinator.ask_within(time, "leaving the group", body);
         match timeout_at(end.into(), told).await.unwrap_or(Err(late("leaving the group"))) {
-            // It was no member any more.
+            // The coordinator had already removed the member.
             Err(error) if error.code() == Some(ErrorCode::UnknownMember) => Ok(()),
             told => told.map(drop),
         }
     }
 }
 
-/// The result of what is under way; never returns if there is nothing.
+/// Awaits the future; stays pending if there is none.
 async fn done<T>(under_way: &mut Option<BoxFuture<'static, T>>) -> T {
     match under_way {
         Some(under_way) => under_way.await,
@@ -427,8 +427,9 @@ async fn heartbeat(
     }
 }
 
-/// Commits that move offsets back to these positions. Each names the offset that it replaces, so that it has no effect if it arrives
-/// late. An offset that is committed before its position stays: the records in between may not be processed.
+/// Builds the commits that move offsets back to these positions. Each names the offset that it replaces, so
+/// that a delayed one has no effect. A committed offset below its position stays: the records in between may
+/// not be processed.
 async fn replacements(
     coordinator: &Coordinator,
     time_max: Duration,
@@ -446,7 +447,7 @@ async fn replacements(
     Ok(rewinds.into_iter().filter_map(replacement).collect())
 }
 
-/// Commits, in this order. An offset lower than the committed one has no effect, and is no error.
+/// Commits offsets in this order. An offset below the committed one is ignored without an error.
 async fn commit(
     coordinator: &Coordinator,
     member: String,

@@ -37,7 +37,7 @@ fn assigned(partitions: &[u32]) -> Input {
     }))
 }
 
-/// One that has asked to join, and whose requests are never sent: nothing of it is polled.
+/// A task that has queued its join. It is never polled, so no request is sent.
 struct Rig {
     task: Task,
     events: mpsc::UnboundedReceiver<Event>,
@@ -90,7 +90,8 @@ impl Rig {
     }
 }
 
-/// Where to read from was found out after the member had been fenced, and two members read the same partition.
+/// A lookup of start offsets may finish after the member was fenced. Two members would then read the same
+/// partition.
 #[test]
 fn what_was_prepared_before_it_was_fenced_is_not_read() {
     let mut rig = Rig::new();
@@ -110,8 +111,8 @@ fn what_was_prepared_before_it_was_fenced_is_not_read() {
     assert_eq!(rig.shown(), ["lose 2", "take 1 in 1"]);
 }
 
-/// A group that began at the end, and whose member ended before it had processed a record, began at a later end again: what had
-/// come meanwhile was read by nobody.
+/// Otherwise a group that starts at the log end, and restarts before its first commit, would skip the records
+/// in between.
 #[test]
 fn where_a_group_begins_is_committed_before_it_reads() {
     let new = |partitions: &[u32]| {
@@ -133,7 +134,7 @@ fn where_a_group_begins_is_committed_before_it_reads() {
     assert_eq!(wanted(&mut rig), Some(vec![(1, 3)]));
     rig.task.committed(Ok(Refused::new()));
     assert_eq!(rig.shown(), ["take 1 in 0"]);
-    // Others read what it had by the time that this is known.
+    // The member loses its partitions before the commit completes.
     let mut rig = Rig::new();
     rig.task.tell(assigned(&[0, 1]));
     rig.task.prepared(prepared(0, new(&[0, 1])));

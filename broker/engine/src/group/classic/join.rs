@@ -1,4 +1,4 @@
-//! Decides about members that join, and when a generation begins.
+//! Handles `JoinGroup`, and starts a generation when all members have joined.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phas
 use crate::group::state::GroupKind;
 use crate::mutant::{self, Mutant};
 
-/// Bytes of a member id behind the name that it starts with.
+/// The length of a member id's random suffix, with its hyphen.
 const ID_BYTES: usize = 33;
 
-/// Who joins.
+/// The identity of a joining member.
 struct Joiner {
     member: Arc<str>,
     /// The member that had the instance id before.
@@ -27,7 +27,7 @@ struct Joiner {
 }
 
 impl Turn<'_> {
-    /// `None` if the answer has to wait for the next generation.
+    /// Handles a join. Returns `None` if the response must wait for the next generation.
     pub(super) fn join(
         &mut self,
         random: &mut dyn Random,
@@ -45,9 +45,9 @@ impl Turn<'_> {
         let phase = self.phase();
         let is_current = before.is_some_and(|before| match (phase, &replaces) {
             (Phase::Stable, Some(_)) => self.is_assigned_alike(&before, &record),
-            // The leader rejoins when it wants to assign again.
+            // The leader rejoins to trigger a new assignment.
             (Phase::Stable, None) => before.protocols == record.protocols && !self.is_leader(&member),
-            // Its answer was lost.
+            // The previous response was lost.
             (Phase::Syncing, None) => before.protocols == record.protocols,
             (Phase::Syncing, Some(_)) | (Phase::Joining, _) => false,
         });
@@ -63,7 +63,7 @@ impl Turn<'_> {
             self.round.note_joined(self.now.time, &member);
             let mut joined = self.joined(&member);
             if was_leader {
-                // It would assign again, and nobody would fetch that.
+                // As leader it would compute an assignment that no member fetches.
                 joined.skip_assignment = request.can_skip_assignment;
                 if !joined.skip_assignment {
                     joined.leader = replaces.unwrap_or_default();
@@ -163,8 +163,8 @@ impl Turn<'_> {
         self.protocol().is_some_and(|protocol| *protocol.leader == *member)
     }
 
-    /// Whether the assignment of a static member also suits the process that takes its place. Consumers that subscribe to other topics
-    /// need another one.
+    /// Returns whether a static member's assignment also suits its replacement. It does not if the selected
+    /// protocol or a consumer's subscription changes.
     fn is_assigned_alike(&self, before: &ClassicMember, after: &ClassicMember) -> bool {
         let Some(protocol) = self.protocol() else { return false };
         let others = self.members().values().filter(|member| *member != before);
@@ -177,7 +177,7 @@ impl Turn<'_> {
             })
     }
 
-    /// Another process takes the place of a static member.
+    /// Replaces a static member by a new process with the same instance id.
     fn replace(&mut self, before: &Arc<str>, after: &Arc<str>, record: ClassicMember) {
         let instance = record.instance.clone().unwrap_or_default();
         let refusal = GroupRefusal::InstanceInUse { instance, member: after.clone() };
@@ -189,7 +189,8 @@ impl Turn<'_> {
         self.put_member(before, None);
     }
 
-    /// Begins the next generation once every member has joined, or the time is over and only static members are missing.
+    /// Starts the next generation once every member has joined, or the rebalance has timed out and only
+    /// static members are missing.
     pub(super) fn end_joining_if_complete(&mut self) {
         let Some(protocol) = self.protocol().filter(|protocol| protocol.phase == Phase::Joining).cloned()
         else {
@@ -225,7 +226,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The current generation, as a member of it is told.
+    /// Builds a member's `JoinGroup` response for the current generation.
     fn joined(&self, member: &Arc<str>) -> Joined {
         let ClassicProtocol { protocol_type, protocol, leader, .. } =
             self.protocol().expect("a group with classic members is a classic one").clone();
@@ -250,7 +251,7 @@ impl Turn<'_> {
     }
 }
 
-/// The protocol that all members support and most of them prefer to others of that kind.
+/// Selects the protocol: each member votes for its favourite among those that all support.
 fn select<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
     let members: Vec<&ClassicMember> = members.collect();
     let is_common = |name: &str| members.iter().all(|member| member.metadata(name).is_some());
@@ -258,7 +259,7 @@ fn select<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<st
         member.protocols.iter().map(|protocol| protocol.name.clone()).find(|name| is_common(name))
     };
     let votes: Vec<Arc<str>> = members.iter().filter_map(preferred).collect();
-    // Of several with as many votes the one that the first member prefers.
+    // In a tie, the earliest member's vote wins.
     let count = |name: &Arc<str>| votes.iter().filter(|vote| *vote == name).count();
     votes.iter().rev().max_by_key(|name| count(name)).cloned()
 }
@@ -267,7 +268,7 @@ fn session(request: &JoinGroup) -> Duration {
     whole(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
 }
 
-/// The member's record, as the request describes it.
+/// Builds the member's record from its request.
 fn described(request: &JoinGroup) -> ClassicMember {
     let protocols = request.protocols.iter();
     let protocols = protocols

@@ -1,21 +1,20 @@
-//! Classic groups: Kafka's protocol before KIP-848. Members join each generation together, and one of them, the leader, assigns. The
-//! coordinator does not read what they send each other: groups of consumers, of Connect workers and of others are alike.
+//! Classic groups: Kafka's protocol before KIP-848. Members join each generation together, and one of them, the leader, assigns.
+//! The coordinator relays their metadata as opaque bytes, so it serves consumers, Connect workers and other protocol types alike.
 //!
 //! ```text
 //!           a member joins, leaves or times out
 //!   ┌──────────────────────────────────────────────┐
-//!   ▼            everybody has rejoined            │     the leader assigns
+//!   ▼            all have rejoined                 │     the leader assigns
 //! Joining ───────────────────────────────────► Syncing ─────────────────────► Stable
 //!   ▲          generation + 1                                                  │
 //!   └──────────────────────────────────────────────────────────────────────────┘
 //! ```
-//! A join and a request for an assignment are answered by a later event; until then they are *parked*. Parked requests, and when each
-//! member was alive last, are all that the log does not contain:
+//! Joins and syncs are *parked* until a later event completes them. Everything but parked requests and timers is in the log:
 //!
-//! - A member is stored when it joins, and the group at each arrow of the picture, before anybody is answered. No generation number
-//!   is therefore used twice, also if the coordinator moves.
-//! - A coordinator that takes over goes on with what it finds. From a group that was Joining, it removes members that never had an
-//!   assignment: most of them do not know their ids yet.
+//! - A member is stored when it joins, and the group at each transition, before any response is sent. No generation number is
+//!   therefore used twice, even after a failover.
+//! - A new coordinator continues from the stored state. From a group that was Joining, it removes members that never had an
+//!   assignment: most of them have not received their ids yet.
 //!
 //! A large assignment is stored in several appends. Records are in such an order that every prefix of them is safe: a group starts
 //! rebalancing before a member is removed, and is stable after the last assignment.
@@ -42,38 +41,38 @@ use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};
 use round::{Parked, Round};
 
-/// What follows from an event.
+/// The effects of a request or a timeout.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// To be committed, in this order. The state contains them already.
+    /// Records to commit, in this order. They are already applied.
     pub(super) records: Vec<Record>,
-    /// The answers to these requests, once the records are committed.
+    /// Responses to send once the records are committed.
     pub(super) answers: Vec<(RequestId, Result<ClassicResponse, GroupRefusal>)>,
     /// Members that missed a deadline.
     pub(super) removed: Vec<(Arc<str>, Overdue)>,
 }
 
-/// What the log does not contain about the classic groups of one coordinator.
+/// The timers and parked requests of one coordinator's classic groups. They are not in the log.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     groups: BTreeMap<Arc<str>, Round>,
-    /// When something is due in each group, or earlier.
+    /// A lower bound on each group's next deadline.
     due: BTreeSet<(Time, Arc<str>)>,
-    /// Ids that were given to members that have not joined yet.
     ids: GivenIds,
 }
 
-/// Ids that were given to members that have not joined yet, each until it expires.
+/// Member ids that were issued with `MEMBER_ID_REQUIRED`, and have not joined or expired yet.
 #[derive(Debug, Default)]
 struct GivenIds {
-    /// The number of each id, and when it expires.
+    /// The sequence number of each id, and when it expires.
     ids: BTreeMap<Arc<str>, (u64, Time)>,
-    /// In the order in which they were given.
+    /// The ids, oldest first.
     by_number: BTreeMap<u64, Arc<str>>,
 }
 
 impl GivenIds {
-    /// The oldest id makes room. Were it the one that expires first, a client with long sessions could displace all other clients' ids.
+    /// Adds an id, evicting the oldest at the limit. Evicting the one that expires first would let a client
+    /// with long sessions displace the ids of all others.
     fn give(&mut self, now: Time, member: Arc<str>, until: Time) {
         while let Some(oldest) = self.by_number.values().next().cloned()
             && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_MEMBER_IDS_GIVEN_MAX)
@@ -86,7 +85,7 @@ impl GivenIds {
         self.ids.insert(member, (number, until));
     }
 
-    /// Whether an id was given and is still valid. It is used up.
+    /// Removes an id, and returns whether it was still valid.
     fn take(&mut self, now: Time, member: &Arc<str>) -> bool {
         let Some((number, until)) = self.ids.remove(member) else { return false };
         self.by_number.remove(&number);
@@ -95,7 +94,7 @@ impl GivenIds {
 }
 
 impl Rounds {
-    /// Decides a request. Its answer, and those of parked requests, are in the outcome sooner or later.
+    /// Decides a request. Its response is in this outcome, or in a later one if the request is parked.
     pub(super) fn ask(
         &mut self,
         groups: &mut Groups,
@@ -119,27 +118,27 @@ impl Rounds {
         turn.finish()
     }
 
-    /// A member is alive.
+    /// Restarts a member's session timer.
     pub(super) fn hear(&mut self, now: Time, group: &str, member: &str) {
         if let Some(round) = self.groups.get_mut(group) {
             round.hear(now, member);
         }
     }
 
-    /// Starts with the groups of the log, or goes on after a pause. Every member gets a whole session.
+    /// Restarts a group's timers, after a load or a pause. Every member gets a full session.
     pub(super) fn resume(&mut self, groups: &mut Groups, now: Now, group: &Arc<str>) -> Outcome {
         let mut turn = Turn::of(self, groups, now, group);
         turn.resume();
         turn.finish()
     }
 
-    /// Forgets everything, and returns the parked requests.
+    /// Drops all timers, and returns the parked requests.
     pub(super) fn clear(&mut self) -> Vec<RequestId> {
         let rounds = std::mem::take(self).groups;
         rounds.into_values().flat_map(|mut round| round.take_parked()).collect()
     }
 
-    /// When something is due next, or earlier.
+    /// Returns a lower bound on the next deadline.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.due.first().map(|(due, _)| *due)
     }
@@ -153,18 +152,18 @@ impl Rounds {
         Some((group, outcome))
     }
 
-    /// How long a group has been rebalancing, if it is.
+    /// Returns when a group's current rebalance phase started.
     pub(super) fn since(&self, group: &str) -> Option<Time> {
         Some(self.groups.get(group)?.since)
     }
 
-    /// When a member was alive last.
+    /// Returns when a member was last known to be alive.
     pub(super) fn heard(&self, now: Time, group: &str, member: &str) -> Option<Time> {
         Some(self.groups.get(group)?.members.get(member)?.alive_at(now))
     }
 }
 
-/// One event of one group.
+/// Applies one request or timeout to one classic group.
 struct Turn<'a> {
     change: Change<'a>,
     round: Round,
@@ -197,10 +196,10 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Keeps what the log does not contain, for as long as the group has classic members.
+    /// Stores the group's timers again, unless it has no classic members left.
     fn finish(mut self) -> Outcome {
         let state = self.change.state();
-        // Signs of life alone only move deadlines away, and the known one is as good.
+        // Heartbeats only postpone deadlines, so the stored one remains a lower bound.
         if self.may_be_due_earlier || !self.change.records.is_empty() {
             self.round.members.retain(|member, _| state.classic().contains_key(member));
             self.round.due = self.round.next_due(self.now.time, state.classic(), self.phase());
@@ -218,7 +217,7 @@ impl<'a> Turn<'a> {
         self.change.state().classic()
     }
 
-    /// The state of the protocol; `None` if the group is not a classic one.
+    /// Returns the protocol's state; `None` if the group is not a classic one.
     fn protocol(&self) -> Option<&ClassicProtocol> {
         self.change.state().classic_protocol()
     }
@@ -261,10 +260,10 @@ impl<'a> Turn<'a> {
         self.outcome.answers.push((id, answer));
     }
 
-    /// Refuses the parked requests of a member.
+    /// Rejects the parked requests of a member.
     fn answer_parked(&mut self, member: &str, refusal: &GroupRefusal) {
         let Some(presence) = self.round.members.get_mut(member) else { return };
-        // It was waiting all the time, and has a whole session for what it does next.
+        // The member was alive while it waited, and gets a full session for its next request.
         presence.heard = self.now.time;
         let answers = presence.take_parked().map(|Parked { id, .. }| (id, Err(refusal.clone())));
         self.outcome.answers.extend(answers);
@@ -278,7 +277,7 @@ impl<'a> Turn<'a> {
         GroupRefusal::UnknownMember { group: self.change.id.clone(), member: member.clone() }
     }
 
-    /// Starts the next rebalance. Requests for assignments of the current generation are refused.
+    /// Starts the next rebalance, and rejects the parked `SyncGroup` requests.
     fn begin_joining(&mut self, protocol_type: &Arc<str>) {
         let known = self.protocol().cloned();
         let is_empty = self.members().is_empty();
@@ -335,7 +334,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// After the log was read.
+    /// Restarts the timers. In a group that is Joining, removes the members that never had an assignment.
     fn resume(&mut self) {
         let phase = self.phase();
         self.round = Round::of(self.now.time, self.members().keys(), phase);
@@ -358,13 +357,15 @@ impl<'a> Turn<'a> {
         if have != given && !mutant::is_on(Mutant::GenerationOnSync) {
             return Err(GroupRefusal::StaleMemberEpoch { member: asker.member.clone(), have, given });
         }
-        // Only now: a static member that never rejoins must not keep its partitions by heartbeats of an old generation.
+        // Only after the checks: heartbeats of an old generation must not keep a static member alive that
+        // never rejoins.
         self.round.hear(self.now.time, &asker.member);
         Ok(())
     }
 }
 
-/// A copy of what a client sent. The request's bytes may be part of much more, which would stay in memory for as long as the member.
+/// Copies a client's bytes. They may be a slice of a large buffer, which would stay in memory as long as the
+/// member.
 fn owned(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

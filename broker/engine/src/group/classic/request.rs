@@ -1,4 +1,4 @@
-//! The requests of classic members, and their answers.
+//! The requests of classic members, and their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,71 +13,73 @@ use crate::group::records::{Generation, MemberProtocol};
 /// A request of a classic member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicRequest {
-    /// Joins the group, or takes part in its next generation. The answer comes when the generation starts.
+    /// Joins the group or its next generation. The response is sent when the generation starts.
     Join(JoinGroup),
-    /// Fetches the member's assignment; the leader also sends everybody's. The answer comes after the leader's request.
+    /// Fetches the member's assignment; the leader also sends all assignments. The response waits for the
+    /// leader's request.
     Sync(SyncGroup),
-    /// Shows that the member is alive.
+    /// Keeps the member's session alive.
     Beat(ClassicBeat),
     /// Removes members.
     Leave(LeaveGroup),
 }
 
-/// A member shows that it is alive.
+/// A classic member's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicBeat {
     /// The group.
     pub group: Arc<str>,
-    /// The member, in the generation that was last reported to it.
+    /// The member and its generation.
     pub asker: Asker,
 }
 
-/// A member joins, or rejoins.
+/// A `JoinGroup` request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JoinGroup {
     /// The group. It is created if it does not exist.
     pub group: Arc<str>,
     /// The member's id; empty if it has none yet.
     pub member: Arc<str>,
-    /// Identifies the member across restarts. A member without an id takes the place of the member that has the instance id.
+    /// The instance id of a static member. A request without a member id replaces the member that has this
+    /// instance id.
     pub instance: Option<Arc<str>>,
     /// The principal that sends the request.
     pub principal: Arc<str>,
-    /// A name for descriptions of the group. New member ids start with it.
+    /// The client id. New member ids start with it.
     pub client: Arc<str>,
     /// The member's address, as the broker sees it.
     pub host: Arc<str>,
-    /// How long the session lasts without a request.
+    /// The session timeout.
     pub session: Duration,
-    /// Most time to rejoin when the group rebalances.
+    /// The rebalance timeout.
     pub rebalance: Duration,
-    /// What the group is for, for example `consumer` or `connect`. All members have the same.
+    /// The protocol type, for example `consumer` or `connect`. All members have the same.
     pub protocol_type: Arc<str>,
     /// The protocols that the member supports, the preferred one first.
     pub protocols: Vec<MemberProtocol>,
-    /// Whether a member without id and instance id joins only with its second request, which has the id that
-    /// [`GroupRefusal::MemberIdRequired`] contains. So for versions 4 and later.
+    /// Whether a new dynamic member must repeat its request with the id from
+    /// [`GroupRefusal::MemberIdRequired`]. True from request version 4 on.
     pub needs_id: bool,
-    /// Whether the member understands [`Joined::skip_assignment`]. So for versions 9 and later.
+    /// Whether the member understands [`Joined::skip_assignment`]. True from request version 9 on.
     pub can_skip_assignment: bool,
 }
 
-/// A member fetches its assignment.
+/// A `SyncGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncGroup {
     /// The group.
     pub group: Arc<str>,
     /// The member, in the generation that it joined.
     pub asker: Asker,
-    /// The protocol type, if the request contains it. Another one than the group's is refused.
+    /// The protocol type, if the request contains it. It must match the group's.
     pub protocol_type: Option<Arc<str>>,
-    /// The name of the protocol, if the request contains it. Another one than the group's is refused.
+    /// The protocol name, if the request contains it. It must match the group's.
     pub protocol: Option<Arc<str>>,
     /// The assignment of each member, by its id. Only the leader's counts.
     pub assignments: Vec<(Arc<str>, Bytes)>,
 }
 
-/// Members leave, or an operator removes them.
+/// A `LeaveGroup` request, from members or from an operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaveGroup {
     /// The group.
@@ -95,20 +97,20 @@ pub struct Leaver {
     pub instance: Option<Arc<str>>,
 }
 
-/// The answer to a classic member.
+/// The response to a classic member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicResponse {
     /// The member is part of a generation.
     Joined(Joined),
     /// The member's assignment.
     Synced(Synced),
-    /// The heartbeat arrived.
+    /// The heartbeat was accepted.
     Alive,
-    /// The outcome for each member that was to leave, in the order of the request.
+    /// The result for each leaving member, in the order of the request.
     Left(Vec<Result<(), GroupRefusal>>),
 }
 
-/// The generation that a member is part of.
+/// A `JoinGroup` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
     /// The member's id.
@@ -119,9 +121,9 @@ pub struct Joined {
     pub protocol_type: Arc<str>,
     /// The protocol of this generation: all members support it.
     pub protocol: Arc<str>,
-    /// The id of the member that assigns.
+    /// The member id of the group leader.
     pub leader: Arc<str>,
-    /// Whether the assignment stays as it is, although this member is the leader.
+    /// Whether the leader must skip computing an assignment, because the current one stays.
     pub skip_assignment: bool,
     /// Every member, for the leader; empty for others.
     pub members: Vec<JoinedMember>,
@@ -134,23 +136,23 @@ pub struct JoinedMember {
     pub member: Arc<str>,
     /// Its instance id, if it has one.
     pub instance: Option<Arc<str>>,
-    /// What it sent for the protocol of this generation.
+    /// Its metadata for the selected protocol.
     pub metadata: Bytes,
 }
 
-/// An assignment.
+/// A `SyncGroup` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Synced {
     /// The group's protocol type.
     pub protocol_type: Arc<str>,
     /// The protocol of this generation.
     pub protocol: Arc<str>,
-    /// What the leader sent for the member; empty if that was nothing.
+    /// The member's assignment; empty if the leader sent none.
     pub assignment: Bytes,
 }
 
 impl ClassicRequest {
-    /// The group.
+    /// Returns the group id.
     pub fn group(&self) -> &Arc<str> {
         match self {
             ClassicRequest::Join(request) => &request.group,
@@ -160,8 +162,8 @@ impl ClassicRequest {
         }
     }
 
-    /// How long the answer can take. A join waits for the other members, and an assignment for the leader's request, which takes at
-    /// most the longest rebalance timeout of any member.
+    /// Returns how long to wait for the response. A join waits for the other members. A sync waits for the
+    /// leader, at most for the longest rebalance timeout of any member.
     pub fn patience(&self) -> Duration {
         match self {
             ClassicRequest::Join(request) => {

@@ -1,9 +1,9 @@
-//! The members of one classic group, as far as the log does not contain them: their parked requests, and when each was alive last.
+//! The timers and parked requests of one classic group. They are not in the log.
 //!
-//! A member with a parked request is alive: it sends nothing else meanwhile.
+//! A member with a parked request counts as alive, because it sends no heartbeats meanwhile.
 //!
-//! A dynamic member that misses a rebalance is removed. A static one stays until its session ends, and the next generation begins
-//! without its join: the leader assigns to it by the metadata that it sent last.
+//! A dynamic member that misses a rebalance is removed. A static one stays until its session ends, and the
+//! next generation starts without its join: the leader assigns to it by its last metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,27 +17,28 @@ use crate::group::Overdue;
 use crate::group::records::{ClassicMember, Phase};
 use crate::group::state::ClassicMembers;
 
-/// A request that a later event answers.
+/// A request whose response waits for a later event.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Parked {
     pub(super) id: RequestId,
     since: Time,
 }
 
-/// A member, as far as the log does not contain it.
+/// The timers and parked requests of one member.
 #[derive(Debug)]
 pub(super) struct Presence {
     pub(super) heard: Time,
     join: Option<Parked>,
     sync: Option<Parked>,
-    /// Whether the member never got an answer: it may have given up, and nobody would notice.
+    /// Whether the member has never got a response. Its client may have given up without the coordinator
+    /// noticing.
     is_new: bool,
-    /// Since when it could have asked for its assignment, and has not.
+    /// Since when the coordinator has been waiting for the member's `SyncGroup`.
     syncs_since: Option<Time>,
 }
 
 impl Presence {
-    /// When the member was alive last.
+    /// Returns when the member was last known to be alive.
     pub(super) fn alive_at(&self, now: Time) -> Time {
         if self.join.is_some() || self.sync.is_some() { now } else { self.heard }
     }
@@ -51,22 +52,22 @@ impl Presence {
     }
 }
 
-/// The current rebalance or generation of a group.
+/// The timers and parked requests of one group.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) members: BTreeMap<Arc<str>, Presence>,
-    /// When the rebalance or the generation began.
+    /// When the rebalance or the generation started.
     pub(super) since: Time,
-    /// When the current wait for joins began. A wait in which no member joins is repeated.
+    /// When the current wait for joins started. A wait in which no member joins is repeated.
     pub(super) joins_since: Time,
-    /// No generation begins before.
+    /// The earliest start of the next generation: the end of the initial rebalance delay.
     pub(super) joins_until: Time,
-    /// What the table of all groups has as the next deadline of this one.
+    /// This group's entry in the coordinator's table of deadlines.
     pub(super) due: Option<Time>,
 }
 
 impl Round {
-    /// Members that are taken to be alive now.
+    /// Starts a full session for each member.
     pub(super) fn of<'a>(now: Time, members: impl Iterator<Item = &'a Arc<str>>, phase: Phase) -> Round {
         let syncs_since = (phase == Phase::Syncing).then_some(now);
         let presence = || Presence { syncs_since, ..Presence::of(now) };
@@ -85,25 +86,25 @@ impl Round {
         let new = Presence { is_new: true, ..Presence::of(now) };
         let presence = self.members.entry(member.clone()).or_insert(new);
         presence.heard = now;
-        // One that asks again and again is as new as it was.
+        // Repeating the join does not restart a new member's timeout.
         let since = presence.join.map_or(now, |parked| parked.since);
         Some(presence.join.replace(Parked { id, since })?.id)
     }
 
-    /// Parks a request for an assignment. Returns the member's earlier one, if it is still parked.
+    /// Parks a sync. Returns the member's earlier one, if it is still parked.
     pub(super) fn park_sync(&mut self, now: Time, member: &str, id: RequestId) -> Option<RequestId> {
         let presence = self.members.get_mut(member)?;
         Some(presence.sync.replace(Parked { id, since: now })?.id)
     }
 
-    /// The member asks for its assignment.
+    /// Records that the member's `SyncGroup` has arrived.
     pub(super) fn note_sync(&mut self, member: &str) {
         if let Some(presence) = self.members.get_mut(member) {
             presence.syncs_since = None;
         }
     }
 
-    /// The member is part of a generation, and has not asked for its assignment yet.
+    /// Records that the member has joined a generation, and starts waiting for its `SyncGroup`.
     pub(super) fn note_joined(&mut self, now: Time, member: &Arc<str>) {
         let presence = self.members.entry(member.clone()).or_insert_with(|| Presence::of(now));
         (presence.heard, presence.is_new, presence.syncs_since) = (now, false, Some(now));
@@ -113,12 +114,12 @@ impl Round {
         self.members.get(member).is_some_and(|presence| presence.join.is_some())
     }
 
-    /// When the next generation begins at the latest, if any member has joined.
+    /// Returns when the next generation starts at the latest, provided that any member has joined.
     pub(super) fn joins_deadline(&self, members: &ClassicMembers) -> Time {
         (self.joins_since + longest(members)).max(self.joins_until)
     }
 
-    /// Takes the parked joins for a new generation. Members without one are not expected to ask for an assignment.
+    /// Takes the parked joins for a new generation. Members without one are not expected to sync.
     pub(super) fn take_joins(&mut self) -> Vec<(Arc<str>, RequestId)> {
         self.members.values_mut().for_each(|presence| presence.syncs_since = None);
         let take =
@@ -136,7 +137,7 @@ impl Round {
         self.members.values_mut().flat_map(Presence::take_parked).map(|parked| parked.id).collect()
     }
 
-    /// The members that have missed a deadline.
+    /// Returns the members that have missed a deadline.
     pub(super) fn overdue(
         &self,
         now: Time,
@@ -151,7 +152,7 @@ impl Round {
         self.members.iter().filter_map(overdue).collect()
     }
 
-    /// When to look at the group next.
+    /// Returns the group's next deadline.
     pub(super) fn next_due(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
         let longest = longest(members);
         let of_members = self.members.iter().filter_map(|(member, presence)| {
@@ -164,7 +165,8 @@ impl Round {
 }
 
 impl Presence {
-    /// When the member is removed if it sends nothing, and why. A rebalance has begun at `since`, and takes `longest`.
+    /// Returns when the member is removed if it sends nothing, and why. The rebalance started at `since`, and
+    /// times out after `longest`.
     fn due(
         &self,
         member: &ClassicMember,
@@ -187,7 +189,7 @@ impl Presence {
     }
 }
 
-/// The longest rebalance timeout: clients wait for others at least as long as they may take themselves.
+/// Returns the longest rebalance timeout. A client waits for others at least as long as it may take itself.
 fn longest(members: &ClassicMembers) -> Duration {
     members.values().map(|member| member.rebalance).max().unwrap_or_default()
 }

@@ -1,5 +1,4 @@
-//! What consumers tell each other, as far as people want to see it: the topics that a member subscribes to, and the partitions that it is
-//! assigned. Members of other protocol types have bytes of their own, which nobody reads here.
+//! Decodes the subscriptions and assignments of Kafka's `consumer` protocol type. Those of other protocol types stay opaque.
 //!
 //! ```text
 //! metadata     version | n | topic … | …
@@ -20,7 +19,7 @@ use crate::group::topics::{Partitions, Topics};
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
 
-/// The topics of a member's metadata; `None` if it is not a subscription.
+/// Decodes the topics of a member's metadata; `None` if it is not a subscription.
 pub fn topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     let mut fields = Fields(metadata);
     fields.version()?;
@@ -31,7 +30,8 @@ pub fn topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     Some(topics)
 }
 
-/// The partitions of an assignment, those of unknown topics left out; `None` if it is not an assignment of consumers.
+/// Decodes the partitions of an assignment, without those of unknown topics; `None` if it is not a consumer's
+/// assignment.
 pub fn partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
     let mut fields = Fields(assignment);
     fields.version()?;
@@ -47,12 +47,12 @@ pub fn partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
 }
 
 impl ClassicMember {
-    /// What the member sent for a protocol.
+    /// Returns the member's metadata for a protocol.
     pub fn metadata(&self, protocol: &str) -> Option<&bytes::Bytes> {
         self.protocols.iter().find(|known| &*known.name == protocol).map(|known| &known.metadata)
     }
 
-    /// The topics that it subscribes to, if it is a consumer.
+    /// Returns the topics that the member subscribes to; none if it is not a consumer.
     pub fn topics(&self, protocol: &ClassicProtocol) -> BTreeSet<Arc<str>> {
         let is_consumer = &*protocol.protocol_type == CONSUMER;
         let current = self.metadata(&protocol.protocol);
@@ -61,7 +61,7 @@ impl ClassicMember {
     }
 }
 
-/// Takes fields off the front. Nothing is allocated for a count before its elements are there.
+/// Decodes fields from the front of a buffer. Never allocates for a count that the input does not back.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {

@@ -1,4 +1,4 @@
-//! Decides about assignments, heartbeats and members that leave.
+//! Handles `SyncGroup`, `Heartbeat` and `LeaveGroup`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
 use crate::group::{GroupRefusal, heartbeat};
 
 impl Turn<'_> {
-    /// `None` if the answer has to wait for the leader.
+    /// Handles a sync. Returns `None` if the response must wait for the leader's assignment.
     pub(super) fn sync(
         &mut self,
         id: RequestId,
@@ -50,7 +50,7 @@ impl Turn<'_> {
         Ok(None)
     }
 
-    /// Stores the leader's assignment, and answers everybody who waits for it.
+    /// Stores the leader's assignment, and responds to the parked syncs.
     fn assign(
         &mut self,
         protocol: &ClassicProtocol,
@@ -104,7 +104,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Operators remove members too. Therefore the request may come from any principal that may join the group.
+    /// Removes members. Any principal that may join the group may do so, because operators remove members
+    /// too.
     pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, GroupRefusal> {
         if request.members.len() > limits::GROUP_MEMBERS_MAX {
             let (what, given) = ("members that leave", request.members.len());
@@ -125,7 +126,7 @@ impl Turn<'_> {
         Ok(ClassicResponse::Left(outcomes))
     }
 
-    /// The member that is to leave; `None` if it has an id, and has not joined yet.
+    /// Resolves a leaving member to its id; `None` if it was issued an id but has not joined yet.
     fn leaving(&mut self, leaver: &Leaver) -> Result<Option<Arc<str>>, GroupRefusal> {
         let Leaver { member, instance } = leaver;
         if let Some(instance) = instance {

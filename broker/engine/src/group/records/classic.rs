@@ -1,7 +1,7 @@
 //! The records of classic groups: the state of the protocol, and each member with its assignment.
 //!
 //! ```text
-//! group   … | protocol type | phase | protocol | leader        behind the fields of every group
+//! group   … | protocol type | phase | protocol | leader        after the fields that all groups have
 //!           | text          | 1     | text     | text
 //! member  v | instance | client | host | principal | session | rebalance | n | protocol … | assignment
 //!           |          |        |      |           | u32 ms  | u32 ms    | 1 | text bytes | optional bytes
@@ -19,22 +19,22 @@ use super::{DecodeError, Fields, VERSION, Writer};
 /// The state of a group with classic members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicProtocol {
-    /// What the group is for, for example `consumer` or `connect`.
+    /// The protocol type, for example `consumer` or `connect`.
     pub protocol_type: Arc<str>,
-    /// How far the current generation is.
+    /// The phase of the current rebalance.
     pub phase: Phase,
-    /// The protocol of the last generation that began; empty before the first.
+    /// The protocol that the last generation selected; empty before the first.
     pub protocol: Arc<str>,
-    /// The member that assigns in that generation; empty if it has left.
+    /// The group leader of that generation; empty if it has left.
     pub leader: Arc<str>,
 }
 
-/// How far a classic group is on the way to its next assignment.
+/// The rebalance phase of a classic group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It waits for its members to rejoin.
+    /// The group waits for its members to rejoin: Kafka's `PreparingRebalance`.
     Joining,
-    /// A generation has begun, and waits for the leader's assignment.
+    /// A generation has started, and waits for the leader's assignment: Kafka's `CompletingRebalance`.
     Syncing,
     /// Every member has its assignment, or the group is empty.
     Stable,
@@ -43,17 +43,17 @@ pub enum Phase {
 /// A classic member, with its assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicMember {
-    /// Identifies it across restarts.
+    /// The instance id of a static member.
     pub instance: Option<Arc<str>>,
-    /// A name for descriptions.
+    /// The client id.
     pub client: Arc<str>,
     /// Its address.
     pub host: Arc<str>,
     /// The principal that it joined as.
     pub principal: Arc<str>,
-    /// How long its session lasts without a request, in whole milliseconds.
+    /// The session timeout, in whole milliseconds.
     pub session: Duration,
-    /// Most time to rejoin, in whole milliseconds.
+    /// The rebalance timeout, in whole milliseconds.
     pub rebalance: Duration,
     /// The protocols that it supports, the preferred one first.
     pub protocols: Vec<MemberProtocol>,
@@ -66,7 +66,7 @@ pub struct ClassicMember {
 pub struct MemberProtocol {
     /// Its name.
     pub name: Arc<str>,
-    /// What the member sends to the leader with it.
+    /// The member's metadata for this protocol, which the group leader receives.
     pub metadata: Bytes,
 }
 

@@ -1,4 +1,4 @@
-//! The records of the internal topic, each a key and a value or, where the thing is gone, none.
+//! The records of the internal topic, as keys and values. A record without a value is a tombstone.
 //!
 //! ```text
 //! key    | v | kind | group | member             of kinds 2, 3, 4 and 6
@@ -6,7 +6,7 @@
 //!        | v | kind | group                      of kind 1
 //!        | v | kind | group | topic | partition  of kind 5
 //!        |   |      |       | 16    | u32
-//!        | v | kind                              of kind 0, which says nothing
+//!        | v | kind                              of kind 0, the no-op record
 //! value  | v | fields, in the order of the struct
 //! ```
 //! Little-endian. A text is `u16` bytes of UTF-8, an optional field a byte 0 or 1 before it, a set a `u32` count before
@@ -14,7 +14,7 @@
 //! A value's version is 1, with two exceptions. A member has had its last field, the principal, since version 2. A group with classic
 //! members has version 2, and more fields. Kind 7 is reserved.
 //! Two values can have a [`note`]: a group has its owner's name, and an offset that a Kafka client committed has `kafka`.
-//! Every key's latest value is all that counts, so that compaction and a second reading change nothing.
+//! Only a key's latest value counts, so compaction and a second replay change nothing.
 
 mod classic;
 
@@ -34,13 +34,13 @@ pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 const VERSION: u8 = 1;
 /// The version of a group with classic members.
 const CLASSIC_VERSION: u8 = 2;
-/// Of a member that says whose it is.
+/// The version of a member record with a principal.
 const MEMBER_VERSION: u8 = 2;
 
 /// The note of an offset that a Kafka client committed.
 const BY_KAFKA_CLIENT: &[u8] = b"kafka";
 
-/// The key of a record that says nothing, and has no value. Whoever gets one committed still leads.
+/// The key of the no-op record, which has no value. A broker that commits one still leads.
 pub const MARK_KEY: &[u8] = &[VERSION, 0];
 
 /// Counts the assignments of a group; a member's epoch is the generation that it has reached.
@@ -52,10 +52,10 @@ impl Generation {
     pub const JOINS: Generation = Generation(0);
     /// The epoch of a member that leaves.
     pub const LEAVES: Generation = Generation(-1);
-    /// The epoch of a static member that leaves and will be back.
+    /// The epoch of a static member that leaves temporarily.
     pub const PAUSES: Generation = Generation(-2);
 
-    /// The one after it.
+    /// Returns the next generation.
     #[must_use]
     pub fn next(self) -> Generation {
         Generation(self.0.checked_add(1).expect("a group sees fewer than 2^31 changes"))
@@ -78,7 +78,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The name that users see.
+    /// Returns the name that users see.
     pub fn name(&self) -> &'static str {
         match self {
             Protocol::Native => "native",
@@ -87,120 +87,121 @@ impl Protocol {
     }
 }
 
-/// A group.
+/// A group's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupRecord {
     /// Its generation.
     pub generation: Generation,
-    /// How its members speak.
+    /// The protocol of its members.
     pub protocol: Protocol,
-    /// How partitions are given to them.
+    /// The assignor of this generation.
     pub assignor: Assignor,
-    /// When it came to be.
+    /// When it was created.
     pub created_at: Timestamp,
-    /// Since when it has no members, if it has none.
+    /// When its last member left; `None` if it has members.
     pub empty_since: Option<Timestamp>,
-    /// The user whose room it takes: the one that created it. `None` if a release without owners wrote the record.
+    /// The user that created it, whose quota it counts against. `None` if a release without owners wrote the
+    /// record.
     pub owner: Option<Arc<str>>,
 }
 
-/// A member, as it said of itself.
+/// A native member's metadata and subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRecord {
-    /// Names it across restarts.
+    /// The instance id of a static member.
     pub instance: Option<Arc<str>>,
     /// Its rack.
     pub rack: Option<Arc<str>>,
-    /// For people who look at the group.
+    /// The client's name, for descriptions of the group.
     pub client: Arc<str>,
-    /// Where it is.
+    /// The client's address.
     pub host: Arc<str>,
     /// Names of the topics that it subscribes to, existing or not.
     pub topics: BTreeSet<Arc<str>>,
-    /// How it would have partitions given.
+    /// Its preferred assignor.
     pub assignor: Option<Assignor>,
-    /// How long it may be silent, in whole milliseconds.
+    /// The session timeout, in whole milliseconds.
     pub session: Duration,
-    /// How long it may take to give up partitions, in whole milliseconds; at least its session.
+    /// The rebalance timeout, in whole milliseconds; at least the session timeout.
     pub rebalance: Duration,
-    /// Who speaks for it, and nobody else; `None` for one that joined before this was kept.
+    /// The only principal that may send its requests; `None` if an older release wrote the record.
     pub principal: Option<Arc<str>>,
 }
 
-/// What a member has.
+/// A native member's current assignment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Current {
-    /// The generation that it has reached; [`Generation::PAUSES`] while a static member is away.
+    /// The member epoch; [`Generation::PAUSES`] while a static member is away.
     pub epoch: Generation,
-    /// The epoch it had before.
+    /// The previous member epoch.
     pub previous: Generation,
-    /// Counts the changes of what it has.
+    /// Counts the changes of this assignment.
     pub revision: u32,
-    /// What is its own.
+    /// The partitions that the member owns and keeps.
     pub assigned: Partitions,
-    /// What it is to give up, and has not said it did.
+    /// The partitions that it must revoke, until it acknowledges that.
     pub revoking: Partitions,
 }
 
-/// Up to where a group has processed a partition.
+/// A group's committed offset for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     /// The next record to be processed.
     pub offset: Offset,
-    /// Of the last record processed, if it is known.
+    /// The leader epoch of the last processed record, if it is known.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// Whatever the committer wrote beside it.
+    /// The client's metadata string.
     pub metadata: Arc<str>,
-    /// When.
+    /// The time of the commit.
     pub committed_at: Timestamp,
     /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
 }
 
-/// One change: what a key stands for from here on, `None` if it is gone.
+/// A record of the internal topic. A `value` of `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// A group.
+    /// A group's metadata.
     Group {
-        /// Its id.
+        /// The group id.
         group: Arc<str>,
-        /// It.
+        /// The metadata.
         value: Option<GroupRecord>,
     },
-    /// A member.
+    /// A native member's metadata.
     Member {
-        /// Its group.
+        /// The group id.
         group: Arc<str>,
-        /// Its id.
+        /// The member id.
         member: Arc<str>,
-        /// It.
+        /// The metadata.
         value: Option<MemberRecord>,
     },
-    /// What a member is to have, as of the group's generation.
+    /// A native member's target assignment in the group's generation.
     Target {
-        /// Its group.
+        /// The group id.
         group: Arc<str>,
-        /// Its id.
+        /// The member id.
         member: Arc<str>,
-        /// All of it.
+        /// The whole target.
         value: Option<Partitions>,
     },
-    /// What a member has.
+    /// A native member's current assignment.
     Current {
-        /// Its group.
+        /// The group id.
         group: Arc<str>,
-        /// Its id.
+        /// The member id.
         member: Arc<str>,
-        /// All of it.
+        /// The whole assignment.
         value: Option<Current>,
     },
     /// A classic member.
     Classic {
-        /// Its group.
+        /// The group id.
         group: Arc<str>,
-        /// Its id.
+        /// The member id.
         member: Arc<str>,
-        /// It.
+        /// Its metadata and assignment.
         value: Option<ClassicMember>,
     },
     /// A committed offset.
@@ -209,18 +210,18 @@ pub enum Record {
         group: Arc<str>,
         /// The partition.
         partition: TopicPartition,
-        /// It.
+        /// The offset.
         value: Option<Committed>,
     },
 }
 
-/// Bytes that are not a record this version understands.
+/// Why this release cannot decode a record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Fewer bytes than it says, or more.
+    /// The key or value is truncated, or has trailing bytes.
     #[error("a group record's {0} has another length than it says")]
     Length(&'static str),
-    /// Another version's.
+    /// The key or value has an unknown version.
     #[error(
         "a group record's {what} has version {version}, at most {known} is known; a newer broker wrote it"
     )]
@@ -229,19 +230,19 @@ pub enum DecodeError {
         what: &'static str,
         /// Its version.
         version: u8,
-        /// The last one that is known here.
+        /// The highest version that this release knows.
         known: u8,
     },
-    /// A batch that holds no records that can be taken apart.
+    /// The records of the batch at this offset cannot be parsed.
     #[error("the batch at offset {0} holds no group records that this version can read")]
     Batch(Offset),
-    /// A value that none has.
+    /// A field has an invalid value.
     #[error("a group record has an impossible {0}")]
     Field(&'static str),
 }
 
 impl Record {
-    /// The group it belongs to.
+    /// Returns the record's group id.
     pub fn group(&self) -> &Arc<str> {
         match self {
             Record::Group { group, .. }
@@ -253,7 +254,7 @@ impl Record {
         }
     }
 
-    /// The record as it is stored.
+    /// Encodes the key and the value.
     pub fn encode(&self) -> KeyValue {
         let mut key = Writer(vec![VERSION]);
         let value = match self {
@@ -293,7 +294,7 @@ impl Record {
         }
     }
 
-    /// Ignores a note that this version does not know.
+    /// Applies the record's note. Ignores one that this release does not know.
     fn with_note(mut self, note: &[u8]) -> Record {
         match &mut self {
             Record::Group { value: Some(group), .. } => {
@@ -305,10 +306,10 @@ impl Record {
         self
     }
 
-    /// Reads a stored record.
+    /// Decodes a stored record. Never allocates for a length that the input does not back.
     ///
     /// # Errors
-    /// If the bytes are none, or one of a newer version. Nothing is allocated that they do not fill.
+    /// If the bytes are malformed, or have a newer version.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, DecodeError> {
         let (value, note) = value.map(note::detach).unzip();
         let mut key = Fields { rest: key, what: "key", version: VERSION };
@@ -495,7 +496,7 @@ fn assignor_number(assignor: Assignor) -> u8 {
     }
 }
 
-/// Puts fields one behind the other.
+/// Encodes fields in sequence.
 struct Writer(Vec<u8>);
 
 impl Writer {
@@ -516,13 +517,13 @@ impl Writer {
         self.bytes(&value.to_le_bytes())
     }
 
-    /// Whatever is stored was held against its limit, which fits 16 bits.
+    /// Writes a string with a `u16` length. Every stored string was checked against a limit that fits.
     fn text(&mut self, text: &str) -> &mut Writer {
         let length = u16::try_from(text.len()).expect("a text that is stored is within its limit");
         self.bytes(&length.to_le_bytes()).bytes(text.as_bytes())
     }
 
-    /// Longer bytes, which have a `u32` before them.
+    /// Writes bytes with a `u32` length.
     fn blob(&mut self, bytes: &[u8]) -> &mut Writer {
         self.u32(bytes.len() as u32).bytes(bytes)
     }
@@ -553,7 +554,7 @@ impl Writer {
     }
 }
 
-/// Takes fields off the front.
+/// Decodes fields from the front of a key or value.
 struct Fields<'a> {
     rest: &'a [u8],
     what: &'static str,

@@ -1,4 +1,4 @@
-//! Assignors: every partition once, balanced, no more moves than it takes, the same each time, and fast.
+//! Assignors: complete, balanced, minimal, deterministic and fast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn is_level(assignment: &Assignment) -> bool {
     loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0) <= 1
 }
 
-/// What is with another member than before, of what was with a member that is still there.
+/// Counts the partitions that moved away from members that are still in the group.
 fn moved(before: &Assignment, after: &Assignment) -> usize {
     let owners = |assignment: &Assignment| -> BTreeMap<TopicPartition, Arc<str>> {
         let each = assignment.iter().flat_map(|(id, has)| has.iter().map(move |each| (*each, id.clone())));
@@ -52,11 +52,11 @@ fn moved(before: &Assignment, after: &Assignment) -> usize {
     before.iter().filter(is_moved).count()
 }
 
-/// The least that has to leave members for all to be level.
+/// Returns the minimum number of moves that balances the members.
 fn least_moves(before: &Assignment, members: &Members, count: usize) -> usize {
     let kept: Vec<usize> = members.keys().map(|id| before.get(id).map_or(0, BTreeSet::len)).collect();
     let (floor, longer) = (count / members.len(), count % members.len());
-    // As many as can be keep one more than the others: those that have most.
+    // The most loaded members keep the extra partitions.
     let mut sorted = kept;
     sorted.sort_by(|left, right| right.cmp(left));
     let share = |place: usize| floor + usize::from(place < longer);
@@ -211,7 +211,7 @@ fn is_within(members: &Members, assignment: &Assignment) -> bool {
     assignment.iter().all(|(id, has)| has.len() <= members[id].reads_max)
 }
 
-/// A topic of 4,000 partitions on one broker took one member of its group after the other.
+/// Otherwise a topic with 4,000 partitions on one broker makes one member after another fail.
 #[test]
 fn nobody_is_given_more_than_it_can_read() {
     let known = topics(&[("a", 4000)]);
@@ -224,7 +224,7 @@ fn nobody_is_given_more_than_it_can_read() {
     }
 }
 
-/// Two brokers lead half of the partitions each: a member can read as many of both.
+/// Two brokers lead half of the partitions each, and the read limit applies to each separately.
 #[test]
 fn each_broker_is_read_by_itself() {
     let leaders = (0..10).map(|index| BrokerId(index % 2)).collect();
@@ -244,7 +244,7 @@ fn any_counts() -> impl Strategy<Value = Vec<(&'static str, u32)>> {
         .prop_map(|counts| NAMES.into_iter().zip(counts).collect::<Vec<_>>())
 }
 
-/// Members with any subscriptions to these topics, never none.
+/// Members with arbitrary non-empty subscriptions.
 fn any_members() -> impl Strategy<Value = Members> {
     let names = proptest::sample::subsequence(NAMES.to_vec(), 1..=4);
     proptest::collection::btree_map(0..30u32, names, 1..12).prop_map(|members| {
@@ -255,7 +255,7 @@ fn any_members() -> impl Strategy<Value = Members> {
     })
 }
 
-/// Which members are there, one round after the other.
+/// The members of each successive generation.
 fn any_rounds() -> impl Strategy<Value = Vec<BTreeSet<u32>>> {
     proptest::collection::vec(proptest::collection::btree_set(0..12u32, 1..12), 1..6)
 }
@@ -309,7 +309,7 @@ proptest! {
         }
     }
 
-    /// Or a group would move partitions about forever.
+    /// Otherwise a group would rebalance forever.
     #[test]
     fn members_that_read_all_they_can_keep_it(
         counts in any_counts(), count in 1..8usize, reads in proptest::collection::vec(1..20usize, 8)

@@ -1,4 +1,4 @@
-//! A simulated member: it does what members do, and now and then what they should not.
+//! A simulated native member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,46 +11,46 @@ use quire_protocol::TopicPartition;
 
 use crate::groups::desk::GROUP;
 
-/// What a member knows of itself.
+/// A member's own view of its membership.
 #[derive(Debug, Clone)]
 pub struct Membership {
     pub epoch: Generation,
     pub revision: u32,
-    /// What it was last told is its own.
+    /// The assignment from the last response.
     pub told: Partitions,
-    /// What it processes: that, and what it has not given up yet.
+    /// The partitions that it processes: the assignment, and those that it is still revoking.
     pub owned: Partitions,
-    /// By its own clock.
+    /// The end of the session, by the member's own clock.
     pub session_ends: Time,
     pub revoke_by: Option<Time>,
-    /// When it will have given up what it should.
+    /// When it will have finished revoking.
     pub revokes_at: Option<Time>,
 }
 
-/// A process that consumes, or what starts in its place.
+/// A consumer process, across restarts.
 pub struct Client {
     pub number: usize,
     pub is_static: bool,
     pub topics: Vec<Arc<str>>,
-    /// Counts processes, and stays in one for as long as one member id does.
+    /// Counts restarts. Each one has a new member id.
     pub life: u32,
     pub is_alive: bool,
     pub starts_at: Time,
     pub paused_until: Time,
     pub membership: Option<Membership>,
-    /// The heartbeat under way, and when it was sent.
+    /// The heartbeat in flight, and when it was sent.
     pub beating: Option<(u64, Time)>,
     pub beats_at: Time,
-    /// Whether the next heartbeat tells everything.
+    /// Whether the next heartbeat carries the full state.
     pub tells_all: bool,
     pub node: usize,
-    /// Most partitions that it can read.
+    /// Its read limit.
     pub reads_max: Option<u32>,
-    /// Where it goes on in each partition that it owns, once it knows.
+    /// Its position in each owned partition, once it has fetched the committed offset.
     pub positions: BTreeMap<TopicPartition, u64>,
 }
 
-/// How long a client waits for an answer.
+/// The client's request timeout.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -77,14 +77,14 @@ impl Client {
         format!("c{}-{}", self.number, self.life).into()
     }
 
-    /// What it processes now, as it believes it may.
+    /// Returns the partitions that it believes it may process now.
     pub fn owned(&self, now: Time) -> Option<&Partitions> {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
         (self.is_alive && is_in_time).then_some(&member.owned)
     }
 
-    /// Looks at its clock, and gives everything up if it has to.
+    /// Fires its timers: session, revocation and request timeout.
     pub fn look_at_clock(&mut self, now: Time) {
         if self.membership.is_some() && self.owned(now).is_none() {
             self.lose_all();
@@ -104,7 +104,7 @@ impl Client {
         }
     }
 
-    /// It owns nothing any more, and joins anew.
+    /// Drops all partitions, and rejoins.
     pub fn lose_all(&mut self) {
         self.membership = None;
         self.positions.clear();
@@ -112,7 +112,7 @@ impl Client {
         self.tells_all = true;
     }
 
-    /// Another process takes its place.
+    /// Restarts the process with a new member id.
     pub fn begin_life(&mut self, at: Time) {
         self.lose_all();
         self.life += 1;
@@ -133,7 +133,8 @@ impl Client {
             session: Some(Duration::from_secs(4 + 2 * (self.number as u64 % 3))),
             rebalance: Some(Duration::from_secs(10)),
             topics: (joins || self.tells_all).then(|| self.topics.clone()),
-            // Once it has given up what it should, it says so until it is told that this is known. Some always say it.
+            // After a revocation it reports its partitions until the coordinator confirms that. Odd-numbered
+            // clients always report them.
             owned: member
                 .filter(|member| has_other || member.revoke_by.is_some() || self.number % 2 == 1)
                 .map(|member| member.owned.clone()),
@@ -143,7 +144,7 @@ impl Client {
         }
     }
 
-    /// Takes an answer to the heartbeat that was sent then; returns what it owns from here on and did not before.
+    /// Applies the response to the heartbeat that was sent at `sent`. Returns the newly owned partitions.
     pub fn take(
         &mut self,
         now: Time,

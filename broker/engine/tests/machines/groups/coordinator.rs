@@ -1,4 +1,4 @@
-//! The coordinator on a log that is slow, fails, or is another's by now.
+//! The group coordinator on a log that is slow, fails, or has a new leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ fn nothing_is_told_before_it_is_committed() {
     desk.holds = true;
     let (given_up, at_once) = desk.put(Request::Heartbeat(owns("m1", 1, partitions("a", 0..1))));
     assert_eq!(at_once, []);
-    // The epoch has moved on, though nobody knows it yet.
+    // The member epoch has advanced, but that is not committed yet.
     let (stale, at_once) = desk.put(commit("m1", 1, vec![offset(partition("a", 0), 5)]));
     assert_eq!(at_once, [], "a refusal, too, rests on what is decided");
     let (taken, at_once) = desk.put(Request::Heartbeat(beat("m2", 2)));
@@ -142,7 +142,7 @@ fn a_node_that_does_not_lead_or_has_not_loaded_says_so() {
     assert_eq!(give(list()), refused(GroupRefusal::Unreadable(error)));
 }
 
-/// While too few replicas were in sync, whoever asked waited for ever, or had the whole log read again.
+/// Requests must neither wait forever nor cause a reload of the log.
 #[test]
 fn while_too_few_replicas_are_in_sync_nothing_is_decided() {
     let mut desk = Desk::with(topics(&[("a", 2)]));

@@ -1,4 +1,4 @@
-//! A coordinator on a log that commits whatever it is handed, and short ways to ask it.
+//! A test harness: a coordinator on a log that commits every append, and helpers that send requests to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, To
 
 pub const GROUP: &str = "billing";
 
-/// The id of a topic that is named by one letter or more.
+/// Derives a topic id from a short name.
 pub fn topic_id(name: &str) -> TopicId {
     let mut id = [9; 16];
     id[..name.len()].copy_from_slice(name.as_bytes());
@@ -36,7 +36,7 @@ pub fn partitions(name: &str, indexes: impl IntoIterator<Item = u32>) -> Partiti
     indexes.into_iter().map(|index| partition(name, index)).collect()
 }
 
-/// Topics by name and number of partitions; those with none are deleted.
+/// Builds topics from names and partition counts. A count of 0 marks a deleted topic.
 pub fn topics(counts: &[(&str, u32)]) -> Arc<Topics> {
     let topic = |(name, partitions): &(&str, u32)| Topic {
         id: topic_id(name),
@@ -59,7 +59,7 @@ pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
     }
 }
 
-/// What a member that joins says.
+/// The heartbeat of a joining member.
 pub fn join(member: &str, topics: &[&str]) -> Heartbeat {
     Heartbeat {
         group: GROUP.into(),
@@ -73,12 +73,12 @@ pub fn join_as(instance: &str, member: &str, topics: &[&str]) -> Heartbeat {
     Heartbeat { instance: Some(instance.into()), ..join(member, topics) }
 }
 
-/// What a member says in between.
+/// An ordinary heartbeat.
 pub fn beat(member: &str, epoch: i32) -> Heartbeat {
     Heartbeat { group: GROUP.into(), member: member.into(), epoch: Generation(epoch), ..Heartbeat::default() }
 }
 
-/// The same, with all it owns.
+/// A heartbeat that lists the owned partitions.
 pub fn owns(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
     Heartbeat { owned: Some(owned), ..beat(member, epoch) }
 }
@@ -88,29 +88,29 @@ pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request
     Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: false, principal: "".into() })
 }
 
-/// The number of a request, and its answer.
+/// A request id and its response.
 pub type Answered = (u64, Result<Response, GroupRefusal>);
 
-/// A coordinator in charge, its log, and its clocks.
+/// An active coordinator with its log and clocks.
 pub struct Desk {
     driver: Driver<GroupMachine>,
     pub log: Vec<KeyValue>,
     pub now: Now,
     pub random: SplitMix64,
     asked: u64,
-    /// Appends that are not committed yet, while they are held back.
+    /// Uncommitted appends, while `holds` is set.
     pub held: Vec<(Serial, Vec<KeyValue>)>,
     pub holds: bool,
     pub epoch: u32,
     pub removed: Vec<String>,
-    /// How many partitions groups left to nobody.
+    /// The partition counts of `Unassigned` notices.
     pub unassigned: Vec<usize>,
-    /// Groups that made room for others.
+    /// The evicted groups.
     pub forgotten: Vec<Arc<str>>,
 }
 
 impl Desk {
-    /// In charge, with these topics and no group.
+    /// Creates an active coordinator with these topics and no groups.
     pub fn with(topics: Arc<Topics>) -> Desk {
         Desk::of(GroupSettings::default(), topics)
     }
@@ -147,7 +147,7 @@ impl Desk {
         assert_eq!(self.coordinator().deciding(), Some(LeaderEpoch(self.epoch)));
     }
 
-    /// Gives an input, and does what is wanted; answers are returned.
+    /// Handles an input, executes the commands, and returns the responses.
     pub fn give(&mut self, input: Input) -> Vec<Answered> {
         self.report(Event::Input(input))
     }
@@ -193,20 +193,20 @@ impl Desk {
         self.driver.coordinator()
     }
 
-    /// Commits what was held back, one append.
+    /// Commits the oldest held append.
     pub fn commit_one(&mut self) -> Vec<Answered> {
         let (serial, records) = self.held.remove(0);
         self.log.extend(records);
         self.report(Event::Appended(serial, Ok(())))
     }
 
-    /// Asks, and returns the number of the request and what was answered at once.
+    /// Sends a request, and returns its id and the immediate responses.
     pub fn put(&mut self, request: Request) -> (u64, Vec<Answered>) {
         self.asked += 1;
         (self.asked, self.give(Input::Asked { id: RequestId(self.asked), request }))
     }
 
-    /// Asks something that is answered at once.
+    /// Sends a request that gets a response at once.
     pub fn ask(&mut self, request: Request) -> Result<Response, GroupRefusal> {
         let (id, mut answers) = self.put(request);
         assert_eq!(answers.len(), 1, "{answers:?}");
@@ -222,7 +222,7 @@ impl Desk {
         }
     }
 
-    /// What a member is told; `None` if it left, or is refused.
+    /// Sends a heartbeat; `None` if the member left or was rejected.
     pub fn beats_or_leaves(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatAnswer> {
         match self.ask(Request::Heartbeat(heartbeat)) {
             Ok(Response::Heartbeat(answer)) => Some(answer),
@@ -252,7 +252,7 @@ impl Desk {
         }
     }
 
-    /// What is committed.
+    /// Fetches the committed offsets.
     pub fn offsets(&mut self) -> BTreeMap<TopicPartition, u64> {
         let request = FetchOffsets { group: GROUP.into(), partitions: None };
         match self.ask(Request::FetchOffsets(request)) {
@@ -263,20 +263,20 @@ impl Desk {
         }
     }
 
-    /// Lets time pass, and tells it.
+    /// Advances both clocks, and fires the timers.
     pub fn wait(&mut self, duration: Duration) {
         self.now.time = self.now.time + duration;
         self.now.wall.0 += duration.as_millis() as i64;
         self.give(Input::TimePassed);
     }
 
-    /// What a coordinator reads that takes over now.
+    /// Returns the state that a new coordinator would load from the log.
     pub fn rebuilt(&self, topics: Arc<Topics>) -> Groups {
         rebuild(&self.log, topics)
     }
 }
 
-/// The node leads a log that holds committed records only.
+/// The event that the node leads a fully committed log.
 pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
     Event::Partition(Some(Leadership {
         leader_epoch: LeaderEpoch(epoch),
@@ -285,13 +285,13 @@ pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
     }))
 }
 
-/// Without the records that only confirm a leadership.
+/// Removes the no-op records.
 pub fn unmarked(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
     records.retain(|(key, _)| key != MARK_KEY);
     records
 }
 
-/// The groups of a log.
+/// Replays a log.
 pub fn rebuild(log: &[KeyValue], topics: Arc<Topics>) -> Groups {
     let mut groups = Groups::new(GroupSettings::default(), topics);
     apply(&mut groups, log);
@@ -305,7 +305,7 @@ pub fn apply(groups: &mut Groups, log: &[KeyValue]) {
     }
 }
 
-/// What is left of a log when every key's latest record is kept, and those of what is gone are not.
+/// Compacts a log: keeps each key's latest record, unless it is a tombstone.
 pub fn compacted(log: &[KeyValue]) -> Vec<KeyValue> {
     let mut latest: BTreeMap<Bytes, usize> = BTreeMap::new();
     for (at, (key, _)) in log.iter().enumerate() {

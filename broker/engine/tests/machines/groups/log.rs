@@ -1,4 +1,4 @@
-//! The partition's log in the simulation: what is committed, and what follows from it for everybody.
+//! The simulated log of the partition, and the state that its records imply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use quire_engine::group::records::{Current, KeyValue};
 use quire_engine::group::{Generation, Partitions, Record};
 use quire_protocol::TopicPartition;
 
-/// What is committed, and who may add to it.
+/// The committed records, and the current leader.
 #[derive(Default)]
 pub struct Log {
     pub records: Vec<KeyValue>,
     pub leader_epoch: u32,
     pub leader: usize,
-    /// Where each leadership that is over ended.
+    /// The end of each earlier leader epoch.
     pub ends: BTreeMap<u32, usize>,
-    /// The group's generation, as of the end.
+    /// The group's generation at the log end.
     pub generation: Generation,
     /// Whether offsets may go back.
     pub may_go_back: bool,
-    /// What each member has, as of the end.
+    /// Each member's assignment at the log end.
     pub members: BTreeMap<Arc<str>, Current>,
-    /// What is committed, as of the end.
+    /// The committed offsets at the log end.
     pub offsets: BTreeMap<TopicPartition, u64>,
 }
 
@@ -30,20 +30,20 @@ impl Log {
         self.leader == node && self.leader_epoch == leader_epoch
     }
 
-    /// Begins another leadership.
+    /// Starts a new leader epoch.
     pub fn hand_to(&mut self, node: usize) {
         self.ends.insert(self.leader_epoch, self.records.len());
         self.leader_epoch += 1;
         self.leader = node;
     }
 
-    /// What the leader of an epoch can read.
+    /// Returns the records that the leader of an epoch can read.
     pub fn readable(&self, leader_epoch: u32) -> &[KeyValue] {
         let end = self.ends.get(&leader_epoch).copied().unwrap_or(self.records.len());
         &self.records[..end]
     }
 
-    /// Adds a batch, and says what is wrong with what follows from it.
+    /// Appends a batch, and checks the invariants of the resulting state.
     pub fn append(&mut self, batch: &[KeyValue]) -> Result<(), String> {
         for (key, value) in batch {
             match Record::decode(key, value.as_deref()).map_err(|error| error.to_string())? {

@@ -1,4 +1,4 @@
-//! Members join, hand partitions over, leave, come back, and are taken for gone.
+//! Native members: joins, reassignment, leaves, static membership and timeouts.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ fn the_second_member_takes_over_what_the_first_has_given_up() {
     assert!(desk.coordinator().groups().is_stable(GROUP));
 }
 
-/// Members draw ids at random, so that a heartbeat that was under way for long is one of a request that timed out.
+/// A heartbeat that the member has timed out may still arrive, after later ones.
 #[test]
 fn what_was_said_before_a_partition_came_does_not_give_it_up() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
@@ -71,7 +71,7 @@ fn what_was_said_before_a_partition_came_does_not_give_it_up() {
     desk.leaves("m1", Generation::LEAVES).expect("it leaves");
     desk.joins(join("m0", &["a"]));
     desk.joins(join("m3", &["a"]));
-    // Two of three have one each; let the second be asked for its own.
+    // Two of the three members get one partition each. Make m2 revoke its own.
     let mut asked = desk.beats(beat("m2", 2)).expect("it is there");
     if asked.revoke_within.is_none() {
         desk.beats(Heartbeat { topics: Some(Vec::new()), ..beat("m2", asked.epoch.0) }).expect("it is there");
@@ -171,7 +171,7 @@ fn a_silent_member_is_removed_after_its_session() {
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
 }
 
-/// A rack that goes dark took as many generations as it had members, each written out, before anybody else was answered.
+/// When a rack fails, one generation per member would delay all other requests.
 #[test]
 fn members_that_are_silent_together_go_in_one_generation() {
     let mut desk = Desk::with(topics(&[("a", 4)]));
@@ -270,7 +270,7 @@ fn a_description_says_who_waits_for_whom() {
     assert_eq!((group.summary.state, group.summary.members), (GroupState::Rebalancing, 2));
 }
 
-/// Ids of members are shown to whoever may look at the group.
+/// Member ids are not secret: descriptions of the group show them.
 #[test]
 fn nobody_else_speaks_for_a_member() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
@@ -314,7 +314,7 @@ fn nobody_else_speaks_for_a_member() {
     assert_eq!(desk.joins(by("ann", join_as("i1", "m3", &["a"]))), (1, partitions("a", 0..2)));
 }
 
-/// Records of members had no principal at first.
+/// Older releases stored members without a principal.
 #[test]
 fn a_member_of_nobody_knows_whom_becomes_its_next_speakers() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
@@ -399,7 +399,7 @@ fn limits_are_kept() {
     assert_eq!(drawn.member.len(), 32, "an id is drawn for who has none");
 }
 
-/// They are shown to people, on terminals.
+/// Names are printed on terminals.
 #[test]
 fn no_name_has_control_characters() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
@@ -445,7 +445,7 @@ fn partitions_beyond_what_members_can_read_wait_for_another() {
     let reads = |heartbeat, reads_max| Heartbeat { reads_max: Some(reads_max), ..heartbeat };
     let (epoch, assigned) = desk.joins(reads(join("m1", &["a"]), 4));
     assert_eq!((assigned.len(), &desk.unassigned[..]), (4, &[6][..]));
-    // The next coordinator learns it from its heartbeat, and takes nothing away or gives it more meanwhile.
+    // The next coordinator learns the limit from a heartbeat, and keeps the assignment meanwhile.
     desk.lead();
     let answer = desk.beats(reads(beat("m1", epoch), 4)).expect("it is there");
     assert!(answer.assignment.is_none_or(|now| now == assigned));
@@ -457,12 +457,12 @@ fn partitions_beyond_what_members_can_read_wait_for_another() {
         panic!("it is there")
     };
     assert_eq!(group.unassigned.len(), 6);
-    // One that does not say can read what most can.
+    // A member that sends no limit has the default one.
     let (_, rest) = desk.joins(join("m2", &["a"]));
     assert_eq!(rest.len(), 6);
 }
 
-/// The next coordinator assumed that they read as many as most, took the rest away and gave it back.
+/// A new coordinator that assumed the default limit would revoke partitions only to assign them again.
 #[test]
 fn members_that_can_read_more_than_most_keep_their_partitions_at_the_next_coordinator() {
     let count = limits::GROUP_MEMBER_READS_DEFAULT + 100;

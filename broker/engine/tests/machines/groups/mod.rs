@@ -1,4 +1,4 @@
-//! Groups: their members, their offsets, their coordinators, and what all of them make of a log and clocks that fail.
+//! Tests of groups: members, offsets and coordinators, also with a failing log and clocks.
 
 mod assignment;
 mod classic;

@@ -1,4 +1,4 @@
-//! Offsets: committed forwards only, by who owns the partition; reset, forgotten, expired.
+//! Offset commits, resets, deletion and expiry.
 
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ fn offsets_go_forwards_only() {
     assert_eq!(desk.offsets(), [(zero, 3), (one, 5)].into());
 }
 
-/// After an unclean election a group goes on at lower offsets. Its commits were refused until it had come to where it had been, and
-/// whoever took over began at the old place.
+/// After an unclean election a group continues at lower offsets. If those commits were rejected, the next
+/// member would start at the old offset.
 #[test]
 fn a_record_of_a_later_leadership_counts_at_a_lower_offset() {
     let mut desk = Desk::with(topics(&[("a", 1)]));
@@ -66,7 +66,7 @@ fn a_record_of_a_later_leadership_counts_at_a_lower_offset() {
         (of(None, 800), behind(1000)),
         (of(Some(3), 800), behind(1000)),
         (of(Some(4), 701), taken),
-        // Late, from before.
+        // A delayed commit from the old leader epoch.
         (of(Some(3), 1000), behind(701)),
         (of(Some(4), 700), behind(701)),
         (of(None, 702), taken),
@@ -90,7 +90,8 @@ fn by_kafka_client(offset: OffsetToCommit) -> Request {
     })
 }
 
-/// After a migration a group's offset lay beyond the end. A member went back, and all its commits were dropped.
+/// After a migration a group's offset may be beyond the log end. The member goes back, and its commits must
+/// not be ignored.
 #[test]
 fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
     let mut desk = Desk::with(topics(&[("a", 1)]));
@@ -116,7 +117,7 @@ fn a_commit_that_names_the_committed_offset_goes_back_once() {
     let back = || vec![OffsetToCommit { change, ..offset(zero, 2) }];
     desk.joins(join("m1", &["a"]));
     assert_eq!(desk.commits("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
-    // A copy of it arrives late, also when the member has come to the same offset.
+    // A duplicate arrives late, also when the member has reached the same offset again.
     for at in [50, 100] {
         desk.wait(Duration::from_secs(1));
         desk.commits("m1", 1, vec![offset(zero, at)]).expect("it is its own");
@@ -144,8 +145,7 @@ fn commits_are_of_the_current_epoch_or_of_a_group_without_members() {
     assert_eq!(desk.ask(Request::FetchOffsets(nowhere)), Ok(Response::Offsets(Vec::new())));
 }
 
-/// An offset above the largest was committed once: it was stored as a negative number, and no coordinator could read its log
-/// any more.
+/// It would be stored as a negative number, and no coordinator could load the log any more.
 #[test]
 fn an_offset_that_can_not_be_stored_is_not_taken() {
     let mut desk = Desk::with(topics(&[("a", 1)]));
@@ -233,7 +233,7 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
     desk.give(Input::TimePassed);
 }
 
-/// A coordinator's clock was ten days ahead, and offsets that had been committed the day before were deleted.
+/// A clock that is days ahead would delete recent offsets.
 #[test]
 fn offsets_do_not_expire_by_a_clock_that_may_be_wrong() {
     let settings =
@@ -263,7 +263,7 @@ fn a_reset_counts_what_is_there_after_it() {
     assert_eq!(desk.ask(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
 }
 
-/// A week without a consumer made a group begin again, without a word.
+/// Otherwise a group without a consumer for a week would silently start over.
 #[test]
 fn offsets_stay_as_long_as_their_topic() {
     let all = topics(&[("a", 1), ("b", 1), ("c", 1)]);
@@ -275,7 +275,7 @@ fn offsets_stay_as_long_as_their_topic() {
     assert_eq!(desk.offsets(), [(a, 1), (b, 2), (c, 3)].into());
     desk.give(Input::Topics(topics(&[("a", 1), ("b", 0), ("c", 1)])));
     assert_eq!(desk.offsets(), [(a, 1), (c, 3)].into(), "b is deleted");
-    // That c was deleted is not known any more when this coordinator takes over.
+    // The metadata no longer lists c as deleted when this coordinator takes over.
     desk.ask(alone(vec![offset(a, 2), offset(c, 4)])).expect("it has no members");
     desk.give(Input::Topics(topics(&[("a", 1)])));
     desk.wait(week - Duration::from_secs(1));
@@ -298,7 +298,7 @@ fn commit_in(group: &str, offsets: Vec<OffsetToCommit>) -> Request {
     })
 }
 
-/// A job that brought a group of its own each time filled the partition in a week, and then no member joined any group there.
+/// A job that creates a group for each run must not fill the partition and block all joins.
 #[test]
 fn one_group_too_many_takes_the_place_of_the_longest_unused() {
     let mut desk = Desk::with(topics(&[("a", 1)]));
@@ -354,7 +354,7 @@ fn groups_without_members_make_room_for_bytes_as_well() {
     }
     let kept: Vec<_> = desk.coordinator().groups().ids().map(|id| id.to_string()).collect();
     assert_eq!(kept, ["job-7", "job-8", "job-9"]);
-    // One that is larger than all there is removes nobody for nothing.
+    // A commit that cannot fit at all evicts no group.
     let Ok(Response::Commit(outcomes)) = desk.ask(commit_in("large", vec![with(0, 4096)])) else {
         panic!("each is taken or not")
     };
@@ -362,7 +362,7 @@ fn groups_without_members_make_room_for_bytes_as_well() {
     assert_eq!(desk.coordinator().groups().ids().count(), 3);
 }
 
-/// A group that had begun at the end found records in a partition that was new, and began behind them.
+/// A group that starts at the log end must not skip the first records of a new partition.
 #[test]
 fn partitions_that_are_added_are_read_from_their_beginning() {
     let mut desk = Desk::with(topics(&[("a", 2)]));
@@ -381,7 +381,7 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
     desk.commits("m1", epoch, vec![offset(a(2), 8)]).expect("it is its own");
     desk.leaves("m1", Generation::LEAVES).expect("it leaves");
     desk.wait(Duration::from_secs(60));
-    // Also while nobody is there, but not of what it does not read.
+    // Also while the group is empty, but only for topics that it reads.
     desk.give(Input::Topics(topics(&[("a", 4), ("late", 1), ("other", 2)])));
     assert_eq!(desk.offsets(), [(a(2), 8), (a(3), 0), (late, 0)].into());
 }
@@ -398,7 +398,7 @@ fn a_coordinator_begins_what_was_added_before_it_took_over() {
         desk.offsets(),
         [(partition("a", 0), 5), (partition("a", 1), 0), (partition("a", 2), 0)].into()
     );
-    // Not of a group that came later: it began where it wanted to.
+    // Not for a group that was created later: it chose its own start.
     desk.wait(Duration::from_secs(1));
     desk.ask(commit_in("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
     desk.lead();

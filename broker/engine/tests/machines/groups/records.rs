@@ -1,4 +1,4 @@
-//! Records: what is written can be read, what is not is refused, and a log read twice says what it says.
+//! The encoding of group records, and replaying a log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,7 +139,7 @@ fn any_record() -> impl Strategy<Value = Record> {
     ]
 }
 
-/// Requests of strangers: within limits and beyond.
+/// Arbitrary requests, within the limits and beyond them.
 fn any_request() -> impl Strategy<Value = Request> {
     let id = || proptest::sample::select(&["", "m", "n"][..]).prop_map(Arc::<str>::from);
     let text = || prop_oneof![any_text(), Just(Arc::from("x".repeat(70_000)))];
@@ -266,7 +266,7 @@ proptest! {
         };
         let at = at % damaged.len();
         damaged[at] = byte;
-        // What is still a record is written as it was read.
+        // Bytes that still decode must encode to the same bytes.
         if let Ok(read) = Record::decode(&key, value.as_deref()) {
             let (again, written) = read.encode();
             prop_assert_eq!((&again[..], written.as_deref()), (&key[..], value.as_deref()));
@@ -339,8 +339,8 @@ proptest! {
     }
 }
 
-/// A replica that was away for longer than tombstones are kept lacks them. Its coordinator once stopped its broker over a member
-/// that had what was another's by now, again with each start.
+/// A replica that was offline for longer than tombstones are kept lacks them. A member that seems to hold
+/// another's partition must not crash the broker at every start.
 #[test]
 fn members_whose_end_was_missed_are_dropped() {
     let all = topics(&[("a", 2)]);
@@ -397,7 +397,7 @@ fn a_group_whose_last_member_is_dropped_is_empty() {
     assert_eq!((group.members, group.empty_since), (Vec::new(), Some(desk.now.wall)));
 }
 
-/// A desk at which four members, two of them static, did this.
+/// Returns a coordinator after four members, two of them static, have taken these steps.
 fn lived_through(steps: &[(u32, u8)]) -> Desk {
     let mut desk = Desk::with(topics(&[("a", 3), ("b", 2)]));
     let mut lives = [0; 4];

@@ -1,4 +1,4 @@
-//! How users share the room for groups.
+//! Per-user quotas for groups.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn desk() -> Desk {
     Desk::of(GroupSettings { bytes_max: BYTES_MAX, ..GroupSettings::default() }, topics(&[("a", 64)]))
 }
 
-/// Commits an offset with so much text, a second after the last request.
+/// Commits an offset with `text_len` bytes of metadata, a second after the last request.
 fn commit(desk: &mut Desk, user: &str, group: &str, index: u32, text_len: usize) -> CommitOutcome {
     desk.wait(Duration::from_secs(1));
     let offsets =
@@ -30,7 +30,7 @@ fn commit(desk: &mut Desk, user: &str, group: &str, index: u32, text_len: usize)
     }
 }
 
-/// Creates groups for twice the room of a user.
+/// Creates groups for twice a user's quota.
 fn flood(desk: &mut Desk, user: &str) -> Vec<CommitOutcome> {
     let first = desk.log.len();
     (first..first + 2 * BYTES_MAX / 2000)
@@ -42,7 +42,7 @@ fn has(desk: &Desk, group: &str) -> bool {
     desk.coordinator().groups().ids().any(|id| **id == *group)
 }
 
-/// A user that could only join groups `tmp-*` made the coordinator forget another user's offsets.
+/// A user that may only join groups `tmp-*` must not be able to evict another user's offsets.
 #[test]
 fn a_user_evicts_only_its_own_groups_also_under_another_coordinator() {
     let mut desk = desk();

@@ -1,6 +1,6 @@
-//! A group's life as a readable script with its recorded output: what was asked, what went into the log, what was answered.
+//! A script of a group's life cycle, compared with its recorded records and responses.
 //!
-//! `testdata/groups.txt` is written again by running this test with `RECORD=1`.
+//! Run this test with `RECORD=1` to rewrite `testdata/groups.txt`.
 
 use std::fmt::Write;
 use std::path::Path;

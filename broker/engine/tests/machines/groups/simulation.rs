@@ -1,10 +1,10 @@
-//! Groups under fire: members and coordinators fail in every way of [`World`], and nobody is told what does not hold.
+//! Runs the group simulation of [`World`] over many seeds, and checks that it detects every mutant.
 
 use crate::groups::world::{Coverage, World};
 
 const SEEDS: u64 = 300;
 
-/// All rounds of a sweep with `QUIRE_CHAOS` set, as in the gate; otherwise a tenth of them.
+/// Returns `all` if `QUIRE_CHAOS` is set, as in CI; otherwise a tenth.
 fn rounds(all: u64) -> u64 {
     if std::env::var_os("QUIRE_CHAOS").is_some() { all } else { all.div_ceil(10) }
 }
@@ -74,7 +74,7 @@ fn every_rule_that_is_left_out_is_missed() {
     check_mutants(Mutant::OF_CLASSIC_GROUPS, World::run_classic);
 }
 
-/// Leaves out each rule, and looks for a seed that fails.
+/// Enables each mutant in turn, and looks for a seed that fails.
 #[cfg(feature = "mutants")]
 fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Result<Coverage, String>) {
     use std::panic;

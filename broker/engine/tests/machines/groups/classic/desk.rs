@@ -1,4 +1,4 @@
-//! Short ways to ask a coordinator as a classic member does. Answers that come later are kept until a test looks at them.
+//! Helpers that send classic requests to a coordinator, and keep its responses until a test takes them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub type Answer = Result<ClassicResponse, GroupRefusal>;
 pub const SESSION: Duration = Duration::from_secs(10);
 pub const REBALANCE: Duration = Duration::from_secs(60);
 
-/// What a consumer sends about itself.
+/// Encodes a consumer's subscription.
 pub fn subscription(topics: &[&str]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((topics.len() as u32).to_be_bytes());
@@ -31,7 +31,7 @@ pub fn subscription(topics: &[&str]) -> Bytes {
     bytes.into()
 }
 
-/// What a leader sends to a consumer.
+/// Encodes a consumer's assignment.
 pub fn assignment(partitions: &[(&str, &[u32])]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((partitions.len() as u32).to_be_bytes());
@@ -54,7 +54,7 @@ pub fn protocols(names: &[&str], metadata: &Bytes) -> Vec<MemberProtocol> {
     names.iter().map(protocol).collect()
 }
 
-/// A consumer of topic `a` that has no id yet. It gets one with the answer.
+/// The join of a new consumer of topic `a`. The response has its member id.
 pub fn consumer(client: &str) -> JoinGroup {
     JoinGroup {
         group: GROUP.into(),
@@ -67,7 +67,7 @@ pub fn consumer(client: &str) -> JoinGroup {
     }
 }
 
-/// The same member again.
+/// The rejoin of an existing member.
 pub fn again(member: &str) -> JoinGroup {
     JoinGroup { member: member.into(), ..consumer(member.split('-').next().unwrap_or_default()) }
 }
@@ -84,7 +84,7 @@ pub fn leaver(member: &str) -> Leaver {
     Leaver { member: member.into(), instance: None }
 }
 
-/// A coordinator in charge, and the answers that came so far.
+/// An active coordinator, and the responses that it has sent so far.
 pub struct Office {
     pub desk: Desk,
     pub answers: BTreeMap<u64, Answer>,
@@ -113,7 +113,7 @@ impl Office {
         }
     }
 
-    /// Asks; the answer may come later.
+    /// Sends a request whose response may come later, and returns its id.
     pub fn put(&mut self, request: ClassicRequest) -> u64 {
         let (id, answers) = self.desk.put(Request::Classic(request));
         self.keep(answers);
@@ -131,12 +131,12 @@ impl Office {
         self.give(Input::TimePassed);
     }
 
-    /// The answer to a request, if it has come.
+    /// Takes the response to a request, if there is one yet.
     pub fn answer(&mut self, id: u64) -> Option<Answer> {
         self.answers.remove(&id)
     }
 
-    /// Asks something that is answered at once.
+    /// Sends a request that gets a response at once.
     pub fn ask(&mut self, request: ClassicRequest) -> Answer {
         let id = self.put(request);
         self.answer(id).expect("it is answered at once")
@@ -146,7 +146,7 @@ impl Office {
         self.put(ClassicRequest::Join(request))
     }
 
-    /// What a member that joined is told by now.
+    /// Takes the successful response to a join.
     pub fn joined(&mut self, id: u64) -> Joined {
         match self.answer(id) {
             Some(Ok(ClassicResponse::Joined(joined))) => joined,
@@ -170,7 +170,7 @@ impl Office {
         self.put(Office::sync_request(member, generation, assignments))
     }
 
-    /// The assignment that a member is told by now.
+    /// Takes the assignment from the response to a sync.
     pub fn synced(&mut self, id: u64) -> String {
         match self.answer(id) {
             Some(Ok(ClassicResponse::Synced(synced))) => {
@@ -206,7 +206,8 @@ impl Office {
         }))
     }
 
-    /// A stable group of so many members. Returns their ids, the leader's first, and the generation. Each is assigned its own id.
+    /// Creates a stable group of `count` members. Returns their ids, the leader's first, and the generation.
+    /// Each member's assignment is its own id.
     pub fn stable(&mut self, count: usize) -> (Vec<Arc<str>>, i32) {
         let first = self.join(consumer("c0"));
         let mut members = vec![self.joined(first).member];
@@ -239,7 +240,7 @@ impl Office {
     }
 }
 
-/// The refusal while a group rebalances.
+/// Returns the error for a group that is rebalancing.
 pub fn rebalancing() -> Answer {
     Err(GroupRefusal::Rebalancing { group: GROUP.into() })
 }

@@ -1,4 +1,4 @@
-//! Groups as a whole: their kind, their description, their limits.
+//! The kind, description and limits of classic groups.
 
 use std::time::Duration;
 
@@ -134,7 +134,7 @@ fn what_is_too_much_is_refused() {
     );
 }
 
-/// One byte of a request of 64 MiB would keep all of it in memory.
+/// A one-byte slice of a 64 MiB request would keep all of it in memory.
 #[test]
 fn a_group_keeps_nothing_of_a_request_but_what_it_stores() {
     let mut office = Office::with(topics(&[("a", 2)]));
@@ -153,7 +153,7 @@ fn a_group_keeps_nothing_of_a_request_but_what_it_stores() {
     assert!(request.is_unique(), "nobody else has a part of it");
 }
 
-/// Kafka stores a group in one record, and groups with many members and large assignments stop there.
+/// Kafka stores a group in one record, which limits the number of members and the size of their assignments.
 #[test]
 fn a_large_assignment_takes_several_appends() {
     let mut office = Office::of(GroupSettings::default(), topics(&[("a", 2)]));

@@ -1,4 +1,4 @@
-//! Classic groups: the rows of their state table, static members, offsets, moves of the coordinator, and all of it under faults.
+//! Classic groups: their state table, static members, offsets, and coordinator failover.
 
 mod desk;
 mod groups;

@@ -1,4 +1,4 @@
-//! The coordinator moves, or loses its log: no request waits forever, and no generation is used twice.
+//! Coordinator failover: no request waits forever, and no generation is used twice.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn parked_requests_are_answered_when_the_coordinator_moves() {
     assert_eq!(office.synced(waits), "a1", "nobody has to rejoin");
 }
 
-/// Two members took themselves for the leader of one generation, each of another coordinator's.
+/// Otherwise two coordinators could each name another leader for the same generation.
 #[test]
 fn a_generation_and_its_leader_survive_a_move() {
     let mut office = Office::with(topics(&[("a", 2)]));

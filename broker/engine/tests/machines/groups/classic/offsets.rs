@@ -77,7 +77,7 @@ fn a_commit_shows_that_the_member_is_alive() {
     assert_eq!(office.desk.removed.len(), 0);
 }
 
-/// A Streams application ended over an error for a topic without offsets.
+/// Kafka Streams stops if it gets an error for a topic without offsets.
 #[test]
 fn what_has_no_offset_is_no_error() {
     let mut office = Office::with(topics(&[("a", 2), ("b", 1)]));
@@ -95,7 +95,7 @@ fn what_has_no_offset_is_no_error() {
     assert_eq!(fetch("nobody", Some(some)), []);
 }
 
-/// A topic that was deleted and created again was read from the offsets of the old one.
+/// The new topic must not be read from the offsets of the deleted one.
 #[test]
 fn a_topic_that_is_created_again_has_no_offsets() {
     let named = |id: u8| Topic {

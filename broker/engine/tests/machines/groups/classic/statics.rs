@@ -1,4 +1,4 @@
-//! Static members: another process takes the place of one with the same instance id.
+//! Static members: a new process replaces the member with the same instance id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ fn a_leader_that_comes_back_does_not_assign_again() {
     assert!(older.leader != leader);
 }
 
-/// The new timeouts were ignored until the whole group was stopped.
+/// The new timeouts must apply without stopping the whole group.
 #[test]
 fn a_static_member_that_comes_back_has_its_new_timeouts() {
     let (mut office, [leader, _], generation) = pair();
@@ -82,7 +82,7 @@ fn a_static_member_that_comes_back_has_its_new_timeouts() {
     assert_eq!(office.desk.removed, [format!("{back} Silent")]);
 }
 
-/// It got an empty assignment, and read nothing until the next rebalance.
+/// Otherwise it would get an empty assignment, and read nothing until the next rebalance.
 #[test]
 fn a_static_member_that_comes_back_while_the_leader_assigns_makes_everybody_rejoin() {
     let (mut office, [leader, member], generation) = pair();
@@ -152,12 +152,13 @@ fn a_static_member_that_is_away_for_a_session_is_removed() {
     assert_eq!((office.joined(back).generation.0, office.joined(rejoins).members.len()), (generation + 1, 2));
 }
 
-/// Its session outlasts several rebalances.
+/// The join of a static member whose session outlasts several rebalances.
 fn patient(instance: &str) -> JoinGroup {
     JoinGroup { session: 5 * REBALANCE, ..static_consumer(instance) }
 }
 
-/// The leader `i0` has missed the rebalance in which `i1` joined. Returns both, and `i1` has assigned in generation 2.
+/// Returns a group whose leader `i0` has missed the rebalance in which `i1` joined, and both member ids. `i1`
+/// has assigned in generation 2.
 fn with_absent_member() -> (Office, [Arc<str>; 2]) {
     let mut office = Office::with(topics(&[("a", 4)]));
     let first = office.join(patient("i0"));
@@ -173,7 +174,7 @@ fn with_absent_member() -> (Office, [Arc<str>; 2]) {
     (office, [absent, joined.member])
 }
 
-/// It was removed at the rebalance timeout, so a restart that met a rebalance moved its partitions twice.
+/// If it were removed at the rebalance timeout, a restart during a rebalance would move its partitions twice.
 #[test]
 fn a_static_member_that_misses_a_rebalance_finds_its_assignment_when_it_returns() {
     for has_restarted in [false, true] {

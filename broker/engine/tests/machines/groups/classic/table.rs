@@ -1,4 +1,4 @@
-//! The state table: what each request does in each phase, and what time does.
+//! The state table: the effect of each request and timeout in each phase.
 
 use std::time::Duration;
 
@@ -207,7 +207,7 @@ fn a_leader_that_does_not_assign_in_time_is_removed() {
     assert_eq!(office.joined(next).leader, members[1]);
 }
 
-/// Other members would wait for partitions that nobody reads.
+/// Otherwise its partitions would stay unread.
 #[test]
 fn a_member_that_never_fetches_its_assignment_is_removed() {
     let mut office = office();
@@ -225,7 +225,7 @@ fn a_member_that_never_fetches_its_assignment_is_removed() {
     assert_eq!(office.beat(&members[0], generation + 1), rebalancing());
 }
 
-/// Consumers commit before they give partitions up, which they do when they learn that the group rebalances.
+/// Consumers commit before they revoke partitions, which they do when they learn of a rebalance.
 #[test]
 fn members_commit_while_others_rejoin_and_not_while_the_leader_assigns() {
     let mut office = office();
@@ -279,7 +279,7 @@ fn who_leaves_is_named_one_by_one() {
     assert_eq!(office.joined(joins).generation.0, generation + 1, "nobody else is waited for");
 }
 
-/// Members whose session ended while they waited were removed, and joined a group that did not have them.
+/// A member sends no heartbeats while its request is parked.
 #[test]
 fn members_that_wait_for_others_do_not_time_out() {
     let mut office = office();

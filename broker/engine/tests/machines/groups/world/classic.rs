@@ -1,5 +1,5 @@
-//! Classic members in the simulated world. They do what Kafka's consumers do: join, let their leader assign, send heartbeats, commit, and
-//! rejoin when they are asked to.
+//! Simulated classic members. Like Kafka's consumers, they join, sync, send heartbeats, commit, and rejoin
+//! after a rebalance.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,11 +21,11 @@ use quire_protocol::{ErrorCode, TopicPartition};
 use super::{END, Event, NODES, World};
 use crate::groups::desk::{GROUP, offset, partition, partitions};
 
-/// Nobody waits longer for an answer of a coordinator that lives and leads.
+/// A running coordinator must respond within this time.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const REBALANCE: Duration = Duration::from_secs(5);
 
-/// What a member does next, once it has no request under way.
+/// A member's next step, once it has no request in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
     Joins,
@@ -33,12 +33,12 @@ enum Stage {
     Reads,
 }
 
-/// A process that consumes, or what starts in its place.
+/// A consumer process, across restarts.
 #[derive(Debug)]
 struct Consumer {
     number: usize,
     instance: Option<Arc<str>>,
-    /// Counts processes.
+    /// Counts restarts.
     life: u32,
     starts_at: Time,
     paused_until: Time,
@@ -46,13 +46,13 @@ struct Consumer {
     generation: Generation,
     is_leader: bool,
     stage: Stage,
-    /// The request under way, and until when the member waits for its answer.
+    /// The request in flight, and when it times out.
     pending: Option<(u64, Time)>,
     /// The same for a commit.
     committing: Option<(u64, Time)>,
     acts_at: Time,
     owned: Partitions,
-    /// The partitions that it knew when it assigned.
+    /// The partition counts that it used for its last assignment.
     assigned_of: BTreeMap<&'static str, u32>,
     node: usize,
     position: u64,
@@ -62,18 +62,18 @@ struct Sent {
     consumer: usize,
     life: u32,
     request: Request,
-    /// Where it arrived and is not answered yet.
+    /// The node, its incarnation and the time of arrival, until the node responds.
     at: Option<(usize, u32, Time)>,
-    /// Whether the log said, when it arrived, that the group is in another generation.
+    /// Whether the log had another generation when the request arrived.
     was_stale: bool,
 }
 
-/// The classic members of a world, and what they were told.
+/// The classic members of a simulation, and their requests.
 #[derive(Default)]
 pub(super) struct Consumers {
     all: Vec<Consumer>,
     sent: BTreeMap<u64, Sent>,
-    /// Who was told to lead each generation.
+    /// The leader of each generation, according to the responses.
     leaders: BTreeMap<i32, Arc<str>>,
 }
 
@@ -157,7 +157,7 @@ impl Consumer {
     }
 }
 
-/// The leader's part: everything is somebody's. Each assignment says of which generation it is.
+/// Assigns all partitions as the group leader. Each assignment starts with its generation.
 fn assign(joined: &Joined, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>, Bytes)> {
     let mut texts = vec![joined.generation.to_string(); joined.members.len()];
     let all = known.iter().flat_map(|(name, count)| (0..*count).map(move |index| (name, index)));
@@ -200,7 +200,7 @@ impl World {
             return;
         }
         if consumer.pending.is_some_and(|(_, until)| until <= now) {
-            // The connection is closed over it.
+            // The request has timed out, and the client closes the connection.
             consumer.pending = None;
             consumer.rejoin();
         }
@@ -222,7 +222,7 @@ impl World {
         self.commit_classic(number);
     }
 
-    /// What a member says arrives once more, by when it may not hold any more.
+    /// Delivers a duplicate of a `SyncGroup` request later, when it may be stale.
     fn repeat(&mut self, number: usize, id: u64) {
         let request = self.consumers.sent[&id].request.clone();
         let is_sync = matches!(request, Request::Classic(ClassicRequest::Sync(_)));
@@ -249,7 +249,7 @@ impl World {
         let offsets = consumer.owned.iter().map(|partition| offset(*partition, consumer.position)).collect();
         let is_late = step == 4;
         let asker = consumer.asker();
-        // Now and then it still is in the generation before.
+        // Some commits carry the previous generation.
         let asker = Some(Asker { epoch: Generation(asker.epoch.0 - i32::from(is_late)), ..asker });
         let commit = Commit { group: GROUP.into(), asker, offsets, may_go_back: true, principal: "".into() };
         let id = self.send_classic(number, Request::Commit(commit));
@@ -283,7 +283,7 @@ impl World {
         self.give(node, Input::Asked { id: RequestId(id), request })
     }
 
-    /// What a coordinator answers has to hold, whether or not it arrives.
+    /// Checks a response when the coordinator sends it, whether or not it arrives.
     pub(super) fn check_told(
         &mut self,
         id: u64,
@@ -399,7 +399,7 @@ impl World {
                 consumer.rejoin();
             }
             GroupRefusal::Rebalancing { .. } | GroupRefusal::StaleMemberEpoch { .. } => consumer.rejoin(),
-            // Another process has its instance id: it ends.
+            // Another process has its instance id: this one restarts.
             GroupRefusal::InstanceInUse { .. } => consumer.begin_life(now + pause),
             other if other.code().is_retriable() => {
                 consumer.node = elsewhere;
@@ -434,7 +434,8 @@ impl World {
         }
     }
 
-    /// In the end everybody is in one generation, every partition is somebody's, and nobody waits.
+    /// Checks that all members are in one generation in the end, every partition has an owner, and no request
+    /// is unanswered.
     fn check_consumers_healed(&self) -> Result<(), String> {
         let end = Time::after_origin(END);
         for sent in self.consumers.sent.values() {

@@ -1,4 +1,4 @@
-//! The simulated world: three nodes, a log, clients, and everything that can go wrong between them, from one seed.
+//! A seeded simulation of three nodes, a log and clients, with faults between them.
 
 mod classic;
 
@@ -22,14 +22,14 @@ use crate::groups::log::Log;
 use classic::Consumers;
 
 const NODES: usize = 3;
-/// Most partitions that a member can read in groups of four members and more: together they can read everything.
+/// The read limit in groups of four or more members. Together they can read all partitions.
 const READS_MAX: u32 = 5;
-/// Faults happen until then.
+/// Faults stop at this time.
 const CALM: Duration = Duration::from_secs(45);
-/// Everything has to be well by then.
+/// The group must have recovered by this time.
 const END: Duration = Duration::from_secs(100);
 
-/// What happened, to see that a run was worth it.
+/// Counts of interesting events, to check that the runs reach them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
     pub moves: u64,
@@ -44,11 +44,11 @@ pub struct Coverage {
     pub stale: u64,
     pub behind: u64,
     pub read: u64,
-    /// Of everything that happened, in its order.
+    /// A hash of all events, in order.
     pub trace: u64,
 }
 
-/// What a node reports to its driver.
+/// An event for a node's driver.
 type Report = coordination::Event<GroupMachine>;
 
 enum Event {
@@ -63,12 +63,12 @@ enum Event {
     EnoughReplicas,
 }
 
-/// On its way from a node to the log.
+/// An append in flight from a node to the log.
 struct Handed {
     number: u64,
     leader_epoch: u32,
     serial: Serial,
-    /// None of them: the node only wants to know that it leads.
+    /// Empty if the node only confirms its leadership.
     records: Vec<KeyValue>,
 }
 
@@ -77,9 +77,9 @@ struct Node {
     incarnation: u32,
     is_up: bool,
     handed: VecDeque<Handed>,
-    /// The log has refused or lost something of this node, and takes nothing before it loads.
+    /// The log has rejected or lost an append of this node, and accepts no more until the node reloads.
     is_cut: bool,
-    /// Metadata comes in order.
+    /// When the last metadata update arrives. Updates arrive in order.
     metadata_at: Time,
     log_at: Time,
     timer: Option<Time>,
@@ -90,9 +90,9 @@ struct Asked {
     life: u32,
     sent: Time,
     request: Request,
-    /// What was known to be committed when it was sent.
+    /// The offsets that were known to be committed when the request was sent.
     floor: BTreeMap<TopicPartition, u64>,
-    /// Whether the log said, when it arrived, that its sender is in another epoch by now.
+    /// Whether the log had another epoch for the sender when the request arrived.
     was_stale: bool,
 }
 
@@ -103,10 +103,10 @@ pub struct World {
     numbers: u64,
     nodes: Vec<Node>,
     log: Log,
-    /// Whether too few replicas are in sync: the log takes nothing.
+    /// Whether the ISR is too small, so that the log rejects appends.
     is_short: bool,
     clients: Vec<Client>,
-    /// Classic members, in place of clients.
+    /// Classic members, used instead of `clients`.
     consumers: Consumers,
     is_classic: bool,
     asked: BTreeMap<u64, Asked>,
@@ -179,7 +179,7 @@ impl World {
         world
     }
 
-    // Chance and time.
+    // Randomness and time.
 
     fn below(&mut self, end: u64) -> u64 {
         self.random.next_u64() % end
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    // What happens.
+    // Event handling.
 
     fn happen(&mut self, event: Event) -> Result<(), String> {
         match event {
@@ -276,7 +276,7 @@ impl World {
                     self.answer(id.0, result);
                 }
                 Command::Notice(Notice::Removed { .. }) => self.coverage.removed += 1,
-                // Until more members are there.
+                // Expected until more members have joined.
                 Command::Notice(Notice::Unassigned { .. })
                     if self.clients.iter().any(|client| client.reads_max.is_some()) => {}
                 Command::Notice(Notice::Unassigned { partitions, .. }) => {
@@ -350,7 +350,7 @@ impl World {
         self.log.append(&handed.records)
     }
 
-    /// Of what is on its way, some more enters the log; the rest never does.
+    /// Commits a random prefix of a node's appends in flight, and drops the rest.
     fn cut(&mut self, node: usize) -> Result<(), String> {
         let handed = std::mem::take(&mut self.nodes[node].handed);
         let count = self.below(handed.len() as u64 + 1) as usize;
@@ -377,7 +377,7 @@ impl World {
 
     fn read(&mut self, node: usize, load: Load) {
         let readable = self.log.readable(load.leader_epoch.0).to_vec();
-        // Compaction goes on while nobody looks.
+        // Any prefix of the log may have been compacted.
         let cut = self.below(readable.len() as u64 + 1) as usize;
         let records = [compacted(&readable[..cut]), readable[cut..].to_vec()].concat();
         let half = records.len() / 2;
@@ -394,7 +394,7 @@ impl World {
         self.after(delay, Event::Tell { node, incarnation, report });
     }
 
-    /// Leaderships and topics, as each node learns of them.
+    /// Delivers a change of leadership or topics to a node, in order.
     fn tell_metadata(&mut self, node: usize, delay: Duration, report: Report) {
         let at = self.nodes[node].metadata_at.max(self.now + delay);
         self.nodes[node].metadata_at = at;
@@ -444,7 +444,7 @@ impl World {
         Ok(())
     }
 
-    /// A leader that is none any more: what it has on its way and does not enter now is refused.
+    /// Deposes a leader: its appends in flight either enter the log now, or fail.
     fn cut_for_good(&mut self, node: usize) -> Result<(), String> {
         let handed: Vec<Serial> = self.nodes[node].handed.iter().map(|handed| handed.serial).collect();
         self.cut(node)?;
@@ -462,7 +462,7 @@ impl World {
         self.coverage.moves += 1;
         self.note(3, to as u64);
         if from != to {
-            // It may believe for long that it leads.
+            // The old leader may learn of the change much later.
             let delay = if self.chance(50) { self.millis(1, 200) } else { self.millis(200, 12_000) };
             self.tell_metadata(from, delay, Report::Partition(None));
         }
@@ -538,7 +538,7 @@ impl World {
         self.clients[client].begin_life(at);
     }
 
-    /// No more faults: every node is up, and the last to be told who leads.
+    /// Ends the faults: starts all nodes, and elects a leader one last time.
     fn calm_down(&mut self) -> Result<(), String> {
         for node in 0..NODES {
             if !self.nodes[node].is_up {
@@ -584,7 +584,7 @@ impl World {
         self.process(number);
     }
 
-    /// It processes records of what it owns, and commits, mostly forwards.
+    /// Processes records of the owned partitions and commits, sometimes a lower offset.
     fn process(&mut self, number: usize) {
         let Some(member) = self.clients[number].membership.clone() else { return };
         if self.clients[number].owned(self.now).is_none() || !self.chance(15) {
@@ -716,7 +716,7 @@ impl World {
         sent: Time,
         result: Result<Response, GroupRefusal>,
     ) -> Result<(), String> {
-        // A paused process reads its answers when it goes on; by then it looks at its clock first.
+        // A paused process misses the response, and checks its timers first when it resumes.
         let is_paused = self.now < self.clients[number].paused_until;
         if is_paused {
             return Ok(());
@@ -748,7 +748,7 @@ impl World {
         }
     }
 
-    // What must hold.
+    // Invariants.
 
     fn check_alone(&mut self, number: usize, added: &Partitions) -> Result<(), String> {
         if added.is_empty() {
@@ -808,7 +808,7 @@ impl World {
         Ok(())
     }
 
-    /// In the end everybody is there, and everything has an owner.
+    /// Checks that every client is a member in the end, and that every partition has one owner.
     fn check_healed(&self) -> Result<(), String> {
         let mut free = Partitions::new();
         for (name, count) in &self.partitions {
