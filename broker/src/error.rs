@@ -1,7 +1,7 @@
 //! What a client is told when its request fails: the one place where internal errors become codes of the protocol.
 
 use quire_engine::controller::{Refusal, Response};
-use quire_engine::group::GroupRefusal;
+use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceRefusal;
 use quire_protocol::stream::Failure;
 use quire_protocol::{ErrorCode, Offset, limits};
@@ -94,8 +94,8 @@ impl From<Refusal> for RequestError {
     }
 }
 
-impl From<GroupRefusal> for RequestError {
-    fn from(refusal: GroupRefusal) -> RequestError {
+impl From<CoordinatorError> for RequestError {
+    fn from(refusal: CoordinatorError) -> RequestError {
         RequestError::new(refusal.code(), refusal.to_string())
     }
 }

@@ -7,7 +7,7 @@ use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
 use quire_engine::group::request::{Commit, ResetOffsets};
-use quire_engine::group::{Forgotten, GroupSettings, Request};
+use quire_engine::group::{Evicted, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
 use super::hosted::Hosted;
@@ -15,7 +15,7 @@ use super::recent::{Departure, Recent};
 
 /// A commit takes one more queue slot for each this many bytes, so that all slots together match the size of
 /// the append queue.
-const PLACE_BYTES: usize =
+const SLOT_BYTES: usize =
     limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
 /// The estimated size of an offset record without its strings.
 const OFFSET_BYTES: usize = 48;
@@ -38,7 +38,7 @@ impl Hosted for GroupMachine {
     }
 
     fn timeout(request: &Request) -> Duration {
-        request.patience()
+        request.timeout()
     }
 
     /// Joins and syncs take no slot: they are parked outside the queue, and the group quota limits their
@@ -49,7 +49,7 @@ impl Hosted for GroupMachine {
             Request::Commit(Commit { group, offsets, .. })
             | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
                 let bytes = offsets.iter().map(|offset| OFFSET_BYTES + group.len() + offset.metadata.len());
-                Some(1 + bytes.sum::<usize>() / PLACE_BYTES)
+                Some(1 + bytes.sum::<usize>() / SLOT_BYTES)
             }
             _ => Some(1),
         }
@@ -69,7 +69,7 @@ impl Hosted for GroupMachine {
                      more members"
                 );
             }
-            Notice::Forgotten(Forgotten { group, owner, unused_since, offsets }) => {
+            Notice::Evicted(Evicted { group, owner, unused_since, offsets }) => {
                 let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
                 tracing::warn!(
                     group = %group.escape_debug(), %owner, offsets, unused_for_days = days,

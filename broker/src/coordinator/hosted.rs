@@ -61,7 +61,7 @@ pub(super) struct Runners<M: Hosted> {
 
 /// A coordinator's partition and the broker that leads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct CoordinatorLocation {
     pub(crate) partition: TopicPartition,
     pub(crate) leader: BrokerId,
     pub(crate) leader_epoch: LeaderEpoch,
@@ -73,7 +73,7 @@ impl<M: Hosted> Runners<M> {
     }
 
     /// Returns the partition of a key, such as a group id, and its leader.
-    pub(super) fn locate(&self, key: &str) -> Result<Place, RequestError> {
+    pub(super) fn locate(&self, key: &str) -> Result<CoordinatorLocation, RequestError> {
         let image = self.metadata.image();
         let topic = image.topic_named(M::TOPIC).ok_or_else(|| {
             let message = format!("this broker has no metadata yet for \"{}\"", M::TOPIC);
@@ -90,17 +90,17 @@ impl<M: Hosted> Runners<M> {
             RequestError::new(ErrorCode::NotCoordinator, message)
         })?;
         let id = TopicPartition { topic: topic.id, partition: index };
-        Ok(Place { partition: id, leader, leader_epoch: partition.leader_epoch })
+        Ok(CoordinatorLocation { partition: id, leader, leader_epoch: partition.leader_epoch })
     }
 
-    pub(super) async fn ask_at(
+    pub(super) async fn send_to(
         &self,
         principal: &str,
         partition: TopicPartition,
         request: M::Request,
     ) -> Reply<M> {
         let queue = self.running().get(&partition).cloned();
-        queue.ok_or(Rejection::Loading)?.ask(principal, request).await
+        queue.ok_or(Rejection::Loading)?.send(principal, request).await
     }
 
     pub(super) fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
@@ -129,15 +129,15 @@ impl<M: Hosted> Runners<M> {
                     }
                     is_other
                 });
-                for id in held(&current, topic, self.broker) {
+                for id in local_replicas(&current, topic, self.broker) {
                     if !self.running().contains_key(&id) {
-                        let (asks, asked) = Queue::new();
-                        self.running().insert(id, asks);
+                        let (messages, receiver) = Queue::new();
+                        self.running().insert(id, messages);
                         let runner = Runner::new(
                             id,
                             clock.clone(),
                             self.metadata.clone(),
-                            asked,
+                            receiver,
                             topics.subscribe(),
                             self.context.clone(),
                         );
@@ -162,8 +162,8 @@ impl<M: Hosted> Runners<M> {
     }
 }
 
-fn held(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> {
+fn local_replicas(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> {
     let Some(known) = image.topic(topic) else { return Vec::new() };
-    let held = known.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
-    held.map(|partition| TopicPartition { topic, partition: partition.index }).collect()
+    let local_replicas = known.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
+    local_replicas.map(|partition| TopicPartition { topic, partition: partition.index }).collect()
 }

@@ -91,13 +91,13 @@ pub(super) struct Appender {
 
 impl Appender {
     /// Creates an appender for one leader epoch, and the receiver of its results, which arrive in order. At
-    /// most `under_way` appends may be in flight.
+    /// most `in_flight` appends may be in flight.
     pub(super) fn new(
         partition: PartitionHandle,
         leader_epoch: LeaderEpoch,
-        under_way: usize,
+        in_flight: usize,
     ) -> (Appender, mpsc::Receiver<ProduceReply>) {
-        let (reply, replies) = mpsc::channel(under_way + 1);
+        let (reply, replies) = mpsc::channel(in_flight + 1);
         let memory = Arc::new(Semaphore::new(2 * limits::BATCH_BYTES_MAX));
         (Appender { partition, leader_epoch, reply, memory }, replies)
     }

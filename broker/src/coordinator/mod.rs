@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quire_engine::group::coordinator::{Coordinator, GroupMachine};
 use quire_engine::group::description::GroupPosition;
-use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response};
+use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -31,9 +31,9 @@ use crate::shutdown::Stopping;
 use crate::threads;
 
 use groups::GroupContext;
-pub(crate) use hosted::Place;
+pub(crate) use hosted::CoordinatorLocation;
 use hosted::Runners;
-use queue::Ask;
+use queue::Message;
 use recent::Recent;
 pub(crate) use recent::{Departure, Rewind};
 
@@ -68,7 +68,7 @@ impl Coordinators {
     /// # Errors
     /// If the partition has no leader, or the metadata lacks the internal topic. The first lookup of a
     /// coordinator creates the topic, so other brokers may have it already.
-    pub(crate) fn place(&self, group: &str) -> Result<Place, RequestError> {
+    pub(crate) fn locate(&self, group: &str) -> Result<CoordinatorLocation, RequestError> {
         self.groups.locate(group)
     }
 
@@ -76,36 +76,38 @@ impl Coordinators {
     ///
     /// # Errors
     /// If another broker coordinates the group, or the coordinator rejects the request.
-    pub(crate) async fn ask(
+    pub(crate) async fn send(
         &self,
         principal: &str,
         group: &str,
         request: Request,
     ) -> Result<Response, RequestError> {
-        let place = self.place(group)?;
+        let location = self.locate(group)?;
         // Followers have a coordinator too, but it is not active.
-        if place.leader != self.groups.broker {
-            let message = format!("broker {} coordinates group \"{group}\"", place.leader);
+        if location.leader != self.groups.broker {
+            let message = format!("broker {} coordinates group \"{group}\"", location.leader);
             return Err(RequestError::new(ErrorCode::NotCoordinator, message));
         }
-        Ok(self.groups.ask_at(principal, place.partition, request).await?)
+        Ok(self.groups.send_to(principal, location.partition, request).await?)
     }
 
-    /// Like [`Self::ask`], but returns the coordinator's own error type. A classic member's response can take
+    /// Like [`Self::send`], but returns the coordinator's own error type. A classic member's response can take
     /// minutes; drop the future to stop waiting.
-    pub(crate) async fn ask_group(
+    pub(crate) async fn send_raw(
         &self,
         principal: &str,
         group: &str,
         request: Request,
-    ) -> Result<Response, GroupRefusal> {
-        let place = self.place(group).ok().filter(|place| place.leader == self.groups.broker);
-        self.groups.ask_at(principal, place.ok_or(GroupRefusal::NotCoordinator)?.partition, request).await
+    ) -> Result<Response, CoordinatorError> {
+        let location = self.locate(group).ok().filter(|location| location.leader == self.groups.broker);
+        self.groups
+            .send_to(principal, location.ok_or(CoordinatorError::NotCoordinator)?.partition, request)
+            .await
     }
 
     /// Sends a request to all coordinators that this broker leads, concurrently. Returns the responses, and
     /// the partitions whose coordinator failed or timed out.
-    pub(crate) async fn ask_all(
+    pub(crate) async fn send_to_all(
         &self,
         principal: &str,
         request: &Request,
@@ -114,21 +116,23 @@ impl Coordinators {
         let is_leading = |id: &TopicPartition| {
             image.partition(*id).is_some_and(|partition| partition.leader == Some(self.groups.broker))
         };
-        let running: Vec<_> = self.groups.running().iter().map(|(id, asks)| (*id, asks.clone())).collect();
+        let running: Vec<_> =
+            self.groups.running().iter().map(|(id, messages)| (*id, messages.clone())).collect();
         let leading = running.into_iter().filter(|(id, _)| is_leading(id));
-        let asked = leading.map(async |(id, asks)| {
-            let answer = timeout(limits::GROUP_LIST_TIME_MAX, asks.ask(principal, request.clone())).await;
-            answer.ok().and_then(Result::ok).ok_or(id.partition)
+        let asked = leading.map(async |(id, messages)| {
+            let result =
+                timeout(limits::GROUP_LIST_TIME_MAX, messages.send(principal, request.clone())).await;
+            result.ok().and_then(Result::ok).ok_or(id.partition)
         });
-        let (mut responses, mut silent) = (Vec::new(), Vec::new());
-        for answer in join_all(asked).await {
-            match answer {
+        let (mut responses, mut unavailable) = (Vec::new(), Vec::new());
+        for result in join_all(asked).await {
+            match result {
                 Ok(response) => responses.push(response),
-                Err(partition) => silent.push(partition),
+                Err(partition) => unavailable.push(partition),
             }
         }
-        silent.sort_unstable();
-        (responses, silent)
+        unavailable.sort_unstable();
+        (responses, unavailable)
     }
 
     /// Returns the members of a group that timed out recently, oldest first.
@@ -155,7 +159,7 @@ impl Coordinators {
                 // One more than is shown, so that the excess is reported.
                 let _ = sender.send(coordinator.groups().positions(limits::METRIC_SERIES_MAX + 1));
             };
-            if queue.asks.try_send(Ask::Inspect(Box::new(inspect))).is_ok() {
+            if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
                 replies.push(timeout(POSITIONS_TIME_MAX, reply));
             }
         }
@@ -174,15 +178,15 @@ mod tests {
     /// The error must be retriable: a member that received `UnknownGroup` from a broker with stale metadata
     /// would stop.
     #[tokio::test]
-    async fn a_broker_that_does_not_know_of_groups_yet_is_no_reason_to_give_up() {
+    async fn missing_offsets_topic_is_a_retriable_error() {
         let metadata = SharedMetadata::new();
         metadata.register(broker(0, 1));
         let id = broker(0, 1).broker;
         let groups = Runners::new(metadata.clone(), id, GroupContext::default());
         let coordinators = Coordinators { groups, rewinds: Arc::default() };
-        let error = coordinators.place("billing").expect_err("there is no topic");
+        let error = coordinators.locate("billing").expect_err("there is no topic");
         assert!(error.code == ErrorCode::NotCoordinator && error.code.is_retriable(), "{error:?}");
-        topic::ensure(&*metadata).await.expect("it can be made");
-        assert_eq!(coordinators.place("billing").expect("it is there").leader, id);
+        topic::ensure(&*metadata).await.expect("the topic can be created");
+        assert_eq!(coordinators.locate("billing").expect("the member exists").leader, id);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quire_engine::group::Overdue;
+use quire_engine::group::RemovalReason;
 use quire_protocol::{Offset, TopicPartition};
 
 /// The number of events of one kind that are kept, over all groups.
@@ -15,7 +15,7 @@ const EVENTS_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Departure {
     pub(crate) member: Arc<str>,
-    pub(crate) why: Overdue,
+    pub(crate) why: RemovalReason,
     pub(crate) at: Instant,
 }
 
@@ -57,10 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_are_kept_by_group() {
+    fn latest_events_are_kept_and_filtered_by_group() {
         let mut departures = Recent::default();
-        let departure =
-            |member: &str| Departure { member: member.into(), why: Overdue::Silent, at: Instant::now() };
+        let departure = |member: &str| Departure {
+            member: member.into(),
+            why: RemovalReason::Silent,
+            at: Instant::now(),
+        };
         departures.add("billing".into(), departure("a"));
         departures.add("other".into(), departure("b"));
         departures.add("billing".into(), departure("c"));
@@ -69,6 +72,6 @@ mod tests {
         };
         assert_eq!(members(&departures), ["a", "c"]);
         (0..EVENTS_MAX - 2).for_each(|_| departures.add("other".into(), departure("b")));
-        assert_eq!(members(&departures), ["c"], "the oldest made room");
+        assert_eq!(members(&departures), ["c"], "the oldest was dropped");
     }
 }

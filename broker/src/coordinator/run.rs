@@ -17,14 +17,14 @@ use tokio::sync::{mpsc, watch};
 
 use super::hosted::Hosted;
 use super::log::{self, Appender, LogError};
-use super::queue::{Ask, Responder};
+use super::queue::{Message, Responder};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
 /// The number of chunks that a load reads ahead.
-const PIECES_AHEAD: usize = 4;
+const CHUNKS_AHEAD: usize = 4;
 /// The pause before a failed open or read of the log is retried.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -35,11 +35,11 @@ pub(super) struct Runner<M: Hosted> {
     clock: SystemClock,
     metadata: Arc<dyn Metadata>,
     random: SplitMix64,
-    asks: mpsc::Receiver<Ask<M>>,
+    messages: mpsc::Receiver<Message<M>>,
     topics: watch::Receiver<Arc<Topics>>,
     /// The requests without a response yet. A classic member can wait for others for minutes.
-    answers: HashMap<RequestId, Responder<M>>,
-    asked: u64,
+    responses: HashMap<RequestId, Responder<M>>,
+    last_request: u64,
     appending: Option<Appending>,
     loading: Option<mpsc::Receiver<Event<M>>>,
     context: M::Context,
@@ -57,7 +57,7 @@ impl<M: Hosted> Runner<M> {
         id: TopicPartition,
         clock: SystemClock,
         metadata: Arc<dyn Metadata>,
-        asks: mpsc::Receiver<Ask<M>>,
+        messages: mpsc::Receiver<Message<M>>,
         topics: watch::Receiver<Arc<Topics>>,
         context: M::Context,
     ) -> Runner<M> {
@@ -67,10 +67,10 @@ impl<M: Hosted> Runner<M> {
             clock,
             metadata,
             random: SplitMix64::new(RandomState::new().hash_one(id.partition.0)),
-            asks,
+            messages,
             topics,
-            answers: HashMap::new(),
-            asked: 0,
+            responses: HashMap::new(),
+            last_request: 0,
             appending: None,
             loading: None,
             context,
@@ -105,9 +105,9 @@ impl<M: Hosted> Runner<M> {
         loop {
             tokio::select! {
                 handle = &mut opened => return handle,
-                ask = self.asks.recv() => {
-                    if let Ask::Request { answer, .. } = ask? {
-                        answer.send(Err(Rejection::Loading.into()));
+                message = self.messages.recv() => {
+                    if let Message::Request { responder, .. } = message? {
+                        responder.send(Err(Rejection::Loading.into()));
                     }
                 }
             }
@@ -123,7 +123,7 @@ impl<M: Hosted> Runner<M> {
         let deadline =
             self.driver.coordinator().deadline().map(|deadline| deadline.since(self.clock.now().time));
         tokio::select! {
-            ask = self.asks.recv() => ask.map(|ask| self.asked(ask)),
+            message = self.messages.recv() => message.map(|message| self.on_message(message)),
             changed = self.topics.changed() => {
                 changed.ok()?;
                 Some(Event::Input(Input::Topics(self.topics.borrow_and_update().clone())))
@@ -138,16 +138,16 @@ impl<M: Hosted> Runner<M> {
         }
     }
 
-    fn asked(&mut self, ask: Ask<M>) -> Event<M> {
-        match ask {
-            Ask::Request { request, answer } => {
-                self.asked += 1;
-                let id = RequestId(self.asked);
-                self.answers.insert(id, answer);
-                Event::Input(Input::Asked { id, request })
+    fn on_message(&mut self, message: Message<M>) -> Event<M> {
+        match message {
+            Message::Request { request, responder } => {
+                self.last_request += 1;
+                let id = RequestId(self.last_request);
+                self.responses.insert(id, responder);
+                Event::Input(Input::Request { id, request })
             }
-            Ask::Inspect(inspect) => {
-                if self.driver.coordinator().deciding().is_some() {
+            Message::Inspect(inspect) => {
+                if self.driver.coordinator().active_epoch().is_some() {
                     inspect(self.driver.coordinator());
                 }
                 Event::Input(Input::TimePassed)
@@ -169,7 +169,7 @@ impl<M: Hosted> Runner<M> {
                     Command::Append { .. } if next.is_some() => {}
                     Command::Append { leader_epoch, serial, records } => {
                         if let Err(error) = self.append(handle, leader_epoch, serial, &records).await {
-                            next = Some(Event::Input(Input::Refused { serial, code: error.code }));
+                            next = Some(Event::Input(Input::Rejected { serial, code: error.code }));
                         }
                     }
                     Command::Drain(load) => {
@@ -179,9 +179,9 @@ impl<M: Hosted> Runner<M> {
                     Command::Read(load, end) => {
                         tokio::spawn(read_log(handle.clone(), load, end, self.replace_loading()));
                     }
-                    Command::Answer(id, result) => {
-                        if let Some(answer) = self.answers.remove(&id) {
-                            answer.send(result);
+                    Command::Respond(id, result) => {
+                        if let Some(responder) = self.responses.remove(&id) {
+                            responder.send(result);
                         }
                     }
                     Command::Notice(notice) => M::on_notice(&self.context, now, notice),
@@ -216,7 +216,7 @@ impl<M: Hosted> Runner<M> {
 
     /// Returns the event channel for the next drain or read task. The previous task stops at its next send.
     fn replace_loading(&mut self) -> mpsc::Sender<Event<M>> {
-        let (events, loading) = mpsc::channel(PIECES_AHEAD);
+        let (events, loading) = mpsc::channel(CHUNKS_AHEAD);
         self.loading = Some(loading);
         events
     }
@@ -262,7 +262,7 @@ async fn read_log<M: Hosted>(
     handle: PartitionHandle,
     load: Load,
     end: Offset,
-    pieces: mpsc::Sender<Event<M>>,
+    chunks: mpsc::Sender<Event<M>>,
 ) {
     loop {
         let (raw, mut taken) = mpsc::channel(1);
@@ -272,7 +272,7 @@ async fn read_log<M: Hosted>(
         };
         let mut is_wanted = true;
         while let Some(records) = taken.recv().await {
-            is_wanted = pieces.send(Event::Input(Input::Loaded { load, records })).await.is_ok();
+            is_wanted = chunks.send(Event::Input(Input::Loaded { load, records })).await.is_ok();
             if !is_wanted {
                 break;
             }
@@ -280,11 +280,11 @@ async fn read_log<M: Hosted>(
         drop(taken);
         match reading.await {
             Ok(Ok(())) if is_wanted => {
-                let _ = pieces.send(Event::Input(Input::LoadEnd(load))).await;
+                let _ = chunks.send(Event::Input(Input::LoadEnd(load))).await;
                 return;
             }
             Ok(Err(LogError::Batch(at))) if is_wanted => {
-                let _ = pieces.send(Event::Input(Input::Unreadable { load, at })).await;
+                let _ = chunks.send(Event::Input(Input::Unreadable { load, at })).await;
                 return;
             }
             Ok(Err(LogError::Disk(error))) if is_wanted => {

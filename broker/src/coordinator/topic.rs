@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_groups_partition_is_for_ever_the_same() {
+    fn group_to_partition_mapping_is_stable() {
         let at = |group| partition_of(group, 16).0;
         assert_eq!([at("billing"), at("audit"), at("größe")], [10, 9, 9]);
     }

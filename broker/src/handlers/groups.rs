@@ -10,16 +10,16 @@ use std::time::Instant;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
-use quire_engine::group::records::Committed;
+use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatAnswer, Request, ResetOffsets, Response,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, Request, ResetOffsets, Response,
 };
-use quire_engine::group::{Generation, GroupRefusal};
+use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 use super::access;
 use super::caller::Caller;
-use crate::coordinator::{Departure, Place, Rewind, topic};
+use crate::coordinator::{CoordinatorLocation, Departure, Rewind, topic};
 use crate::error::RequestError;
 
 /// A group that the caller may join.
@@ -41,15 +41,15 @@ impl<'a> Group<'a> {
     }
 
     async fn send(&self, request: Request) -> Result<Response, RequestError> {
-        self.caller.context.coordinators.ask(&self.caller.principal, self.name, request).await
+        self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await
     }
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may consume.
-    pub(crate) async fn forward(&self, request: Request) -> Result<Response, GroupRefusal> {
+    pub(crate) async fn forward(&self, request: Request) -> Result<Response, CoordinatorError> {
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
-        let mut response = context.coordinators.ask_group(principal, self.name, request).await?;
+        let mut response = context.coordinators.send_raw(principal, self.name, request).await?;
         if fetches_all && let Response::Offsets(offsets) = &mut response {
             let image = context.image();
             let may_consume = |name: &str| access::is_allowed(&image, principal, Operation::Consume, name);
@@ -74,14 +74,17 @@ impl<'a> Group<'a> {
 
 /// Returns the partition of the internal topic that holds a group, if it has a leader.
 pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition, RequestError> {
-    caller.context.coordinators.place(group).map(|place| place.partition)
+    caller.context.coordinators.locate(group).map(|place| place.partition)
 }
 
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
-pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<Place, RequestError> {
+pub(crate) async fn coordinator_of(
+    caller: &Caller,
+    group: &str,
+) -> Result<CoordinatorLocation, RequestError> {
     Group::open(caller, "join", group)?;
     topic::ensure(&*caller.context.metadata).await?;
-    caller.context.coordinators.place(group)
+    caller.context.coordinators.locate(group)
 }
 
 /// Handles a member's heartbeat. Returns `None` if the member left. Leaving needs no permission, so that its
@@ -89,7 +92,7 @@ pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<Place
 pub(crate) async fn heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
-) -> Result<Option<HeartbeatAnswer>, RequestError> {
+) -> Result<Option<HeartbeatResponse>, RequestError> {
     let group = Arc::clone(&heartbeat.group);
     check_group(&group)?;
     if heartbeat.epoch >= Generation::JOINS {
@@ -137,7 +140,7 @@ pub(crate) async fn commit(
 pub(crate) async fn fetch(
     caller: &Caller,
     fetch: FetchOffsets,
-) -> Result<Vec<(TopicPartition, Committed)>, RequestError> {
+) -> Result<Vec<(TopicPartition, CommittedOffset)>, RequestError> {
     let group = Arc::clone(&fetch.group);
     let group = Group::open(caller, "look at", &group)?;
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
@@ -154,7 +157,8 @@ pub(crate) async fn fetch(
 /// Lists the groups that this broker coordinates and the caller may join, omitting topics that it may not
 /// describe. Also returns the partitions of the offsets topic that are still loading.
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
-    let (responses, loading) = caller.context.coordinators.ask_all(&caller.principal, &Request::List).await;
+    let (responses, loading) =
+        caller.context.coordinators.send_to_all(&caller.principal, &Request::List).await;
     let image = caller.context.metadata.image();
     let groups = responses.into_iter().flat_map(|response| match response {
         Response::Groups(groups) => groups,

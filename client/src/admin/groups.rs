@@ -385,7 +385,7 @@ impl Admin {
         body: request::Body,
     ) -> Result<response::Body, Error> {
         let coordinator = Coordinator::new(self.client.clone(), group.to_owned());
-        coordinator.ask_within(COORDINATOR_TIME, what, body).await
+        coordinator.send_with_retries(COORDINATOR_TIME, what, body).await
     }
 
     /// How these partitions of one topic stand, each with where it was committed.

@@ -44,11 +44,11 @@ struct Window {
     id: TopicPartition,
     /// Consecutive acknowledged records share one entry, at the offset of the first, so memory grows only
     /// with unacknowledged ones.
-    records: BTreeMap<Offset, Handed>,
+    records: BTreeMap<Offset, Delivered>,
 }
 
 #[derive(Debug)]
-struct Handed {
+struct Delivered {
     /// The position to commit once this record and all earlier ones are acknowledged.
     reached: Reached,
     is_acked: bool,
@@ -72,18 +72,18 @@ impl RecordAcks {
 
     /// Returns how many delivered records are not acknowledged.
     pub fn outstanding(&self) -> usize {
-        let is_open = |handed: &&Handed| !handed.is_acked;
+        let is_open = |delivered: &&Delivered| !delivered.is_acked;
         self.lock().values().map(|window| window.records.values().filter(is_open).count()).sum()
     }
 
     /// Registers a delivered record, and the position after it.
-    pub(super) fn hand_out(&self, id: TopicPartition, reached: Reached, record: &ConsumedRecord) {
+    pub(super) fn deliver(&self, id: TopicPartition, reached: Reached, record: &ConsumedRecord) {
         let mut windows = self.lock();
         let window = windows
             .entry((Arc::clone(&record.topic), record.partition))
             .or_insert_with(|| Window { id, records: BTreeMap::new() });
         window.id = id;
-        window.records.insert(record.offset, Handed { reached, is_acked: false });
+        window.records.insert(record.offset, Delivered { reached, is_acked: false });
     }
 
     /// Extends the last pending record over a gap in the log. Returns `false` if no record is pending.
@@ -119,7 +119,7 @@ impl RecordAcks {
 
 impl Window {
     fn ack(&mut self, offset: Offset) {
-        let Some(mut reached) = self.records.get(&offset).map(|handed| handed.reached) else { return };
+        let Some(mut reached) = self.records.get(&offset).map(|delivered| delivered.reached) else { return };
         let next = self.records.range((Bound::Excluded(offset), Bound::Unbounded)).next();
         if let Some((next, _)) = next.filter(|(_, next)| next.is_acked) {
             let next = *next;
@@ -130,7 +130,7 @@ impl Window {
                 before.reached = reached;
                 self.records.remove(&offset);
             }
-            _ => _ = self.records.insert(offset, Handed { reached, is_acked: true }),
+            _ => _ = self.records.insert(offset, Delivered { reached, is_acked: true }),
         }
     }
 
@@ -165,9 +165,9 @@ mod tests {
         }
     }
 
-    fn handed(acks: &RecordAcks, partition: u32, offsets: &[u64]) {
+    fn delivered(acks: &RecordAcks, partition: u32, offsets: &[u64]) {
         for offset in offsets {
-            acks.hand_out(id(partition), Offset(offset + 1).into(), &record(partition, *offset));
+            acks.deliver(id(partition), Offset(offset + 1).into(), &record(partition, *offset));
         }
     }
 
@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn a_partition_is_processed_up_to_its_first_record_that_is_not_acknowledged() {
         let acks = RecordAcks::new();
-        handed(&acks, 0, &[3, 4, 7]);
-        handed(&acks, 1, &[0]);
+        delivered(&acks, 0, &[3, 4, 7]);
+        delivered(&acks, 1, &[0]);
         acks.ack(&record(0, 4));
         assert_eq!((taken(&acks), acks.outstanding()), (vec![], 3));
         acks.ack(&record(0, 3));
@@ -192,15 +192,15 @@ mod tests {
 
     /// Acknowledged records behind it must not be stored one by one.
     #[test]
-    fn one_record_that_is_never_acknowledged_takes_no_more_memory_the_more_is_read() {
+    fn unacknowledged_record_does_not_make_memory_grow() {
         let acks = RecordAcks::new();
         let all: Vec<u64> = (0..100).collect();
-        handed(&acks, 0, &all);
+        delivered(&acks, 0, &all);
         let in_any_order = (1..100).map(|at| at * 37 % 101 % 100).chain(1..100);
         in_any_order.filter(|offset| *offset != 0).for_each(|offset| acks.ack(&record(0, offset)));
         let entries = || acks.lock().values().map(|window| window.records.len()).sum::<usize>();
         assert_eq!((entries(), acks.outstanding(), taken(&acks)), (2, 1, vec![]));
-        handed(&acks, 0, &[100]);
+        delivered(&acks, 0, &[100]);
         acks.ack(&record(0, 0));
         assert_eq!((taken(&acks), acks.outstanding()), (vec![(0, 100)], 1));
     }
@@ -209,7 +209,7 @@ mod tests {
     fn offsets_without_a_record_wait_for_the_record_before_them() {
         let acks = RecordAcks::new();
         assert!(!acks.pass(id(0), Offset(3).into()), "nothing is before them");
-        handed(&acks, 0, &[3]);
+        delivered(&acks, 0, &[3]);
         assert!(acks.pass(id(0), Offset(9).into()));
         assert_eq!(taken(&acks), []);
         acks.ack(&record(0, 3));
@@ -217,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_can_be_acknowledged_no_more() {
+    fn ack_after_revocation_is_ignored() {
         let acks = RecordAcks::new();
-        handed(&acks, 0, &[3]);
+        delivered(&acks, 0, &[3]);
         acks.forget(id(0));
         acks.ack(&record(0, 3));
         assert_eq!((taken(&acks), acks.outstanding()), (vec![], 0));

@@ -15,11 +15,11 @@ use crate::position::Position;
 use crate::retry::Jitter;
 use crate::streams::consume_max;
 
-use super::busy::Busy;
 use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
+use super::polls::PollTracker;
 use super::task::{Options, Task};
-use super::{Again, GroupConsumer, GroupPartition, RecordAcks};
+use super::{GroupConsumer, GroupPartition, Interval, RecordAcks};
 
 /// A year. Longer intervals make no difference, and could overflow a clock.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -325,13 +325,13 @@ impl GroupConsumerBuilder {
         if times.iter().any(Duration::is_zero) || commit_interval.is_some_and(|every| every.is_zero()) {
             return invalid("the timeouts and intervals of a consumer must be longer than 0");
         }
-        let poll_again = Again::new((options.poll_interval / 3).max(Duration::from_millis(1)));
+        let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let now = Instant::now();
         let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
         let membership = Membership::new(now, settings, member_id());
         let member: Arc<str> = membership.member().into();
-        let busy = Arc::new(Busy::new(now));
-        let (events, heard) = mpsc::unbounded_channel();
+        let polls = Arc::new(PollTracker::new(now));
+        let (events, event_receiver) = mpsc::unbounded_channel();
         let (commands, commanded) = mpsc::unbounded_channel();
         let task = Task::new(
             client.clone(),
@@ -339,21 +339,21 @@ impl GroupConsumerBuilder {
             membership,
             options,
             events,
-            Arc::clone(&busy),
+            Arc::clone(&polls),
         );
         tokio::spawn(task.run(commanded));
         Ok(GroupConsumer {
             member,
             coordinator,
             assigned: Assigned::new(client, reading),
-            events: heard,
+            events: event_receiver,
             commands: Some(commands),
-            busy,
-            poll_again,
-            commit_again: Again::new(commit_interval.unwrap_or(COMMIT_INTERVAL_DEFAULT)),
+            polls,
+            poll_timer,
+            commit_timer: Interval::new(commit_interval.unwrap_or(COMMIT_INTERVAL_DEFAULT)),
             is_manual: commit_interval.is_none(),
             processed: Default::default(),
-            in_hand: None,
+            current: None,
             acks: self.acks,
             on_assigned: self.on_assigned,
             on_revoked: self.on_revoked,

@@ -34,41 +34,45 @@ impl Coordinator {
     /// # Errors
     /// If there is no coordinator, it is unreachable, or it rejects the request. Clears the cache if the
     /// coordinator may have moved.
-    pub(crate) async fn ask(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
+    pub(crate) async fn send(
+        &self,
+        what: &'static str,
+        body: request::Body,
+    ) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
         let broker = match known {
             Some(broker) => broker,
             None => self.find().await?,
         };
-        let answer = async { self.client.metadata().broker(broker).await?.rpc(what, body).await }.await;
+        let response = async { self.client.metadata().broker(broker).await?.rpc(what, body).await }.await;
         // A broker that reports `CoordinatorLoading` may have lost the leadership without knowing it yet.
         let may_be_another = |error: &Error| {
             let code = error.code();
             code.is_none_or(|code| matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoading))
         };
-        if answer.as_ref().is_err_and(may_be_another) {
+        if response.as_ref().is_err_and(may_be_another) {
             lock(&self.known).take_if(|known| *known == broker);
         }
-        answer
+        response
     }
 
-    /// Like [`Coordinator::ask`], but retries retriable errors for up to `time`, and then returns the last
+    /// Like [`Coordinator::send`], but retries retriable errors for up to `time`, and then returns the last
     /// one.
-    pub(crate) async fn ask_within(
+    pub(crate) async fn send_with_retries(
         &self,
         time: Duration,
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
-            let error = match self.ask(what, body.clone()).await {
+            let error = match self.send(what, body.clone()).await {
                 Err(error) if error.is_retriable() => error,
                 answered => return answered,
             };
             let due = retry.failed(Instant::now());
-            if due.duration_since(begun) > time {
+            if due.duration_since(started) > time {
                 return Err(error);
             }
             tracing::debug!(group = self.group, %error, what, "asking the coordinator again");
@@ -80,8 +84,8 @@ impl Coordinator {
     async fn find(&self) -> Result<BrokerId, Error> {
         let body =
             request::Body::FindCoordinator(control::FindCoordinatorRequest { group: self.group.clone() });
-        let (answer, connection) = self.client.brokers().ask("find coordinator", body).await?;
-        let response::Body::FindCoordinator(found) = answer else {
+        let (response, connection) = self.client.brokers().ask("find coordinator", body).await?;
+        let response::Body::FindCoordinator(found) = response else {
             return Err(connection.protocol("unexpected response to find coordinator"));
         };
         let broker = BrokerId(found.broker_id);

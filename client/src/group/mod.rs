@@ -9,10 +9,10 @@
 
 mod acks;
 mod builder;
-mod busy;
 mod commits;
 pub(crate) mod coordinator;
 pub(crate) mod membership;
+mod polls;
 mod preparing;
 mod task;
 
@@ -35,9 +35,9 @@ use crate::consumer::{Assigned, ConsumeError, ConsumedRecord, Reached};
 use crate::error::Error;
 
 use builder::{Listener, listed};
-use busy::Busy;
 use commits::Offsets;
 use coordinator::Coordinator;
+use polls::PollTracker;
 use task::{Command, Event};
 
 /// A partition that was assigned to a member, or taken away from it.
@@ -103,17 +103,17 @@ pub struct GroupConsumer {
     events: mpsc::UnboundedReceiver<Event>,
     /// `None` once it has left.
     commands: Option<mpsc::UnboundedSender<Command>>,
-    busy: Arc<Busy>,
+    polls: Arc<PollTracker>,
     /// Wakes an application that waits for a record, so that it keeps polling and does not count as idle.
-    poll_again: Again,
+    poll_timer: Interval,
     /// The timer of the next commit.
-    commit_again: Again,
+    commit_timer: Interval,
     /// Whether processed records are committed only on request.
     is_manual: bool,
     /// Processed records whose commit is not requested yet.
     processed: Offsets,
     /// The partition of the record that was returned last, and the position after that record.
-    in_hand: Option<(TopicPartition, Reached)>,
+    current: Option<(TopicPartition, Reached)>,
     /// If set, records count as processed when they are acknowledged, not when the next one is requested.
     acks: Option<RecordAcks>,
     on_assigned: Option<Listener>,
@@ -221,7 +221,7 @@ impl GroupConsumer {
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.id_of(topic, partition) else { return false };
         // The current record is read again or skipped, and was not reported as processed.
-        self.in_hand.take_if(|(in_hand, _)| *in_hand == id);
+        self.current.take_if(|(current, _)| *current == id);
         self.forget_acks(id);
         self.assigned.jump(id, offset)
     }
@@ -233,7 +233,7 @@ impl GroupConsumer {
     /// If offsets could not be committed within a few seconds, or if the coordinator did not confirm the leaving. In that case the
     /// group waits for the session to end.
     pub async fn leave(mut self) -> Result<(), Error> {
-        let offsets = self.unhanded();
+        let offsets = self.take_auto_commit();
         let (reply, replied) = oneshot::channel();
         self.command(Command::Leave(offsets, reply));
         self.commands = None;
@@ -244,9 +244,9 @@ impl GroupConsumer {
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         self.settle();
         let polled = self.poll_assigned(context);
-        self.busy.polled(Instant::now());
+        self.polls.polled(Instant::now());
         if polled.is_pending() {
-            self.poll_again.poll(context);
+            self.poll_timer.poll(context);
         }
         polled
     }
@@ -263,14 +263,14 @@ impl GroupConsumer {
             return match self.assigned.poll_next(context) {
                 Poll::Ready(Ok((id, reached, record))) => {
                     match &self.acks {
-                        Some(acks) => acks.hand_out(id, reached, &record),
-                        None => self.in_hand = Some((id, reached)),
+                        Some(acks) => acks.deliver(id, reached, &record),
+                        None => self.current = Some((id, reached)),
                     }
                     Poll::Ready(Ok(record))
                 }
                 Poll::Ready(Err(error)) if self.go_back(&error) => continue,
                 Poll::Ready(Err(error)) => {
-                    self.go_on_behind(&error);
+                    self.reset_out_of_range(&error);
                     Poll::Ready(Err(error))
                 }
                 Poll::Pending => Poll::Pending,
@@ -280,7 +280,7 @@ impl GroupConsumer {
 
     /// Marks the current record as processed.
     fn settle(&mut self) {
-        if let Some((id, reached)) = self.in_hand.take() {
+        if let Some((id, reached)) = self.current.take() {
             self.processed.insert(id, reached);
         }
     }
@@ -288,30 +288,30 @@ impl GroupConsumer {
     /// Takes the offsets for an explicit commit, which includes the current record.
     fn take_processed(&mut self) -> Offsets {
         self.settle();
-        let mut offsets = self.pass_gaps();
+        let mut offsets = self.skip_gaps();
         self.take_acked(&BTreeSet::new());
         offsets.append(&mut self.processed);
         offsets
     }
 
     /// Takes the offsets for an automatic commit, which excludes the current record.
-    fn unhanded(&mut self) -> Offsets {
-        let mut offsets = self.pass_gaps();
+    fn take_auto_commit(&mut self) -> Offsets {
+        let mut offsets = self.skip_gaps();
         self.take_acked(&BTreeSet::new());
         if !self.is_manual {
             offsets.append(&mut self.processed);
         }
-        self.in_hand = None;
+        self.current = None;
         offsets
     }
 
     /// Returns the positions after gaps in the log. Compaction, retention and transactions leave offsets
     /// without a record, and a group that only commits after records would keep a lag. A gap that follows
     /// uncommitted records is committed with them.
-    fn pass_gaps(&mut self) -> Offsets {
-        let in_hand = self.in_hand.map(|(id, _)| id);
+    fn skip_gaps(&mut self) -> Offsets {
+        let current = self.current.map(|(id, _)| id);
         let mut gaps = Offsets::new();
-        for (id, reached) in self.assigned.passed(in_hand) {
+        for (id, reached) in self.assigned.passed(current) {
             if self.acks.as_ref().is_some_and(|acks| acks.pass(id, reached)) {
                 continue;
             }
@@ -338,8 +338,8 @@ impl GroupConsumer {
     }
 
     fn poll_commit(&mut self, context: &mut Context<'_>) {
-        if self.commit_again.poll(context) {
-            let offsets = self.unhanded();
+        if self.commit_timer.poll(context) {
+            let offsets = self.take_auto_commit();
             if !offsets.is_empty() {
                 self.command(Command::Commit(offsets, None));
             }
@@ -348,8 +348,8 @@ impl GroupConsumer {
 
     fn follow(&mut self, event: Event) {
         match event {
-            Event::Release(life, ids) => {
-                let mut offsets = self.pass_gaps();
+            Event::Release(incarnation, ids) => {
+                let mut offsets = self.skip_gaps();
                 self.revoke(&ids, false);
                 // The `on_revoked` listener may have acknowledged more records.
                 self.take_acked(&ids);
@@ -359,16 +359,16 @@ impl GroupConsumer {
                     true => processed.for_each(drop),
                     false => offsets.extend(processed),
                 }
-                self.command(Command::Released(life, ids, offsets));
+                self.command(Command::Released(incarnation, ids, offsets));
             }
-            Event::Take(life, additions) => {
+            Event::Take(incarnation, additions) => {
                 let ids = additions.iter().map(crate::consumer::Addition::id).collect();
                 self.assigned.add(&additions);
                 if let Some(listener) = &self.on_assigned {
                     let taken = additions.iter().map(|new| listed(new.id(), &new.topic.name, false));
                     listener(&taken.collect::<Vec<_>>());
                 }
-                self.command(Command::Taken(life, ids));
+                self.command(Command::Taken(incarnation, ids));
             }
             Event::Lose(ids) => {
                 self.processed.retain(|id, _| !ids.contains(id));
@@ -413,7 +413,7 @@ impl GroupConsumer {
 
     /// Handles an offset that is out of range: continues at the log start or the log end. The application
     /// still gets the error.
-    fn go_on_behind(&mut self, error: &ConsumeError) {
+    fn reset_out_of_range(&mut self, error: &ConsumeError) {
         if let ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark } = error
             && let Some(id) = self.assigned.id_of(topic, *partition)
         {
@@ -435,7 +435,7 @@ impl GroupConsumer {
 impl Drop for GroupConsumer {
     /// Leaves the group in the background, as long as the runtime keeps running.
     fn drop(&mut self) {
-        let offsets = self.unhanded();
+        let offsets = self.take_auto_commit();
         let (reply, _) = oneshot::channel();
         self.command(Command::Leave(offsets, reply));
     }
@@ -450,14 +450,14 @@ impl Stream for GroupConsumer {
 }
 
 /// A repeating timer.
-struct Again {
+struct Interval {
     every: Duration,
     due: Pin<Box<Sleep>>,
 }
 
-impl Again {
-    fn new(every: Duration) -> Again {
-        Again { every, due: Box::pin(tokio::time::sleep(every)) }
+impl Interval {
+    fn new(every: Duration) -> Interval {
+        Interval { every, due: Box::pin(tokio::time::sleep(every)) }
     }
 
     /// Returns whether the timer has fired since the last call. Wakes the caller when it fires again.

@@ -20,31 +20,31 @@ use crate::offsets::{self, PartitionOffset, Refused, Waiting};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, unexpected};
-use super::membership::{self, Life, Partitions};
+use super::membership::{self, Incarnation, Partitions};
 
 /// How long partitions wait for unavailable partitions of the same topic.
-const SPARED_AFTER: Duration = Duration::from_secs(1);
+const UNAVAILABLE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The start offsets of assigned partitions. Partitions that are missing from `found` cannot be read yet.
 #[derive(Debug)]
 pub(super) struct Prepared {
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub partitions: Partitions,
-    pub found: Result<Vec<Addition>, NotFound>,
+    pub found: Result<Vec<Addition>, LookupError>,
 }
 
 /// Why a start offset could not be determined.
 #[derive(Debug)]
-pub(super) enum NotFound {
+pub(super) enum LookupError {
     /// A later attempt may succeed.
-    Yet(Error),
+    Retriable(Error),
     /// The configured start offset is out of range, and looks like a timestamp.
-    Ever(Error),
+    Fatal(Error),
 }
 
-impl From<Error> for NotFound {
-    fn from(error: Error) -> NotFound {
-        NotFound::Yet(error)
+impl From<Error> for LookupError {
+    fn from(error: Error) -> LookupError {
+        LookupError::Retriable(error)
     }
 }
 
@@ -59,18 +59,18 @@ pub(super) struct Preparation {
     pub time_max: Duration,
 }
 
-type Committed = BTreeMap<TopicPartition, Stored>;
+type Committed = BTreeMap<TopicPartition, CommittedOffset>;
 
 /// A committed offset.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stored {
+pub(super) struct CommittedOffset {
     pub reached: Reached,
     pub committed_at: Timestamp,
     /// Kafka's tools commit any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
 }
 
-impl Stored {
+impl CommittedOffset {
     /// Returns the position to look up at the partition's leader. A Kafka client's offset is compared with
     /// the log end, and a new leader waits for a confirmed high watermark only when the end is requested.
     fn position_to_list(&self) -> Position {
@@ -81,10 +81,10 @@ impl Stored {
 impl Preparation {
     /// Starts the lookup after `pause`. Each topic yields its own result, so that a topic without leaders
     /// delays no other.
-    pub(super) fn begin(
+    pub(super) fn start(
         self,
         pause: Duration,
-        life: Life,
+        incarnation: Incarnation,
         partitions: Partitions,
     ) -> BoxStream<'static, Prepared> {
         let found = async move {
@@ -97,11 +97,10 @@ impl Preparation {
                             (self.clone(), Arc::clone(&committed), of_it.clone());
                         Box::pin(async move { preparation.find(topic, of_it, committed).await })
                     };
-                    each_topic(life, partitions, find).left_stream()
+                    each_topic(incarnation, partitions, find).left_stream()
                 }
-                Err(error) => {
-                    stream::iter([Prepared { life, partitions, found: Err(error.into()) }]).right_stream()
-                }
+                Err(error) => stream::iter([Prepared { incarnation, partitions, found: Err(error.into()) }])
+                    .right_stream(),
             }
         };
         stream::once(found).flatten().boxed()
@@ -117,23 +116,23 @@ impl Preparation {
         topic: TopicId,
         partitions: Partitions,
         committed: Arc<Committed>,
-    ) -> Result<Vec<Addition>, NotFound> {
+    ) -> Result<Vec<Addition>, LookupError> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
         let position = |id: &TopicPartition| {
-            (id.partition, committed.get(id).map_or(self.from, Stored::position_to_list))
+            (id.partition, committed.get(id).map_or(self.from, CommittedOffset::position_to_list))
         };
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
-        let waiting = Waiting { time_max: self.time_max, spared_after: Some(SPARED_AFTER) };
+        let waiting = Waiting { time_max: self.time_max, spared_after: Some(UNAVAILABLE_WAIT_MAX) };
         let (known, answers) = offsets::list_within(waiting, &self.client, name, &asked).await?;
         if known.id != topic {
-            return Err(NotFound::Yet(Error::Broker {
+            return Err(LookupError::Retriable(Error::Broker {
                 code: ErrorCode::UnknownTopic,
                 message: format!("\"{name}\" was deleted and created again; a new assignment follows"),
                 suggestion: None,
             }));
         }
-        let is_beyond = |answer: &Result<_, Refused>| matches!(answer, Err(Refused::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
+        let is_beyond = |response: &Result<_, Refused>| matches!(response, Err(Refused::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
         if let Position::Offset(from) = self.from
             && let Some(time) = moment::meant_by(from.0)
             && answers.iter().any(is_beyond)
@@ -142,11 +141,11 @@ impl Preparation {
                 (0..known.partitions()).map(|index| (PartitionIndex(index), Position::End)).collect();
             let (_, ends) = offsets::list_within(waiting, &self.client, name, &ends).await?;
             if !may_have(from, &ends) {
-                return Err(NotFound::Ever(time_as_offset(name, from, time)));
+                return Err(LookupError::Fatal(time_as_offset(name, from, time)));
             }
         }
         let group = self.coordinator.group();
-        Ok(answers.into_iter().filter_map(|answer| addition(group, &known, answer, &committed)).collect())
+        Ok(answers.into_iter().filter_map(|response| addition(group, &known, response, &committed)).collect())
     }
 }
 
@@ -160,9 +159,9 @@ pub(super) async fn fetch_committed(
         group: coordinator.group().to_owned(),
         partitions: membership::write(partitions),
     });
-    let answer = coordinator.ask_within(time_max, "fetch offsets", body).await?;
-    let response::Body::FetchOffsets(answer) = answer else { return Err(unexpected("fetch offsets")) };
-    Ok(answer.offsets.iter().filter_map(id_and_stored).collect())
+    let response = coordinator.send_with_retries(time_max, "fetch offsets", body).await?;
+    let response::Body::FetchOffsets(response) = response else { return Err(unexpected("fetch offsets")) };
+    Ok(response.offsets.iter().filter_map(id_and_stored).collect())
 }
 
 /// Returns whether some partition has reached this offset, or may have because its leader did not respond.
@@ -183,9 +182,9 @@ fn time_as_offset(topic: &str, offset: Offset, time: Timestamp) -> Error {
 
 /// Runs `find` concurrently for the partitions of each topic.
 fn each_topic(
-    life: Life,
+    incarnation: Incarnation,
     partitions: Partitions,
-    find: impl Fn(TopicId, &Partitions) -> BoxFuture<'static, Result<Vec<Addition>, NotFound>>,
+    find: impl Fn(TopicId, &Partitions) -> BoxFuture<'static, Result<Vec<Addition>, LookupError>>,
 ) -> FuturesUnordered<BoxFuture<'static, Prepared>> {
     let mut by_topic: BTreeMap<TopicId, Partitions> = BTreeMap::new();
     for (id, name) in partitions {
@@ -193,7 +192,7 @@ fn each_topic(
     }
     let prepared = |(topic, partitions)| -> BoxFuture<'static, Prepared> {
         let finding = find(topic, &partitions);
-        Box::pin(async move { Prepared { life, partitions, found: finding.await } })
+        Box::pin(async move { Prepared { incarnation, partitions, found: finding.await } })
     };
     by_topic.into_iter().map(prepared).collect()
 }
@@ -202,11 +201,11 @@ fn each_topic(
 fn addition(
     group: &str,
     topic: &Arc<TopicMetadata>,
-    answer: Result<PartitionOffset, Refused>,
+    response: Result<PartitionOffset, Refused>,
     committed: &Committed,
 ) -> Option<Addition> {
-    let (partition, mut offset, log_start, high_watermark) = match answer {
-        Ok(answer) => (answer.partition, answer.offset, answer.log_start, answer.high_watermark),
+    let (partition, mut offset, log_start, high_watermark) = match response {
+        Ok(response) => (response.partition, response.offset, response.log_start, response.high_watermark),
         Err(Refused::OutOfRange { partition, offset, log_start, high_watermark }) => {
             let nearest = if offset < log_start { log_start } else { high_watermark };
             tracing::warn!(
@@ -225,7 +224,7 @@ fn addition(
     let mut committed = committed.get(&topic.partition(partition)).copied();
     // An offset beyond the log end does not show which records the group has processed.
     let is_foreign =
-        |stored: &mut Stored| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
+        |stored: &mut CommittedOffset| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
     if let Some(stored) = committed.take_if(is_foreign) {
         offset = log_start;
         tracing::warn!(
@@ -243,11 +242,11 @@ fn addition(
     })
 }
 
-fn id_and_stored(committed: &control::CommittedOffset) -> Option<(TopicPartition, Stored)> {
+fn id_and_stored(committed: &control::CommittedOffset) -> Option<(TopicPartition, CommittedOffset)> {
     let topic = TopicId::from_slice(&committed.topic_id)?;
     let partition = PartitionIndex(committed.partition);
     let last_epoch = committed.leader_epoch.map(LeaderEpoch);
-    let stored = Stored {
+    let stored = CommittedOffset {
         reached: Reached { offset: Offset(committed.offset), last_epoch },
         committed_at: Timestamp(committed.committed_at),
         is_by_kafka_client: committed.is_by_kafka_client,
@@ -268,9 +267,9 @@ mod tests {
 
     /// The leaders of the first topic may be unavailable for a minute.
     #[test]
-    fn a_topic_that_waits_for_its_leaders_holds_up_no_other() {
+    fn leaderless_topic_delays_no_other() {
         let partitions: Partitions = [1, 2, 3].map(|topic| (id(topic), "t".into())).into();
-        let find = |topic, _: &Partitions| -> BoxFuture<'static, Result<Vec<Addition>, NotFound>> {
+        let find = |topic, _: &Partitions| -> BoxFuture<'static, Result<Vec<Addition>, LookupError>> {
             match topic == TopicId([1; 16]) {
                 true => Box::pin(std::future::pending()),
                 false => Box::pin(std::future::ready(Ok(Vec::new()))),
@@ -279,7 +278,7 @@ mod tests {
         let mut preparing = each_topic(4, partitions, find);
         let mut came = Vec::new();
         while let Some(Some(prepared)) = preparing.next().now_or_never() {
-            assert!(prepared.life == 4 && prepared.found.is_ok());
+            assert!(prepared.incarnation == 4 && prepared.found.is_ok());
             came.extend(prepared.partitions.into_keys());
         }
         came.sort();
@@ -287,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_that_reads_as_a_time_is_refused_where_no_partition_reaches_it() {
+    fn timestamp_like_offset_is_rejected_unless_a_partition_reaches_it() {
         let partition = PartitionIndex(0);
         let end = |end| {
             let (offset, log_start) = (Offset(end), Offset(0));
@@ -296,7 +295,7 @@ mod tests {
         let time = Offset(20_130_613);
         assert!(!may_have(time, &[end(7), end(100)]));
         assert!(may_have(time, &[end(7), end(30_000_000)]));
-        assert!(may_have(time, &[end(7), Err(Refused::UnknownPartition(partition))]), "nobody knows");
+        assert!(may_have(time, &[end(7), Err(Refused::UnknownPartition(partition))]), "the end is unknown");
     }
 
     /// With an unconfirmed high watermark from a new leader, the group would treat its offset as foreign and
@@ -306,7 +305,7 @@ mod tests {
         let topic = Arc::new(led_by(7, &[None]));
         let (partition, log_start, end) = (PartitionIndex(0), Offset(10), Offset(20));
         let start = |offset| {
-            let stored = Stored {
+            let stored = CommittedOffset {
                 reached: Offset(offset).into(),
                 committed_at: Timestamp(0),
                 is_by_kafka_client: true,
@@ -317,8 +316,8 @@ mod tests {
                 Position::Beginning => (log_start, Offset(12)),
                 _ => (end, end),
             };
-            let answer = PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark };
-            addition("g", &topic, Ok(answer), &[(id(7), stored)].into())
+            let response = PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark };
+            addition("g", &topic, Ok(response), &[(id(7), stored)].into())
                 .map(|new| (new.reached.offset.0, new.is_new))
         };
         assert_eq!([15, 20, 21].map(start), [Some((15, false)), Some((20, false)), Some((10, true))]);
@@ -326,26 +325,29 @@ mod tests {
 
     /// Otherwise the lookup would be retried forever, without a warning.
     #[test]
-    fn a_partition_that_lacks_the_offset_to_start_at_is_read_from_the_nearest_one() {
+    fn out_of_range_start_offset_uses_nearest_offset() {
         let topic = Arc::new(led_by(7, &[None]));
         let (partition, log_start, high_watermark) = (PartitionIndex(0), Offset(10), Offset(20));
-        let begun = |offset, committed: &BTreeMap<_, _>| {
+        let started = |offset, committed: &BTreeMap<_, _>| {
             let refused =
                 Refused::OutOfRange { partition, offset: Offset(offset), log_start, high_watermark };
             addition("g", &topic, Err(refused), committed)
-                .map(|begun| (begun.reached.offset.0, begun.high_watermark.0, begun.is_new))
+                .map(|started| (started.reached.offset.0, started.high_watermark.0, started.is_new))
         };
-        assert_eq!(begun(3, &BTreeMap::new()), Some((10, 20, true)));
-        assert_eq!(begun(70, &BTreeMap::new()), Some((20, 20, true)));
+        assert_eq!(started(3, &BTreeMap::new()), Some((10, 20, true)));
+        assert_eq!(started(70, &BTreeMap::new()), Some((20, 20, true)));
         let unknown = Err(Refused::UnknownPartition(partition));
         assert!(addition("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
-        let answer =
+        let response =
             PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
-        let stored =
-            Stored { reached: Offset(15).into(), committed_at: Timestamp(0), is_by_kafka_client: true };
+        let stored = CommittedOffset {
+            reached: Offset(15).into(),
+            committed_at: Timestamp(0),
+            is_by_kafka_client: true,
+        };
         let committed = BTreeMap::from([(id(7), stored)]);
-        let begun = addition("g", &topic, Ok(answer), &committed).expect("it can be read");
-        assert_eq!((begun.reached, begun.is_new), (Offset(15).into(), false));
+        let started = addition("g", &topic, Ok(response), &committed).expect("it can be read");
+        assert_eq!((started.reached, started.is_new), (Offset(15).into(), false));
     }
 }

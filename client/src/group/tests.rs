@@ -39,12 +39,12 @@ fn reading(is_manual: bool) -> GroupConsumer {
         assigned,
         events: mpsc::unbounded_channel().1,
         commands: None,
-        busy: Arc::new(Busy::new(Instant::now())),
-        poll_again: Again::new(HOUR),
-        commit_again: Again::new(HOUR),
+        polls: Arc::new(PollTracker::new(Instant::now())),
+        poll_timer: Interval::new(HOUR),
+        commit_timer: Interval::new(HOUR),
         is_manual,
         processed: Offsets::new(),
-        in_hand: None,
+        current: None,
         acks: None,
         on_assigned: None,
         on_revoked: None,
@@ -69,29 +69,29 @@ async fn offsets_without_a_record_are_committed() {
     let mut consumer = reading(false);
     consumer.assigned.receive(id(0), 0, 2, |delta| delta == 0);
     assert_eq!(consumer.drain(), [0, 3]);
-    assert_eq!(consumer.unhanded(), offsets(&[(0, 6)]));
-    assert_eq!(consumer.unhanded(), Offsets::new(), "once");
+    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 6)]));
+    assert_eq!(consumer.take_auto_commit(), Offsets::new(), "once");
     // Also if the group receives no record at all.
     consumer.assigned.receive(id(0), 6, 1, |_| false);
     consumer.assigned.receive(id(1), 0, 3, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
-    assert_eq!(consumer.unhanded(), offsets(&[(0, 9), (1, 9)]));
+    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 9), (1, 9)]));
     // Neither the current record nor the records that a seek skipped are committed.
     consumer.assigned.receive(id(0), 9, 1, |_| true);
     assert!(consumer.poll_record(&mut Context::from_waker(Waker::noop())).is_ready());
     assert!(consumer.seek("t", PartitionIndex(1), Offset(20)));
-    assert_eq!(consumer.unhanded(), Offsets::new());
+    assert_eq!(consumer.take_auto_commit(), Offsets::new());
 }
 
 #[tokio::test]
-async fn with_manual_commits_no_record_is_passed_that_nobody_committed() {
+async fn manual_mode_commits_no_gap_after_uncommitted_records() {
     let mut consumer = reading(true);
     consumer.assigned.receive(id(0), 0, 2, |delta| delta == 0);
     consumer.assigned.receive(id(1), 0, 2, |_| false);
     assert_eq!(consumer.drain(), [0, 3]);
-    assert_eq!(consumer.unhanded(), offsets(&[(1, 6)]));
+    assert_eq!(consumer.take_auto_commit(), offsets(&[(1, 6)]));
     assert_eq!(consumer.take_processed(), offsets(&[(0, 6)]));
     consumer.assigned.receive(id(0), 6, 1, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
-    assert_eq!(consumer.unhanded(), offsets(&[(0, 9)]));
+    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 9)]));
 }

@@ -9,7 +9,7 @@ use quire_engine::coordination::{
     self, Command, Driver, Event, KeyValue, Leadership, Load, RequestId, Serial,
 };
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
-use quire_engine::group::{GroupRefusal, GroupSettings, Request, Response, Topics};
+use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response, Topics};
 use quire_engine::producer::Unknown;
 use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::ledger::{rebuilt, records};
 
 /// What a member is answered.
-pub type GroupAnswer = Result<Response, GroupRefusal>;
+pub type GroupAnswer = Result<Response, CoordinatorError>;
 
 /// What a coordinator wants done.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl Desk {
             self.follow_partition(now, handle);
         }
         for (id, request) in std::mem::take(&mut self.asks) {
-            self.tell(now, Input::Asked { id, request });
+            self.tell(now, Input::Request { id, request });
         }
         while let Some(appending) = &mut self.appending
             && let Ok(reply) = appending.replies.try_recv()
@@ -144,7 +144,7 @@ impl Desk {
     fn report(&mut self, now: Now, event: Event<GroupMachine>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
         let present = coordination::Now { time, wall, is_trusted, has_older_brokers: false };
-        let deciding = self.driver.coordinator().deciding();
+        let deciding = self.driver.coordinator().active_epoch();
         for command in self.driver.handle(present, event, &mut self.random) {
             match command {
                 Command::Append { leader_epoch, serial, records } => {
@@ -155,13 +155,13 @@ impl Desk {
                     self.loading = Some(Loading::Draining(load, replies));
                 }
                 Command::Read(load, end) => self.loading = Some(Loading::Reading(load, end)),
-                Command::Answer(id, result) => self.wants.push(Want::Answer(id, result)),
+                Command::Respond(id, result) => self.wants.push(Want::Answer(id, result)),
                 Command::Notice(Notice::Removed { .. }) => self.wants.push(Want::Removed),
-                Command::Notice(Notice::Unassigned { .. } | Notice::Forgotten(_)) => {}
+                Command::Notice(Notice::Unassigned { .. } | Notice::Evicted(_)) => {}
             }
         }
         if let Some(leader_epoch) =
-            self.driver.coordinator().deciding().filter(|epoch| Some(*epoch) != deciding)
+            self.driver.coordinator().active_epoch().filter(|epoch| Some(*epoch) != deciding)
         {
             self.wants.push(Want::Loaded(leader_epoch));
         }
@@ -221,7 +221,7 @@ impl Desk {
                 // Unless it had to bring something in line at once.
                 let has_decided = self.wants.iter().any(|want| matches!(want, Want::Append(_)));
                 let is_told =
-                    self.driver.coordinator().deciding().is_some() && leadership.has_enough_replicas;
+                    self.driver.coordinator().active_epoch().is_some() && leadership.has_enough_replicas;
                 if is_told && !has_decided && expected.as_ref() != Ok(self.driver.coordinator().groups()) {
                     self.wants.push(Want::Differs);
                 }

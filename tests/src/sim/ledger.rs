@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_broker::simulation::PartitionHandle;
-use quire_engine::group::records::{Current, DecodeError, GroupRecord, KeyValue, MARK_KEY, Protocol};
+use quire_engine::group::records::{
+    CurrentAssignment, DecodeError, GroupRecord, KeyValue, NO_OP_KEY, Protocol,
+};
 use quire_engine::group::{Generation, GroupSettings, Groups, Partitions, Record, Topics};
 use quire_engine::machine::Replicated;
 use quire_protocol::batch::{BatchHeader, RecordView, Records};
@@ -34,7 +36,7 @@ pub struct Ledger {
 struct Book {
     /// The partition of the internal topic that it is kept in.
     kept_in: Option<TopicPartition>,
-    members: BTreeMap<Arc<str>, Current>,
+    members: BTreeMap<Arc<str>, CurrentAssignment>,
     generation: Generation,
     /// Whether its members may commit lower offsets.
     is_classic: bool,
@@ -64,7 +66,7 @@ impl Ledger {
     /// Adds a batch, and says what is wrong with what follows from it.
     fn add(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
         let mut changed = BTreeSet::new();
-        for (key, value) in batch.iter().filter(|(key, _)| key != MARK_KEY) {
+        for (key, value) in batch.iter().filter(|(key, _)| key != NO_OP_KEY) {
             let record = Record::decode(key, value.as_deref()).map_err(|error| error.to_string())?;
             let book = self.groups.entry(record.group().clone()).or_default();
             if *book.kept_in.get_or_insert(id) != id {
@@ -121,7 +123,7 @@ impl Ledger {
     }
 
     /// What the members of a group have, by their ids.
-    pub fn members(&self, group: &str) -> BTreeMap<Arc<str>, Current> {
+    pub fn members(&self, group: &str) -> BTreeMap<Arc<str>, CurrentAssignment> {
         self.groups.get(group).map(|book| book.members.clone()).unwrap_or_default()
     }
 
@@ -167,7 +169,7 @@ pub fn rebuilt(
     topics: Arc<Topics>,
 ) -> Result<Groups, DecodeError> {
     let mut groups = Groups::new(settings, topics);
-    for (key, value) in batches.iter().flatten().filter(|(key, _)| key != MARK_KEY) {
+    for (key, value) in batches.iter().flatten().filter(|(key, _)| key != NO_OP_KEY) {
         let Ok(()) = groups.apply(&Record::decode(key, value.as_deref())?);
     }
     Ok(groups)

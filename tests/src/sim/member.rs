@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::group::request::HeartbeatAnswer;
+use quire_engine::group::request::HeartbeatResponse;
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 
 /// Where groups' members sit.
@@ -158,7 +158,7 @@ impl Member {
 
     /// With which epoch it leaves; one with an instance id may mean to come back.
     pub fn leaves_with(&self, is_back: bool) -> Generation {
-        if self.is_static && is_back { Generation::PAUSES } else { Generation::LEAVES }
+        if self.is_static && is_back { Generation::LEAVES_TEMPORARILY } else { Generation::LEAVES }
     }
 
     /// Takes an answer to the heartbeat that was sent then; returns what it owns from here on and did not before. It takes
@@ -167,7 +167,7 @@ impl Member {
         &mut self,
         now: Time,
         sent: Time,
-        answer: &HeartbeatAnswer,
+        answer: &HeartbeatResponse,
         slowness: Duration,
     ) -> Partitions {
         let session_ends = sent + answer.session;

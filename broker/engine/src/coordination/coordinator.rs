@@ -52,7 +52,7 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Returns the leader epoch if this broker leads and has finished loading.
-    pub fn deciding(&self) -> Option<LeaderEpoch> {
+    pub fn active_epoch(&self) -> Option<LeaderEpoch> {
         if let State::Active(leader_epoch) = self.state { Some(leader_epoch) } else { None }
     }
 
@@ -80,11 +80,11 @@ impl<M: StateMachine> Coordinator<M> {
         actions: &mut Vec<Action<Reply<M>, M::Notice>>,
     ) {
         match input {
-            Input::Leads(leader_epoch) if self.last_led < Some(leader_epoch) => {
+            Input::BecameLeader(leader_epoch) if self.last_led < Some(leader_epoch) => {
                 self.last_led = Some(leader_epoch);
                 self.load(leader_epoch);
             }
-            Input::Follows => {
+            Input::BecameFollower => {
                 self.state = State::Follower;
                 self.has_enough_replicas = true;
                 self.unload();
@@ -95,14 +95,14 @@ impl<M: StateMachine> Coordinator<M> {
                 self.state = State::Loaded(load.leader_epoch);
                 self.activate(now);
             }
-            Input::Asked { id, .. } if self.writable().is_none() => {
+            Input::Request { id, .. } if self.writable().is_none() => {
                 self.output.reject(id, self.unavailable())
             }
-            Input::Asked { id, .. } if self.output.is_full() => self.output.reject(id, Rejection::Busy),
-            Input::Asked { id, request } => self.machine.decide(now, id, request, random, &mut self.output),
+            Input::Request { id, .. } if self.output.is_full() => self.output.reject(id, Rejection::Busy),
+            Input::Request { id, request } => self.machine.decide(now, id, request, random, &mut self.output),
             Input::Committed(serial) => self.output.on_committed(serial),
             Input::Failed(serial) => self.on_append_failed(serial, None),
-            Input::Refused { serial, code } => self.on_append_failed(serial, Some(code)),
+            Input::Rejected { serial, code } => self.on_append_failed(serial, Some(code)),
             Input::Replicas { are_enough } => self.on_replicas(now, are_enough),
             Input::Topics(topics) => {
                 let output = self.writable().map(|_| &mut self.output);
@@ -111,7 +111,7 @@ impl<M: StateMachine> Coordinator<M> {
                 self.activate(now);
             }
             // These belong to an earlier leadership or load.
-            Input::Leads(_) | Input::Loaded { .. } | Input::Unreadable { .. } | Input::LoadEnd(_) => {}
+            Input::BecameLeader(_) | Input::Loaded { .. } | Input::Unreadable { .. } | Input::LoadEnd(_) => {}
             Input::TimePassed => {}
         }
         if let Some(leader_epoch) = self.writable() {
@@ -124,7 +124,7 @@ impl<M: StateMachine> Coordinator<M> {
 
     /// Returns the leader epoch if records can be committed now.
     fn writable(&self) -> Option<LeaderEpoch> {
-        self.deciding().filter(|_| self.has_enough_replicas)
+        self.active_epoch().filter(|_| self.has_enough_replicas)
     }
 
     fn is_loading(&self, load: Load) -> bool {
@@ -147,7 +147,7 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     fn replay(&mut self, records: &[KeyValue]) {
-        let mut records = records.iter().filter(|(key, _)| key != M::MARK_KEY);
+        let mut records = records.iter().filter(|(key, _)| key != M::NO_OP_KEY);
         if let Err(error) = records.try_for_each(|(key, value)| self.machine.replay(key, value.as_deref())) {
             self.fail(error);
         }
@@ -172,7 +172,7 @@ impl<M: StateMachine> Coordinator<M> {
         match (std::mem::replace(&mut self.has_enough_replicas, are_enough), are_enough) {
             // Appends in flight may still be committed later. No request waits for that.
             (true, false) => self.reject_pending(),
-            (false, true) if self.deciding().is_some() => self.machine.resume(now, &mut self.output),
+            (false, true) if self.active_epoch().is_some() => self.machine.resume(now, &mut self.output),
             _ => {}
         }
     }
@@ -180,7 +180,7 @@ impl<M: StateMachine> Coordinator<M> {
     /// Reloads the state. With a `code`, this append and all later ones are known not to be in the log.
     fn on_append_failed(&mut self, serial: Serial, code: Option<ErrorCode>) {
         let is_in_flight = self.output.in_flight.contains_key(&serial);
-        let Some(leader_epoch) = self.deciding().filter(|_| is_in_flight) else { return };
+        let Some(leader_epoch) = self.active_epoch().filter(|_| is_in_flight) else { return };
         let Some(code) = code else { return self.load(leader_epoch) };
         let first = self.output.waiting.partition_point(|waiting| waiting.after < serial);
         let not_appended = self.output.waiting.split_off(first);

@@ -49,7 +49,7 @@ pub enum Command<M: StateMachine> {
     /// Read the log below this offset. Report [`Input::Loaded`] for each piece, then [`Input::LoadEnd`] or [`Input::Unreadable`].
     Read(Load, Offset),
     /// Send the response to a request.
-    Answer(RequestId, Reply<M>),
+    Respond(RequestId, Reply<M>),
     /// Report an event to the operator.
     Notice(M::Notice),
 }
@@ -86,16 +86,16 @@ impl<M: StateMachine> Driver<M> {
                 match leadership.map(role) {
                     same if same == before.map(role) => {}
                     Some((leader_epoch, are_enough)) => {
-                        give(Input::Leads(leader_epoch));
+                        give(Input::BecameLeader(leader_epoch));
                         give(Input::Replicas { are_enough });
                     }
-                    None => give(Input::Follows),
+                    None => give(Input::BecameFollower),
                 }
             }
             Event::Appended(serial, Ok(())) => give(Input::Committed(serial)),
             // A partition returns these errors before it appends anything.
             Event::Appended(serial, Err(code @ (ErrorCode::NotEnoughReplicas | ErrorCode::DiskFull))) => {
-                give(Input::Refused { serial, code });
+                give(Input::Rejected { serial, code });
             }
             Event::Appended(serial, Err(_)) => give(Input::Failed(serial)),
             Event::Drained(load, end) => {
@@ -120,9 +120,9 @@ impl<M: StateMachine> Driver<M> {
             }
             // Committing a no-op record proves leadership.
             Action::Confirm { leader_epoch, serial } => {
-                Command::Append { leader_epoch, serial, records: vec![(M::MARK_KEY.into(), None)] }
+                Command::Append { leader_epoch, serial, records: vec![(M::NO_OP_KEY.into(), None)] }
             }
-            Action::Answer { id, result } => Command::Answer(id, result),
+            Action::Respond { id, result } => Command::Respond(id, result),
             Action::Notice(notice) => Command::Notice(notice),
         }
     }

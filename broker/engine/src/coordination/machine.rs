@@ -26,7 +26,7 @@ pub trait StateMachine: Debug + Sized {
     type Notice: Debug;
 
     /// The key of the no-op record that confirms leadership. It is not replayed.
-    const MARK_KEY: &'static [u8];
+    const NO_OP_KEY: &'static [u8];
 
     /// Returns the maximum number of appends in flight.
     fn appends_max(&self) -> usize;
@@ -127,7 +127,7 @@ pub struct Now {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input<Request, Topics> {
     /// This broker leads the partition. Repeated or stale events have no effect.
-    Leads(LeaderEpoch),
+    BecameLeader(LeaderEpoch),
     /// The next records of the log, after [`Action::Load`].
     Loaded {
         /// The load that read them.
@@ -145,9 +145,9 @@ pub enum Input<Request, Topics> {
     /// A load has reached the end of the log.
     LoadEnd(Load),
     /// This broker no longer leads the partition.
-    Follows,
+    BecameFollower,
     /// A client's request.
-    Asked {
+    Request {
         /// Identifies the request in the response.
         id: RequestId,
         /// The request.
@@ -158,7 +158,7 @@ pub enum Input<Request, Topics> {
     /// The outcome of an append is unknown, or the leadership could not be confirmed.
     Failed(Serial),
     /// The partition rejected an append: none of its records is in the log, or ever will be.
-    Refused {
+    Rejected {
         /// The append.
         serial: Serial,
         /// The partition's error.
@@ -177,7 +177,7 @@ pub enum Input<Request, Topics> {
 
 /// An action that a coordinator requests from its driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action<Answer, Notice> {
+pub enum Action<Response, Notice> {
     /// Read the partition from its start.
     Load(Load),
     /// Append these records to the partition, in one batch.
@@ -197,11 +197,11 @@ pub enum Action<Answer, Notice> {
         serial: Serial,
     },
     /// Send the response to a request.
-    Answer {
+    Respond {
         /// The request.
         id: RequestId,
         /// The response or error.
-        result: Answer,
+        result: Response,
     },
     /// Report an event to the operator.
     Notice(Notice),

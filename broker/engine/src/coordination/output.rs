@@ -60,7 +60,7 @@ impl<M: StateMachine> Output<M> {
         let is_idle = self.queued.is_empty() && self.in_flight.is_empty();
         if is_idle && mutant::is_on(Mutant::ConfirmBeforeAnswer) || mutant::is_on(Mutant::AnswerWhenCommitted)
         {
-            return self.actions.push(Action::Answer { id, result });
+            return self.actions.push(Action::Respond { id, result });
         }
         // The next append, with or without records, also confirms that this broker still leads.
         let after = self.next_append().serial;
@@ -74,7 +74,7 @@ impl<M: StateMachine> Output<M> {
 
     /// Fails a request at once.
     pub(super) fn reject(&mut self, id: RequestId, error: impl Into<M::Error>) {
-        self.actions.push(Action::Answer { id, result: Err(error.into()) });
+        self.actions.push(Action::Respond { id, result: Err(error.into()) });
     }
 
     /// Fails all waiting requests: with an unknown outcome if they changed the state, otherwise with `error`.
@@ -111,7 +111,7 @@ impl<M: StateMachine> Output<M> {
         while let Some(first) = self.in_flight.first_entry().filter(|first| *first.get()) {
             let (serial, _) = first.remove_entry();
             while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.after <= serial) {
-                self.actions.push(Action::Answer { id: waiting.id, result: waiting.result });
+                self.actions.push(Action::Respond { id: waiting.id, result: waiting.result });
             }
         }
     }

@@ -65,65 +65,67 @@ pub fn assign(
 ) -> BTreeMap<Arc<str>, Partitions> {
     let mut members: Vec<(&Arc<str>, &Subscriber)> = subscribers.iter().collect();
     members.sort_by_key(|(id, subscriber)| (&subscriber.order, *id));
-    let is_scarce = capacity::is_scarce(&members, topics);
-    let beyond = if is_scarce { capacity::beyond(&members, topics, previous) } else { Partitions::new() };
-    let offer = Offer { topics, beyond: &beyond };
-    let mut given = match assignor {
-        Assignor::Range => range(&members, offer),
-        Assignor::RoundRobin => round_robin(&members, offer),
-        Assignor::Sticky => Sticky::new(&members, offer).assign(previous),
+    let may_exceed_limits = capacity::may_exceed_limits(&members, topics);
+    let excess =
+        if may_exceed_limits { capacity::excess(&members, topics, previous) } else { Partitions::new() };
+    let assignable = Assignable { topics, excess: &excess };
+    let mut assigned = match assignor {
+        Assignor::Range => range(&members, assignable),
+        Assignor::RoundRobin => round_robin(&members, assignable),
+        Assignor::Sticky => Sticky::new(&members, assignable).assign(previous),
     };
-    if is_scarce {
-        given = capacity::fit(&members, topics, previous, given, beyond);
+    if may_exceed_limits {
+        assigned = capacity::fit(&members, topics, previous, assigned, excess);
     }
-    members.into_iter().map(|(id, _)| id.clone()).zip(given).collect()
+    members.into_iter().map(|(id, _)| id.clone()).zip(assigned).collect()
 }
 
 /// The partitions that an assignor distributes.
 #[derive(Clone, Copy)]
-struct Offer<'a> {
+struct Assignable<'a> {
     topics: &'a Topics,
     /// Partitions that exceed the read limits, and are left out.
-    beyond: &'a Partitions,
+    excess: &'a Partitions,
 }
 
-impl<'a> Offer<'a> {
+impl<'a> Assignable<'a> {
     fn of(self, topic: TopicId) -> impl Iterator<Item = TopicPartition> + use<'a> {
         let all = self.topics.topic(topic).into_iter().flat_map(|topic| topic.all());
-        all.filter(move |partition| !self.beyond.contains(partition))
+        all.filter(move |partition| !self.excess.contains(partition))
     }
 }
 
-fn range(members: &Members<'_>, offer: Offer<'_>) -> Vec<Partitions> {
-    let mut given = vec![Partitions::new(); members.len()];
+fn range(members: &Members<'_>, assignable: Assignable<'_>) -> Vec<Partitions> {
+    let mut assigned = vec![Partitions::new(); members.len()];
     for id in subscribed(members) {
-        let partitions: Vec<TopicPartition> = offer.of(id).collect();
-        let takers: Vec<usize> = takers(members, id).collect();
-        let (share, longer) = (partitions.len() / takers.len(), partitions.len() % takers.len());
+        let partitions: Vec<TopicPartition> = assignable.of(id).collect();
+        let subscribers_of: Vec<usize> = subscribers_of(members, id).collect();
+        let (share, longer) =
+            (partitions.len() / subscribers_of.len(), partitions.len() % subscribers_of.len());
         let mut partitions = partitions.into_iter();
-        for (place, taker) in takers.into_iter().enumerate() {
-            given[taker].extend(partitions.by_ref().take(share + usize::from(place < longer)));
+        for (place, assignee) in subscribers_of.into_iter().enumerate() {
+            assigned[assignee].extend(partitions.by_ref().take(share + usize::from(place < longer)));
         }
     }
-    given
+    assigned
 }
 
-fn round_robin(members: &Members<'_>, offer: Offer<'_>) -> Vec<Partitions> {
-    let mut given = vec![Partitions::new(); members.len()];
+fn round_robin(members: &Members<'_>, assignable: Assignable<'_>) -> Vec<Partitions> {
+    let mut assigned = vec![Partitions::new(); members.len()];
     let mut next = 0;
     for id in subscribed(members) {
-        for partition in offer.of(id) {
+        for partition in assignable.of(id) {
             let in_turn = (next..next + members.len()).map(|place| place % members.len());
-            let taker = in_turn.into_iter().find(|taker| members[*taker].1.topics.contains(&id));
-            let taker = taker.expect("somebody subscribes to it");
-            given[taker].insert(partition);
-            next = (taker + 1) % members.len();
+            let assignee = in_turn.into_iter().find(|assignee| members[*assignee].1.topics.contains(&id));
+            let assignee = assignee.expect("the topic has a subscriber");
+            assigned[assignee].insert(partition);
+            next = (assignee + 1) % members.len();
         }
     }
-    given
+    assigned
 }
 
-fn takers(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item = usize> {
+fn subscribers_of(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item = usize> {
     members
         .iter()
         .enumerate()
@@ -134,9 +136,9 @@ fn takers(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item = usize> 
 /// The working state of the sticky assignor.
 struct Sticky<'a> {
     members: &'a Members<'a>,
-    offer: Offer<'a>,
+    assignable: Assignable<'a>,
     /// The partitions of each member so far.
-    given: Vec<Partitions>,
+    assigned: Vec<Partitions>,
     /// Those of them that the member had before. Other partitions can move at no cost.
     kept: Vec<Partitions>,
     /// Pairs of partition count and member, lowest count first.
@@ -145,12 +147,12 @@ struct Sticky<'a> {
 }
 
 impl<'a> Sticky<'a> {
-    fn new(members: &'a Members<'a>, offer: Offer<'a>) -> Sticky<'a> {
+    fn new(members: &'a Members<'a>, assignable: Assignable<'a>) -> Sticky<'a> {
         let none = vec![Partitions::new(); members.len()];
         Sticky {
             members,
-            offer,
-            given: none.clone(),
+            assignable,
+            assigned: none.clone(),
             kept: none,
             by_load: (0..members.len()).map(|member| (0, member)).collect(),
             has_racks: members.iter().any(|(_, subscriber)| subscriber.rack.is_some()),
@@ -158,9 +160,9 @@ impl<'a> Sticky<'a> {
     }
 
     fn assign(mut self, previous: &BTreeMap<Arc<str>, Partitions>) -> Vec<Partitions> {
-        let offer = self.offer;
+        let assignable = self.assignable;
         let mut open: Partitions =
-            subscribed(self.members).into_iter().flat_map(|topic| offer.of(topic)).collect();
+            subscribed(self.members).into_iter().flat_map(|topic| assignable.of(topic)).collect();
         let share = open.len() / self.members.len().max(1);
         self.keep(previous, &mut open);
         if self.has_racks {
@@ -169,11 +171,11 @@ impl<'a> Sticky<'a> {
         self.give(open);
         let is_alike = self.members.windows(2).all(|pair| pair[0].1.topics == pair[1].1.topics);
         if is_alike {
-            self.level()
+            self.balance()
         } else {
-            self.level_by_topic()
+            self.balance_by_topic()
         }
-        self.given
+        self.assigned
     }
 
     fn keep(&mut self, previous: &BTreeMap<Arc<str>, Partitions>, open: &mut Partitions) {
@@ -186,7 +188,7 @@ impl<'a> Sticky<'a> {
             }
             self.by_load.remove(&(0, member));
             self.by_load.insert((self.kept[member].len(), member));
-            self.given[member] = self.kept[member].clone();
+            self.assigned[member] = self.kept[member].clone();
         }
     }
 
@@ -194,9 +196,9 @@ impl<'a> Sticky<'a> {
     fn give_by_rack(&mut self, open: &mut Partitions, share: usize) {
         open.retain(|partition| {
             let lacking = self.by_load.iter().take_while(|(load, _)| *load < share);
-            let near = lacking
-                .map(|(_, member)| *member)
-                .find(|member| self.subscribes(*member, partition.topic) && self.is_near(*member, partition));
+            let near = lacking.map(|(_, member)| *member).find(|member| {
+                self.subscribes(*member, partition.topic) && self.is_in_rack(*member, partition)
+            });
             if let Some(member) = near {
                 self.add(member, *partition);
             }
@@ -207,24 +209,25 @@ impl<'a> Sticky<'a> {
     /// Assigns each partition to the member with the fewest.
     fn give(&mut self, open: Partitions) {
         for partition in open {
-            let mut able =
+            let mut candidates =
                 self.by_load.iter().filter(|(_, member)| self.subscribes(*member, partition.topic));
-            let (load, first) = *able.next().expect("somebody subscribes to it");
-            let is_near = |(_, member): &&(usize, usize)| self.is_near(*member, &partition);
-            let taker = if !self.has_racks || self.is_near(first, &partition) {
+            let (load, first) = *candidates.next().expect("the topic has a subscriber");
+            let is_in_rack = |(_, member): &&(usize, usize)| self.is_in_rack(*member, &partition);
+            let assignee = if !self.has_racks || self.is_in_rack(first, &partition) {
                 first
             } else {
-                able.take_while(|(other, _)| *other == load)
-                    .find(is_near)
+                candidates
+                    .take_while(|(other, _)| *other == load)
+                    .find(is_in_rack)
                     .map_or(first, |(_, member)| *member)
             };
-            self.add(taker, partition);
+            self.add(assignee, partition);
         }
     }
 
     /// Balances members with equal subscriptions: moves partitions from the most to the least loaded, until
     /// they differ by at most one.
-    fn level(&mut self) {
+    fn balance(&mut self) {
         while let (Some((most, from)), Some((fewest, to))) =
             (self.by_load.last().copied(), self.by_load.first().copied())
             && most >= fewest + 2
@@ -235,13 +238,13 @@ impl<'a> Sticky<'a> {
 
     /// Balances the subscribers of each topic until no partition moves. This terminates, because each move
     /// brings two loads closer.
-    fn level_by_topic(&mut self) {
+    fn balance_by_topic(&mut self) {
         let subscribed = subscribed(self.members);
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for topic in &subscribed {
-                let takers: Vec<usize> = takers(self.members, *topic).collect();
-                while let Some((from, to)) = self.uneven(*topic, &takers) {
+                let subscribers_of: Vec<usize> = subscribers_of(self.members, *topic).collect();
+                while let Some((from, to)) = self.uneven(*topic, &subscribers_of) {
                     self.shift(from, to, Some(*topic));
                     has_moved = true;
                 }
@@ -249,46 +252,47 @@ impl<'a> Sticky<'a> {
         }
     }
 
-    fn uneven(&self, topic: TopicId, takers: &[usize]) -> Option<(usize, usize)> {
-        let has_some = |member: &&usize| of_topic(&self.given[**member], topic).next().is_some();
-        let load = |member: &&usize| (self.given[**member].len(), **member);
-        let to = *takers.iter().min_by_key(load)?;
-        let from = *takers.iter().filter(has_some).max_by_key(load)?;
-        (self.given[from].len() >= self.given[to].len() + 2).then_some((from, to))
+    fn uneven(&self, topic: TopicId, subscribers_of: &[usize]) -> Option<(usize, usize)> {
+        let has_some = |member: &&usize| of_topic(&self.assigned[**member], topic).next().is_some();
+        let load = |member: &&usize| (self.assigned[**member].len(), **member);
+        let to = *subscribers_of.iter().min_by_key(load)?;
+        let from = *subscribers_of.iter().filter(has_some).max_by_key(load)?;
+        (self.assigned[from].len() >= self.assigned[to].len() + 2).then_some((from, to))
     }
 
     /// Moves one partition. Prefers one that `from` did not own before, then one in the rack of `to`.
     fn shift(&mut self, from: usize, to: usize, topic: Option<TopicId>) {
         let worth = |partition: &&TopicPartition| {
             let is_new = !self.kept[from].contains(*partition);
-            let nearer = i8::from(self.is_near(to, partition)) - i8::from(self.is_near(from, partition));
+            let nearer =
+                i8::from(self.is_in_rack(to, partition)) - i8::from(self.is_in_rack(from, partition));
             (is_new, nearer, **partition)
         };
-        let given = &self.given[from];
+        let assigned = &self.assigned[from];
         let best = match topic {
-            None => given.iter().max_by_key(worth),
-            Some(topic) => of_topic(given, topic).max_by_key(worth),
+            None => assigned.iter().max_by_key(worth),
+            Some(topic) => of_topic(assigned, topic).max_by_key(worth),
         };
-        let partition = *best.expect("who has more has some");
-        self.by_load.remove(&(self.given[from].len(), from));
-        self.given[from].remove(&partition);
-        self.by_load.insert((self.given[from].len(), from));
+        let partition = *best.expect("the more loaded member has a partition");
+        self.by_load.remove(&(self.assigned[from].len(), from));
+        self.assigned[from].remove(&partition);
+        self.by_load.insert((self.assigned[from].len(), from));
         self.add(to, partition);
     }
 
     fn add(&mut self, member: usize, partition: TopicPartition) {
-        self.by_load.remove(&(self.given[member].len(), member));
-        self.given[member].insert(partition);
-        self.by_load.insert((self.given[member].len(), member));
+        self.by_load.remove(&(self.assigned[member].len(), member));
+        self.assigned[member].insert(partition);
+        self.by_load.insert((self.assigned[member].len(), member));
     }
 
     fn subscribes(&self, member: usize, topic: TopicId) -> bool {
         self.members[member].1.topics.contains(&topic)
     }
 
-    fn is_near(&self, member: usize, partition: &TopicPartition) -> bool {
+    fn is_in_rack(&self, member: usize, partition: &TopicPartition) -> bool {
         let Some(rack) = &self.members[member].1.rack else { return false };
-        self.offer.topics.racks(*partition).is_some_and(|racks| racks.contains(rack))
+        self.assignable.topics.racks(*partition).is_some_and(|racks| racks.contains(rack))
     }
 }
 

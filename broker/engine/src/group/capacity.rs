@@ -20,7 +20,7 @@ type Targets = BTreeMap<Arc<str>, Partitions>;
 
 /// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions for
 /// that.
-pub(super) fn is_scarce(members: &Members<'_>, topics: &Topics) -> bool {
+pub(super) fn may_exceed_limits(members: &Members<'_>, topics: &Topics) -> bool {
     if mutant::is_on(Mutant::ReadableAssignment) {
         return false;
     }
@@ -33,7 +33,7 @@ pub(super) fn is_scarce(members: &Members<'_>, topics: &Topics) -> bool {
 
 /// Returns the partitions that exceed the members' combined read limit. Previously unassigned ones are chosen
 /// first.
-pub(super) fn beyond(members: &Members<'_>, topics: &Topics, previous: &Targets) -> Partitions {
+pub(super) fn excess(members: &Members<'_>, topics: &Topics, previous: &Targets) -> Partitions {
     let capacity = members.iter().map(|(_, subscriber)| subscriber.reads_max).sum::<usize>();
     let mut by_broker: BTreeMap<Option<BrokerId>, Vec<TopicPartition>> = BTreeMap::new();
     for partition in
@@ -46,32 +46,32 @@ pub(super) fn beyond(members: &Members<'_>, topics: &Topics, previous: &Targets)
         return Partitions::new();
     }
     let had: Partitions = members.iter().filter_map(|(id, _)| previous.get(*id)).flatten().copied().collect();
-    let beyond = by_broker.into_values().flat_map(|mut partitions| {
+    let excess = by_broker.into_values().flat_map(|mut partitions| {
         partitions.sort_by_key(|partition| (!had.contains(partition), *partition));
         partitions.split_off(capacity)
     });
-    beyond.collect()
+    excess.collect()
 }
 
-/// Takes partitions from members that exceed their read limit, and assigns these and `beyond` to members with
+/// Takes partitions from members that exceed their read limit, and assigns these and `excess` to members with
 /// spare capacity. The rest stay unassigned.
 pub(super) fn fit(
     members: &Members<'_>,
     topics: &Topics,
     previous: &Targets,
-    mut given: Vec<Partitions>,
-    beyond: Partitions,
+    mut assigned: Vec<Partitions>,
+    excess: Partitions,
 ) -> Vec<Partitions> {
-    let mut rooms = Rooms::new(members, topics);
+    let mut capacities = Capacities::new(members, topics);
     let mut over = Vec::new();
-    for (member, given) in given.iter_mut().enumerate() {
+    for (member, assigned) in assigned.iter_mut().enumerate() {
         let had = previous.get(members[member].0);
         // The member keeps its previous partitions first.
         let (kept, new): (Vec<_>, Vec<_>) =
-            given.iter().copied().partition(|partition| had.is_some_and(|had| had.contains(partition)));
+            assigned.iter().copied().partition(|partition| had.is_some_and(|had| had.contains(partition)));
         for partition in kept.into_iter().chain(new) {
-            if !rooms.take(member, partition) {
-                given.remove(&partition);
+            if !capacities.take(member, partition) {
+                assigned.remove(&partition);
                 over.push(partition);
             }
         }
@@ -81,38 +81,40 @@ pub(super) fn fit(
         let had = |(id, _): &(&Arc<str>, _)| previous.get(*id).is_some_and(|had| had.contains(partition));
         members.iter().position(had)
     };
-    for partition in over.into_iter().chain(beyond) {
-        let able = rooms.able(partition);
-        if able.is_empty() {
+    for partition in over.into_iter().chain(excess) {
+        let candidates = capacities.members_with_capacity(partition);
+        if candidates.is_empty() {
             continue;
         }
-        let owner = owner_of(&partition).filter(|owner| able.contains(owner));
-        let taker = owner.or_else(|| able.into_iter().min_by_key(|member| (given[*member].len(), *member)));
-        let taker = taker.expect("a member has room");
-        rooms.take(taker, partition);
-        given[taker].insert(partition);
+        let owner = owner_of(&partition).filter(|owner| candidates.contains(owner));
+        let assignee =
+            owner.or_else(|| candidates.into_iter().min_by_key(|member| (assigned[*member].len(), *member)));
+        let assignee = assignee.expect("a member has capacity");
+        capacities.take(assignee, partition);
+        assigned[assignee].insert(partition);
     }
-    given
+    assigned
 }
 
 /// Returns whether no member exceeds its read limit, and no member has capacity for an unassigned partition.
-pub(super) fn is_used(members: &Members<'_>, topics: &Topics, targets: &Targets) -> bool {
-    let mut rooms = Rooms::new(members, topics);
-    let mut given = Partitions::new();
+pub(super) fn is_fully_used(members: &Members<'_>, topics: &Topics, targets: &Targets) -> bool {
+    let mut capacities = Capacities::new(members, topics);
+    let mut assigned = Partitions::new();
     for (member, (id, _)) in members.iter().enumerate() {
         for partition in targets.get(*id).into_iter().flatten() {
-            if !rooms.take(member, *partition) {
+            if !capacities.take(member, *partition) {
                 return false;
             }
-            given.insert(*partition);
+            assigned.insert(*partition);
         }
     }
     let all = subscribed(members).into_iter().filter_map(|id| topics.topic(id)).flat_map(|topic| topic.all());
-    all.filter(|partition| !given.contains(partition)).all(|partition| rooms.able(partition).is_empty())
+    all.filter(|partition| !assigned.contains(partition))
+        .all(|partition| capacities.members_with_capacity(partition).is_empty())
 }
 
 /// Tracks how many more partitions of each broker the members can read.
-struct Rooms<'a> {
+struct Capacities<'a> {
     members: &'a Members<'a>,
     topics: &'a Topics,
     /// The number of assigned partitions, by broker and member.
@@ -121,9 +123,9 @@ struct Rooms<'a> {
     full: BTreeMap<Option<BrokerId>, usize>,
 }
 
-impl<'a> Rooms<'a> {
-    fn new(members: &'a Members<'a>, topics: &'a Topics) -> Rooms<'a> {
-        Rooms { members, topics, taken: BTreeMap::new(), full: BTreeMap::new() }
+impl<'a> Capacities<'a> {
+    fn new(members: &'a Members<'a>, topics: &'a Topics) -> Capacities<'a> {
+        Capacities { members, topics, taken: BTreeMap::new(), full: BTreeMap::new() }
     }
 
     /// Counts a partition against a member's limit. Returns `false` if the member is at its limit.
@@ -142,17 +144,17 @@ impl<'a> Rooms<'a> {
     }
 
     /// Returns the members that subscribe to the partition's topic and have capacity for it.
-    fn able(&self, partition: TopicPartition) -> Vec<usize> {
+    fn members_with_capacity(&self, partition: TopicPartition) -> Vec<usize> {
         let broker = self.topics.leader(partition);
         if self.full.get(&broker) == Some(&self.members.len()) {
             return Vec::new();
         }
         let taken = self.taken.get(&broker);
-        let has_room = |member: &usize| {
+        let has_capacity = |member: &usize| {
             let (_, subscriber) = self.members[*member];
             let taken = taken.and_then(|taken| taken.get(member)).copied().unwrap_or(0);
             taken < subscriber.reads_max && subscriber.topics.contains(&partition.topic)
         };
-        (0..self.members.len()).filter(has_room).collect()
+        (0..self.members.len()).filter(has_capacity).collect()
     }
 }

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use quire_protocol::{Offset, TopicId, limits};
 
-use super::classic::{Outcome, Rounds};
+use super::classic::{ClassicTimers, Outcome};
 use super::description::{GroupDescription, GroupState, MemberState};
-use super::records::{DecodeError, MARK_KEY, Record};
+use super::records::{DecodeError, NO_OP_KEY, Record};
 use super::request::Request;
 use super::sessions::Sessions;
 use super::topics::{Added, Additions};
-use super::{Forgotten, GroupRefusal, GroupSettings, Groups, Overdue, Response, Topics};
+use super::{CoordinatorError, Evicted, GroupSettings, Groups, RemovalReason, Response, Topics};
 use crate::coordination::{self, Now, Reply, RequestId, StateMachine};
 use crate::machine::Replicated;
 use crate::mutant::{self, Mutant};
@@ -39,7 +39,7 @@ pub enum Notice {
         /// The member id.
         member: Arc<str>,
         /// The deadline that it missed.
-        why: Overdue,
+        why: RemovalReason,
     },
     /// Partitions stay unassigned, because all members are at their read limit.
     Unassigned {
@@ -49,7 +49,7 @@ pub enum Notice {
         partitions: usize,
     },
     /// An empty group was evicted with its offsets, because its owner exceeded its quota.
-    Forgotten(Forgotten),
+    Evicted(Evicted),
 }
 
 /// Decides the requests for the groups of one partition.
@@ -64,7 +64,7 @@ pub struct GroupMachine {
     /// The timers of native members.
     sessions: Sessions,
     /// The timers and parked requests of classic members.
-    rounds: Rounds,
+    classic: ClassicTimers,
     next_offset_expiry: Option<Time>,
     /// Groups that started a generation during the current input.
     reassigned: BTreeSet<Arc<str>>,
@@ -80,12 +80,12 @@ impl Coordinator {
 impl StateMachine for GroupMachine {
     type Request = Request;
     type Response = Response;
-    type Error = GroupRefusal;
+    type Error = CoordinatorError;
     type DecodeError = DecodeError;
     type Topics = Arc<Topics>;
     type Notice = Notice;
 
-    const MARK_KEY: &'static [u8] = MARK_KEY;
+    const NO_OP_KEY: &'static [u8] = NO_OP_KEY;
 
     fn appends_max(&self) -> usize {
         self.groups.settings.appends_max
@@ -115,12 +115,12 @@ impl StateMachine for GroupMachine {
         self.refresh(now, &added, output);
         self.sessions.clear();
         for id in self.groups.ids() {
-            self.sessions.follow(now.time, id, self.groups.group(id));
+            self.sessions.update(now.time, id, self.groups.group(id));
         }
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
         for group in classic {
-            let outcome = self.rounds.resume(&mut self.groups, now, &group);
+            let outcome = self.classic.resume(&mut self.groups, now, &group);
             self.emit_classic(now, &group, None, outcome, output);
         }
     }
@@ -150,11 +150,11 @@ impl StateMachine for GroupMachine {
         let (group, committer) = match request {
             Request::Classic(request) => {
                 let group = request.group().clone();
-                let outcome = self.rounds.ask(&mut self.groups, now, random, id, request);
+                let outcome = self.classic.decide(&mut self.groups, now, random, id, request);
                 return self.emit_classic(now, &group, principal.as_ref(), outcome, output);
             }
             Request::Heartbeat(ref heartbeat) => (Some(heartbeat.group.clone()), None),
-            Request::Commit(ref commit) => (Some(commit.group.clone()), commit.asker.clone()),
+            Request::Commit(ref commit) => (Some(commit.group.clone()), commit.sender.clone()),
             _ => (None, None),
         };
         let (records, mut result) = match self.groups.decide(now.wall, random, request) {
@@ -166,12 +166,12 @@ impl StateMachine for GroupMachine {
             self.enforce_quota(now, changed, &principal, output);
         }
         if let (Ok(_), Some(group), Some(committer)) = (&result, &group, committer) {
-            self.rounds.hear(now.time, group, &committer.member);
+            self.classic.keep_alive(now.time, group, &committer.member);
         }
         match &mut result {
             Ok(Response::Heartbeat(response)) => {
                 let group = group.expect("a heartbeat names its group");
-                self.sessions.hear(now.time, &group, &response.member);
+                self.sessions.keep_alive(now.time, &group, &response.member);
                 response.revoke_within = self.sessions.revoke_within(now.time, &group, &response.member);
             }
             Ok(Response::Description(description)) => self.describe_timers(now.time, description),
@@ -181,7 +181,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn deadline(&self) -> Option<Time> {
-        [self.sessions.deadline(), self.rounds.deadline(), self.next_offset_expiry]
+        [self.sessions.deadline(), self.classic.deadline(), self.next_offset_expiry]
             .into_iter()
             .flatten()
             .min()
@@ -196,7 +196,7 @@ impl StateMachine for GroupMachine {
                 output.notify(Notice::Removed { group: group.clone(), member, why });
             }
         }
-        while let Some((group, outcome)) = self.rounds.expire(&mut self.groups, now) {
+        while let Some((group, outcome)) = self.classic.expire(&mut self.groups, now) {
             self.emit_classic(now, &group, None, outcome, output);
         }
         if self.next_offset_expiry.is_some_and(|at| at <= now.time) {
@@ -210,7 +210,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn take_parked(&mut self) -> Vec<RequestId> {
-        self.rounds.clear()
+        self.classic.clear()
     }
 
     fn take_notices(&mut self) -> Vec<Notice> {
@@ -250,9 +250,9 @@ impl GroupMachine {
     fn enforce_quota(&mut self, now: Now, changed: &Arc<str>, principal: &Arc<str>, output: &mut Output) {
         let claimed = self.groups.claim(now.wall, changed, principal);
         self.append(now, &claimed, output);
-        while let Some((evicted, records)) = self.groups.make_room(now.wall, changed, principal) {
+        while let Some((evicted, records)) = self.groups.evict_if_over_quota(now.wall, changed, principal) {
             self.append(now, &records, output);
-            output.notify(Notice::Forgotten(evicted));
+            output.notify(Notice::Evicted(evicted));
         }
     }
 
@@ -261,7 +261,7 @@ impl GroupMachine {
         let Some(first) = records.first() else { return };
         if records.iter().any(|record| !matches!(record, Record::Offset { .. })) {
             let id = first.group().clone();
-            self.sessions.follow(now.time, &id, self.groups.group(&id));
+            self.sessions.update(now.time, &id, self.groups.group(&id));
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
                 self.reassigned.insert(id);
             }
@@ -275,7 +275,7 @@ impl GroupMachine {
         now: Now,
         group: &Arc<str>,
         principal: Option<&Arc<str>>,
-        Outcome { records, answers, removed }: Outcome,
+        Outcome { records, responses, removed }: Outcome,
         output: &mut Output,
     ) {
         // One by one, because a group's assignments together may not fit into one append.
@@ -285,7 +285,7 @@ impl GroupMachine {
         if let Some(principal) = principal.filter(|_| !records.is_empty()) {
             self.enforce_quota(now, group, principal, output);
         }
-        for (id, result) in answers {
+        for (id, result) in responses {
             output.respond(id, result.map(Response::Classic), !records.is_empty());
         }
         for (member, why) in removed {
@@ -297,12 +297,12 @@ impl GroupMachine {
     fn describe_timers(&self, now: Time, description: &mut GroupDescription) {
         let group = &description.summary.group;
         let classic_since =
-            self.rounds.since(group).filter(|_| description.summary.state == GroupState::Rebalancing);
+            self.classic.since(group).filter(|_| description.summary.state == GroupState::Rebalancing);
         description.rebalancing_for =
             self.sessions.rebalancing_for(now, group).or(classic_since.map(|since| now.since(since)));
         for member in &mut description.members {
             member.silent_for = match member.classic {
-                Some(_) => self.rounds.heard(now, group, &member.member).map(|at| now.since(at)),
+                Some(_) => self.classic.last_seen(now, group, &member.member).map(|at| now.since(at)),
                 None => self.sessions.silent_for(now, group, &member.member),
             };
             if let MemberState::Revoking { revoking_for, .. } = &mut member.state {

@@ -10,7 +10,9 @@ use quire_protocol::{Offset, Timestamp, TopicPartition};
 use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription;
-use super::records::{ClassicMember, ClassicProtocol, Committed, Generation, MemberRecord, Phase, Protocol};
+use super::records::{
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberRecord, Phase, Protocol,
+};
 use super::state::Group;
 use super::topics::{Partitions, Topics};
 
@@ -73,7 +75,7 @@ pub struct GroupDescription {
     /// Subscribed partitions that are unassigned because all members are at their read limit.
     pub unassigned: Partitions,
     /// The committed offset of each partition, with its time.
-    pub offsets: Vec<(TopicPartition, Committed)>,
+    pub offsets: Vec<(TopicPartition, CommittedOffset)>,
 }
 
 /// The description of a member.
@@ -82,7 +84,7 @@ pub struct MemberDescription {
     /// The member id.
     pub member: Arc<str>,
     /// Its metadata and subscription.
-    pub about: MemberRecord,
+    pub record: MemberRecord,
     /// The member epoch: the generation that it has reached.
     pub epoch: Generation,
     /// Its current assignment.
@@ -169,7 +171,7 @@ impl Group {
 
     pub(super) fn describe(&self, group: &Arc<str>, topics: &Topics) -> GroupDescription {
         let record = self.record.as_ref();
-        let native = self.native().members.iter().map(|(id, about)| self.describe_member(id, about));
+        let native = self.native().members.iter().map(|(id, record)| self.describe_member(id, record));
         let classic = self.classic_protocol().into_iter().flat_map(|protocol| {
             self.classic().iter().map(|(id, member)| self.describe_classic(id, member, protocol, topics))
         });
@@ -186,11 +188,11 @@ impl Group {
         }
     }
 
-    fn describe_member(&self, member: &Arc<str>, about: &MemberRecord) -> MemberDescription {
+    fn describe_member(&self, member: &Arc<str>, record: &MemberRecord) -> MemberDescription {
         let current = self.current(member);
         MemberDescription {
             member: member.clone(),
-            about: about.clone(),
+            record: record.clone(),
             epoch: current.epoch,
             assigned: current.assigned.clone(),
             target: self.target(member).clone(),
@@ -215,7 +217,7 @@ impl Group {
         let is_stable = protocol.phase == Phase::Stable;
         MemberDescription {
             member: id.clone(),
-            about: MemberRecord {
+            record: MemberRecord {
                 instance: member.instance.clone(),
                 rack: None,
                 client: member.client.clone(),
@@ -240,7 +242,7 @@ impl Group {
 
     fn member_state(&self, member: &Arc<str>) -> MemberState {
         let current = self.current(member);
-        if current.epoch == Generation::PAUSES {
+        if current.epoch == Generation::LEAVES_TEMPORARILY {
             return MemberState::Away;
         }
         if !current.revoking.is_empty() {

@@ -8,14 +8,14 @@ use quire_protocol::group_name::{self, control_character};
 use quire_protocol::{Timestamp, limits};
 
 use super::assignment::assign;
-use super::records::{Current, Generation, GroupRecord, MemberRecord, Protocol, Record};
-use super::request::{Heartbeat, HeartbeatAnswer, Response};
+use super::records::{CurrentAssignment, Generation, GroupRecord, MemberRecord, Protocol, Record};
+use super::request::{Heartbeat, HeartbeatResponse, Response};
 use super::state::GroupKind;
-use super::{Change, GroupRefusal, Groups};
+use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
 
-type Decided = Result<(Vec<Record>, Response), GroupRefusal>;
+type Decided = Result<(Vec<Record>, Response), CoordinatorError>;
 
 impl Groups {
     pub(super) fn heartbeat(
@@ -33,33 +33,35 @@ impl Groups {
                 self.join(now, request)
             }
             Generation::LEAVES => self.leave(now, request),
-            Generation::PAUSES => self.pause(now, request),
-            _ => self.beat(now, request),
+            Generation::LEAVES_TEMPORARILY => self.pause(now, request),
+            _ => self.on_heartbeat(now, request),
         }
     }
 
     fn join(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
         let Some(topics) = subscription(&request).filter(|topics| !topics.is_empty()) else {
-            return Err(GroupRefusal::Invalid("a member that joins names the topics that it subscribes to"));
+            return Err(CoordinatorError::Invalid(
+                "a member that joins names the topics that it subscribes to",
+            ));
         };
         let predecessor = self.check_join(&request, &topics)?;
         let record = self.member_record(&request, topics);
         let known = predecessor.as_ref().unwrap_or(&request.member);
         self.check_grows(&request.group, known, &record)?;
-        let mut change = Change::of(self, &request.group, now);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         let before = match predecessor {
             Some(predecessor) => change.replace_member(&predecessor, &request.member),
             None => change.state().native().members.get(&request.member).cloned(),
         };
-        let assigns_anew = before.as_ref().is_none_or(|before| before.is_assigned_unlike(&record));
+        let needs_reassignment = before.as_ref().is_none_or(|before| before.needs_reassignment_for(&record));
         change.put_member(&request.member, before, record);
-        if change.note_reads_max(&request) || assigns_anew {
-            change.begin_generation();
+        if change.update_reads_max(&request) || needs_reassignment {
+            change.start_generation();
         }
         // A member that joins has lost its partitions. Only its next heartbeat shows which ones it has.
         change.reconcile(&request.member, false);
-        let answer = change.answer(&request, true);
-        Ok((change.finish(), answer))
+        let response = change.response(&request, true);
+        Ok((change.finish(), response))
     }
 
     /// Validates a join, and returns the static member that it replaces, if any.
@@ -67,25 +69,28 @@ impl Groups {
         &self,
         request: &Heartbeat,
         topics: &BTreeSet<Arc<str>>,
-    ) -> Result<Option<Arc<str>>, GroupRefusal> {
+    ) -> Result<Option<Arc<str>>, CoordinatorError> {
         let Some(state) = self.groups.get(&request.group) else {
-            self.check_is_room_for_a_group(&request.principal)?;
+            self.check_can_create_group(&request.principal)?;
             self.check_partitions(request, topics)?;
             return Ok(None);
         };
         if let GroupKind::Classic(_) = state.kind {
             let have = "classic".into();
-            return Err(GroupRefusal::OtherProtocol { group: request.group.clone(), have });
+            return Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have });
         }
         self.check_partitions(request, topics)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         let holder = request.instance.as_ref().and_then(|instance| state.instances.get(instance));
         let predecessor = holder.filter(|holder| **holder != request.member);
         if let (Some(instance), Some(member)) = (&request.instance, predecessor)
-            && (state.current(member).epoch != Generation::PAUSES
-                || !state.native().members[member].is_spoken_for_by(&request.principal))
+            && (state.current(member).epoch != Generation::LEAVES_TEMPORARILY
+                || !state.native().members[member].accepts_principal(&request.principal))
         {
-            return Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: member.clone() });
+            return Err(CoordinatorError::InstanceInUse {
+                instance: instance.clone(),
+                member: member.clone(),
+            });
         }
         let is_more = predecessor.is_none() && !state.native().members.contains_key(&request.member);
         if is_more && state.native().members.len() >= self.settings.members_max {
@@ -100,10 +105,10 @@ impl Groups {
         group: &Arc<str>,
         member: &Arc<str>,
         principal: &str,
-    ) -> Result<(), GroupRefusal> {
+    ) -> Result<(), CoordinatorError> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
-        if known.is_some_and(|known| !known.is_spoken_for_by(principal)) {
-            return Err(GroupRefusal::NotItsPrincipal { group: group.clone(), member: member.clone() });
+        if known.is_some_and(|known| !known.accepts_principal(principal)) {
+            return Err(CoordinatorError::WrongPrincipal { group: group.clone(), member: member.clone() });
         }
         Ok(())
     }
@@ -114,15 +119,19 @@ impl Groups {
         group: &Arc<str>,
         member: &Arc<str>,
         record: &MemberRecord,
-    ) -> Result<(), GroupRefusal> {
+    ) -> Result<(), CoordinatorError> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);
         let principal = record.principal.as_deref().unwrap_or_default();
-        self.check_room(group, principal, record.stored_bytes().saturating_sub(known))
+        self.check_quota(group, principal, record.stored_bytes().saturating_sub(known))
     }
 
     /// Checks that the group has few enough partitions for its assignment to be stored and sent.
-    fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<(), GroupRefusal> {
+    fn check_partitions(
+        &self,
+        request: &Heartbeat,
+        topics: &BTreeSet<Arc<str>>,
+    ) -> Result<(), CoordinatorError> {
         let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
@@ -136,7 +145,7 @@ impl Groups {
 
     fn member_record(&self, request: &Heartbeat, topics: BTreeSet<Arc<str>>) -> MemberRecord {
         let session = request.session.unwrap_or(self.settings.session);
-        let session = whole(session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX));
+        let session = whole_millis(session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX));
         let rebalance = request.rebalance.unwrap_or(self.settings.rebalance);
         MemberRecord {
             instance: request.instance.clone(),
@@ -147,12 +156,12 @@ impl Groups {
             assignor: request.assignor,
             session,
             // A member that gets no responses considers itself fenced only after a session timeout.
-            rebalance: whole(rebalance.clamp(session, limits::GROUP_REBALANCE_MAX)),
+            rebalance: whole_millis(rebalance.clamp(session, limits::GROUP_REBALANCE_MAX)),
             principal: Some(request.principal.clone()),
         }
     }
 
-    fn beat(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
+    fn on_heartbeat(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
         let (before, current) = self.member(&request.group, &request.member)?;
         let (before, current) = (before.clone(), current.clone());
         self.check_principal(&request.group, &request.member, &request.principal)?;
@@ -167,33 +176,36 @@ impl Groups {
             self.check_partitions(&request, &record.topics)?;
             self.check_grows(&request.group, &request.member, record)?;
         }
-        let mut change = Change::of(self, &request.group, now);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         if let Some(record) = record {
-            let assigns_anew = before.is_assigned_unlike(&record);
+            let needs_reassignment = before.needs_reassignment_for(&record);
             change.put_member(&request.member, Some(before), record);
-            if assigns_anew {
-                change.begin_generation();
+            if needs_reassignment {
+                change.start_generation();
             }
         }
-        if change.note_reads_max(&request) {
-            change.begin_generation();
+        if change.update_reads_max(&request) {
+            change.start_generation();
         }
-        change.reconcile(&request.member, current.is_given_up(request.owned.as_ref(), request.seen));
+        change.reconcile(
+            &request.member,
+            current.is_revocation_acknowledged(request.owned.as_ref(), request.seen),
+        );
         let after = change.state().current(&request.member);
         let knows_assigned = after.revision == current.revision
             && after.epoch == request.epoch
             && request.seen.is_none_or(|seen| seen == after.revision)
             && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned);
-        let answer = change.answer(&request, !knows_assigned);
-        Ok((change.finish(), answer))
+        let response = change.response(&request, !knows_assigned);
+        Ok((change.finish(), response))
     }
 
     fn leave(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
         self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
-        let mut change = Change::of(self, &request.group, now);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         change.remove_member(&request.member);
-        change.begin_generation();
+        change.start_generation();
         Ok((change.finish(), Response::Left))
     }
 
@@ -202,14 +214,14 @@ impl Groups {
         let (record, current) = self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         if record.instance.is_none() {
-            return Err(GroupRefusal::Invalid("only a member with an instance id leaves to come back"));
+            return Err(CoordinatorError::Invalid("only a member with an instance id leaves to come back"));
         }
-        let away = Current {
-            epoch: Generation::PAUSES,
+        let away = CurrentAssignment {
+            epoch: Generation::LEAVES_TEMPORARILY,
             revision: current.revision.wrapping_add(1),
-            ..Current::default()
+            ..CurrentAssignment::default()
         };
-        let mut change = Change::of(self, &request.group, now);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         change.put_current(&request.member, Some(away));
         Ok((change.finish(), Response::Left))
     }
@@ -219,22 +231,22 @@ impl Groups {
         &self,
         group: &Arc<str>,
         member: &Arc<str>,
-    ) -> Result<(&MemberRecord, &Current), GroupRefusal> {
+    ) -> Result<(&MemberRecord, &CurrentAssignment), CoordinatorError> {
         let state = self.groups.get(group);
         let known =
             state.and_then(|state| Some((state.native().members.get(member)?, state.current(member))));
-        known.ok_or_else(|| GroupRefusal::UnknownMember { group: group.clone(), member: member.clone() })
+        known.ok_or_else(|| CoordinatorError::UnknownMember { group: group.clone(), member: member.clone() })
     }
 }
 
 impl MemberRecord {
     /// Members that joined through an older broker have no stored principal: any principal is accepted.
-    fn is_spoken_for_by(&self, principal: &str) -> bool {
+    fn accepts_principal(&self, principal: &str) -> bool {
         self.principal.as_deref().is_none_or(|known| known == principal)
     }
 
     /// Returns whether the difference between two records may require a new assignment.
-    fn is_assigned_unlike(&self, other: &MemberRecord) -> bool {
+    fn needs_reassignment_for(&self, other: &MemberRecord) -> bool {
         self.topics != other.topics
             || self.assignor != other.assignor
             || self.rack != other.rack
@@ -242,7 +254,7 @@ impl MemberRecord {
     }
 }
 
-impl Change<'_> {
+impl GroupUpdate<'_> {
     fn put_member(&mut self, member: &Arc<str>, before: Option<MemberRecord>, record: MemberRecord) {
         if before.as_ref() != Some(&record) || !self.state().native().members.contains_key(member) {
             let (group, member) = (self.id.clone(), member.clone());
@@ -251,13 +263,13 @@ impl Change<'_> {
     }
 
     /// Stores a member's read limit. Returns whether that requires a new assignment.
-    fn note_reads_max(&mut self, request: &Heartbeat) -> bool {
+    fn update_reads_max(&mut self, request: &Heartbeat) -> bool {
         let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
         let given = request.reads_max.map_or(limits::GROUP_MEMBER_READS_DEFAULT, |max| max.max(1) as usize);
         group.set_reads_max(&request.member, given) && !self.state().has_current_targets(&self.groups.topics)
     }
 
-    fn put_current(&mut self, member: &Arc<str>, value: Option<Current>) {
+    fn put_current(&mut self, member: &Arc<str>, value: Option<CurrentAssignment>) {
         let (group, member) = (self.id.clone(), member.clone());
         self.add(Record::Current { group, member, value });
     }
@@ -297,7 +309,7 @@ impl Change<'_> {
 
     /// Removes members whose protocol differs from the group's. They exist only if this replica missed their
     /// tombstones. Returns whether the group is a classic one.
-    pub(super) fn drop_others(&mut self) -> bool {
+    pub(super) fn drop_other_protocol(&mut self) -> bool {
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
         let native = state
@@ -322,7 +334,7 @@ impl Change<'_> {
     /// members.
     pub(super) fn drop_contradicted(&mut self) -> bool {
         let state = self.state();
-        let is_contradicted = |(member, current): (&Arc<str>, &Current)| {
+        let is_contradicted = |(member, current): (&Arc<str>, &CurrentAssignment)| {
             current.epoch > state.generation()
                 || current.held().any(|partition| state.native().owners.get(partition) != Some(member))
         };
@@ -340,7 +352,7 @@ impl Change<'_> {
     }
 
     /// Starts the next generation, with a new assignment.
-    pub(super) fn begin_generation(&mut self) {
+    pub(super) fn start_generation(&mut self) {
         let state = self.state();
         let record = state.record.as_ref();
         let next = GroupRecord {
@@ -367,31 +379,31 @@ impl Change<'_> {
     }
 
     /// Takes a member one step closer to its target.
-    fn reconcile(&mut self, member: &Arc<str>, has_given_up: bool) {
+    fn reconcile(&mut self, member: &Arc<str>, has_revoked: bool) {
         let state = self.state();
         let is_free = |partition: &_| {
             let owner = state.native().owners.get(partition);
             owner.is_none_or(|owner| owner == member) || mutant::is_on(Mutant::RevokeBeforeAssign)
         };
         let current = state.current(member);
-        let next = current.towards(state.target(member), state.generation(), has_given_up, is_free);
+        let next = current.towards(state.target(member), state.generation(), has_revoked, is_free);
         if next != *current {
             self.put_current(member, Some(next));
         }
     }
 
-    fn answer(&self, request: &Heartbeat, tells_assignment: bool) -> Response {
+    fn response(&self, request: &Heartbeat, includes_assignment: bool) -> Response {
         let state = self.state();
         let current = state.current(&request.member);
         let session =
             state.native().members.get(&request.member).map_or(Duration::ZERO, |member| member.session);
         let calm = self.groups.settings.heartbeat_interval.min(session / 3);
         let is_stable = self.groups.is_stable(&self.id);
-        Response::Heartbeat(HeartbeatAnswer {
+        Response::Heartbeat(HeartbeatResponse {
             member: request.member.clone(),
             epoch: current.epoch,
             revision: current.revision,
-            assignment: tells_assignment.then(|| current.assigned.clone()),
+            assignment: includes_assignment.then(|| current.assigned.clone()),
             revoke_within: None,
             session,
             interval: if is_stable { calm } else { calm.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN) },
@@ -401,34 +413,34 @@ impl Change<'_> {
 
 /// Checks the member epoch. After a lost response a member still sends its previous epoch, which is accepted
 /// if it owns only partitions that are assigned to it.
-fn check_epoch(request: &Heartbeat, current: &Current) -> Result<(), GroupRefusal> {
-    let is_told_again = request.epoch == current.previous
+fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<(), CoordinatorError> {
+    let is_retry = request.epoch == current.previous
         && request.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned));
-    if request.epoch == current.epoch || is_told_again {
+    if request.epoch == current.epoch || is_retry {
         return Ok(());
     }
-    Err(GroupRefusal::FencedMemberEpoch {
+    Err(CoordinatorError::FencedMemberEpoch {
         member: request.member.clone(),
         have: current.epoch,
         given: request.epoch,
     })
 }
 
-fn check(request: &Heartbeat) -> Result<(), GroupRefusal> {
+fn check(request: &Heartbeat) -> Result<(), CoordinatorError> {
     group_name::check(&request.group)?;
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
     for (what, text) in [("instance id", &request.instance), ("rack", &request.rack)] {
         let text = text.as_deref().unwrap_or("none");
         check_text(what, text, limits::GROUP_TEXT_BYTES_MAX)?;
         if text.is_empty() {
-            return Err(GroupRefusal::Invalid("an instance id or a rack, if given, is not empty"));
+            return Err(CoordinatorError::Invalid("an instance id or a rack, if given, is not empty"));
         }
     }
     check_text("client name", &request.client, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("host", &request.host, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("principal", &request.principal, limits::PRINCIPAL_BYTES_MAX)?;
-    if request.epoch < Generation::PAUSES {
-        return Err(GroupRefusal::Invalid("a member's epoch is at least -2"));
+    if request.epoch < Generation::LEAVES_TEMPORARILY {
+        return Err(CoordinatorError::Invalid("a member's epoch is at least -2"));
     }
     let topics = request.topics.as_deref().unwrap_or_default();
     if topics.len() > limits::GROUP_TOPICS_MAX {
@@ -438,18 +450,18 @@ fn check(request: &Heartbeat) -> Result<(), GroupRefusal> {
 }
 
 /// Checks a client's string for its length and for control characters, because it is displayed to operators.
-pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), GroupRefusal> {
+pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), CoordinatorError> {
     if text.len() > max {
-        return Err(GroupRefusal::TooLong { what, given: text.len(), max });
+        return Err(CoordinatorError::TooLong { what, given: text.len(), max });
     }
     match control_character(text) {
-        Some(control) => Err(GroupRefusal::ControlCharacter { what, control }),
+        Some(control) => Err(CoordinatorError::ControlCharacter { what, control }),
         None => Ok(()),
     }
 }
 
-pub(super) fn too_many(what: &'static str, given: usize, max: usize) -> GroupRefusal {
-    GroupRefusal::TooMany { what, given, max }
+pub(super) fn too_many(what: &'static str, given: usize, max: usize) -> CoordinatorError {
+    CoordinatorError::TooMany { what, given, max }
 }
 
 fn subscription(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
@@ -457,6 +469,6 @@ fn subscription(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
 }
 
 /// Truncates to whole milliseconds, as in the log.
-pub(super) fn whole(duration: Duration) -> Duration {
+pub(super) fn whole_millis(duration: Duration) -> Duration {
     Duration::from_millis(duration.as_millis() as u64)
 }

@@ -12,10 +12,10 @@
 
 use quire_protocol::TopicPartition;
 
-use super::records::{Current, Generation};
+use super::records::{CurrentAssignment, Generation};
 use super::topics::Partitions;
 
-impl Current {
+impl CurrentAssignment {
     /// Returns the partitions that no other member may get: the assigned ones and those being revoked.
     pub(super) fn held(&self) -> impl Iterator<Item = &TopicPartition> {
         self.assigned.iter().chain(&self.revoking)
@@ -28,7 +28,7 @@ impl Current {
 
     /// Returns whether a heartbeat acknowledges the pending revocation. A heartbeat from an earlier revision
     /// does not: the member may have received the partition since.
-    pub(super) fn is_given_up(&self, owned: Option<&Partitions>, seen: Option<u32>) -> bool {
+    pub(super) fn is_revocation_acknowledged(&self, owned: Option<&Partitions>, seen: Option<u32>) -> bool {
         let has_seen = seen.is_none_or(|seen| seen == self.revision);
         has_seen && owned.is_some_and(|owned| owned.is_disjoint(&self.revoking))
     }
@@ -38,10 +38,10 @@ impl Current {
         &self,
         target: &Partitions,
         generation: Generation,
-        has_given_up: bool,
+        has_revoked: bool,
         is_free: impl Fn(&TopicPartition) -> bool,
-    ) -> Current {
-        if !self.revoking.is_empty() && !has_given_up {
+    ) -> CurrentAssignment {
+        if !self.revoking.is_empty() && !has_revoked {
             return self.clone();
         }
         let (kept, lost): (Partitions, Partitions) =

@@ -14,19 +14,19 @@
 //! Requests change the state at once, and responses wait for the commit, so there is no separate pending
 //! state. If an append fails or the leadership ends, the state is reloaded from the log.
 
-mod asker;
 pub mod assignment;
 mod capacity;
 pub mod classic;
 pub mod coordinator;
 pub mod description;
+mod error;
 mod heartbeat;
 mod member;
+mod member_ref;
 mod offsets;
+mod quota;
 pub mod records;
-mod refusal;
 pub mod request;
-mod room;
 mod sessions;
 mod state;
 mod subscriber;
@@ -42,11 +42,11 @@ use quire_protocol::{Timestamp, limits};
 use crate::Random;
 use crate::machine::{Decision, Replicated};
 pub use assignment::Assignor;
+pub use error::CoordinatorError;
+pub use quota::Evicted;
+use quota::Quotas;
 pub use records::{Generation, Record};
-pub use refusal::GroupRefusal;
 pub use request::{Heartbeat, Request, Response};
-pub use room::Forgotten;
-use room::Room;
 use state::Group;
 pub use topics::{Additions, Partitions, Topics};
 
@@ -89,7 +89,7 @@ impl Default for GroupSettings {
 
 /// Why a member was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Overdue {
+pub enum RemovalReason {
     /// Its session timed out.
     Silent,
     /// It did not revoke partitions within its rebalance timeout.
@@ -104,7 +104,7 @@ pub struct Groups {
     settings: GroupSettings,
     topics: Arc<Topics>,
     groups: BTreeMap<Arc<str>, Group>,
-    room: Room,
+    quotas: Quotas,
 }
 
 impl Groups {
@@ -127,16 +127,16 @@ impl Groups {
     /// commits offset 0 for recently added partitions, and removes the offsets of deleted topics. Also
     /// repairs inconsistent records. Returns no records if the group is up to date.
     pub fn refresh(&mut self, now: Timestamp, group: &Arc<str>, added: &Additions) -> Vec<Record> {
-        let mut change = Change::of(self, group, now);
-        change.forget_deleted();
-        change.begin_added(added);
-        if change.drop_others() {
+        let mut change = GroupUpdate::of(self, group, now);
+        change.remove_deleted_topics();
+        change.init_added_offsets(added);
+        if change.drop_other_protocol() {
             return change.finish();
         }
         change.drop_orphans();
         let is_repaired = change.drop_contradicted();
         if is_repaired || !change.state().has_current_targets(&change.groups.topics) {
-            change.begin_generation();
+            change.start_generation();
         }
         change.finish()
     }
@@ -148,14 +148,14 @@ impl Groups {
         group: &Arc<str>,
         members: impl IntoIterator<Item = &'a Arc<str>>,
     ) -> Vec<Record> {
-        let mut change = Change::of(self, group, now);
+        let mut change = GroupUpdate::of(self, group, now);
         for member in members {
             if change.state().native().members.contains_key(member) {
                 change.remove_member(member);
             }
         }
         if !change.records.is_empty() {
-            change.begin_generation();
+            change.start_generation();
         }
         change.finish()
     }
@@ -167,7 +167,7 @@ impl Groups {
 
     /// Removes the expired offsets of a group, and then the group if it is empty.
     pub fn expire_offsets(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
-        let mut change = Change::of(self, group, now);
+        let mut change = GroupUpdate::of(self, group, now);
         change.expire();
         change.finish()
     }
@@ -182,14 +182,14 @@ impl Groups {
         self.groups.get(id)
     }
 
-    fn state(&self, id: &str) -> Result<&Group, GroupRefusal> {
-        self.groups.get(id).ok_or_else(|| GroupRefusal::UnknownGroup { group: id.into() })
+    fn state(&self, id: &str) -> Result<&Group, CoordinatorError> {
+        self.groups.get(id).ok_or_else(|| CoordinatorError::UnknownGroup { group: id.into() })
     }
 
-    fn empty(&self, id: &str) -> Result<&Group, GroupRefusal> {
+    fn empty(&self, id: &str) -> Result<&Group, CoordinatorError> {
         let state = self.state(id)?;
         if state.member_count() > 0 {
-            return Err(GroupRefusal::GroupNotEmpty { group: id.into(), members: state.member_count() });
+            return Err(CoordinatorError::GroupNotEmpty { group: id.into(), members: state.member_count() });
         }
         Ok(state)
     }
@@ -197,9 +197,9 @@ impl Groups {
     fn put(&mut self, record: &Record) {
         let id = record.group();
         let group = self.groups.entry(id.clone()).or_default();
-        self.room.remove(id, group);
+        self.quotas.remove(id, group);
         group.apply(record);
-        self.room.add(id, group);
+        self.quotas.add(id, group);
         if group.is_gone() {
             self.groups.remove(id);
         }
@@ -210,7 +210,7 @@ impl Replicated for Groups {
     type Request = Request;
     type Response = Response;
     type Record = Record;
-    type Refusal = GroupRefusal;
+    type Refusal = CoordinatorError;
     type Conflict = Infallible;
 
     /// Decides a request, and changes the state at once. The response must wait until the records are
@@ -220,11 +220,11 @@ impl Replicated for Groups {
         now: Timestamp,
         random: &mut dyn Random,
         request: Request,
-    ) -> Result<Decision<Record, Response>, GroupRefusal> {
+    ) -> Result<Decision<Record, Response>, CoordinatorError> {
         let (records, response) = match request {
             Request::Heartbeat(request) => self.heartbeat(now, random, request)?,
             Request::Classic(_) => {
-                unreachable!("the coordinator answers classic members, some of them later")
+                unreachable!("`GroupMachine` handles classic requests, because they may be parked")
             }
             Request::Commit(request) => self.commit(now, request)?,
             Request::FetchOffsets(request) => (Vec::new(), self.fetch_offsets(&request)),
@@ -259,16 +259,16 @@ impl Replicated for Groups {
 }
 
 /// Collects the records of one group's update, and applies each as it is added.
-struct Change<'a> {
+struct GroupUpdate<'a> {
     groups: &'a mut Groups,
     id: Arc<str>,
     now: Timestamp,
     records: Vec<Record>,
 }
 
-impl<'a> Change<'a> {
-    fn of(groups: &'a mut Groups, id: &Arc<str>, now: Timestamp) -> Change<'a> {
-        Change { groups, id: id.clone(), now, records: Vec::new() }
+impl<'a> GroupUpdate<'a> {
+    fn of(groups: &'a mut Groups, id: &Arc<str>, now: Timestamp) -> GroupUpdate<'a> {
+        GroupUpdate { groups, id: id.clone(), now, records: Vec::new() }
     }
 
     fn state(&self) -> &Group {

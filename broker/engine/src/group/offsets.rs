@@ -9,13 +9,13 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 use super::assignment::Assignor;
 use super::classic::subscription;
 use super::heartbeat::too_many;
-use super::records::{Committed, Generation, GroupRecord, Phase, Protocol, Record};
+use super::records::{CommittedOffset, Generation, GroupRecord, Phase, Protocol, Record};
 use super::request::{
-    Asker, Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, OffsetChange, OffsetToCommit,
-    ResetOffsets, Response,
+    Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
+    OffsetToCommit, ResetOffsets, Response,
 };
 use super::state::GroupKind;
-use super::{Additions, Change, GroupRefusal, Groups};
+use super::{Additions, CoordinatorError, GroupUpdate, Groups};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
@@ -23,22 +23,22 @@ impl Groups {
         &mut self,
         now: Timestamp,
         request: Commit,
-    ) -> Result<(Vec<Record>, Response), GroupRefusal> {
-        match request.may_go_back {
+    ) -> Result<(Vec<Record>, Response), CoordinatorError> {
+        match request.may_rewind {
             true => group_name::check_len(&request.group)?,
             false => group_name::check(&request.group)?,
         }
         check_count(request.offsets.len())?;
         let is_classic =
             self.groups.get(&request.group).is_some_and(|state| matches!(state.kind, GroupKind::Classic(_)));
-        match &request.asker {
-            Some(asker) if is_classic => self.check_classic_asker(&request.group, asker)?,
-            Some(asker) => self.check_asker(&request.group, asker)?,
+        match &request.sender {
+            Some(sender) if is_classic => self.check_classic_sender(&request.group, sender)?,
+            Some(sender) => self.check_sender(&request.group, sender)?,
             None => self.check_vacant(&request.group, &request.principal)?,
         }
         // The coordinator does not track which classic member owns which partition.
-        let owner = request.asker.as_ref().filter(|_| !is_classic).map(|asker| &asker.member);
-        let mut change = Change::of(self, &request.group, now);
+        let owner = request.sender.as_ref().filter(|_| !is_classic).map(|sender| &sender.member);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.offsets.iter();
         let outcomes = outcomes.map(|offset| (offset.partition, change.commit_one(&request, owner, offset)));
         let response = Response::Commit(outcomes.collect());
@@ -59,22 +59,22 @@ impl Groups {
         &mut self,
         now: Timestamp,
         request: ResetOffsets,
-    ) -> Result<Vec<Record>, GroupRefusal> {
+    ) -> Result<Vec<Record>, CoordinatorError> {
         group_name::check(&request.group)?;
         check_count(request.offsets.len())?;
         self.check_vacant(&request.group, &request.principal)?;
         for offset in &request.offsets {
             if !self.topics.has(offset.partition) {
-                return Err(GroupRefusal::Invalid(
+                return Err(CoordinatorError::Invalid(
                     "cannot reset the offset of a partition that does not exist",
                 ));
             }
             if offset.offset > Offset::MAX {
-                return Err(GroupRefusal::Invalid("an offset is at most 9223372036854775807"));
+                return Err(CoordinatorError::Invalid("an offset is at most 9223372036854775807"));
             }
             if offset.metadata.len() > limits::COMMIT_METADATA_BYTES_MAX {
                 let (given, max) = (offset.metadata.len(), limits::COMMIT_METADATA_BYTES_MAX);
-                return Err(GroupRefusal::TooLong { what: "text beside an offset", given, max });
+                return Err(CoordinatorError::TooLong { what: "text beside an offset", given, max });
             }
         }
         let kept = self.groups.get(&request.group).map(|state| &state.offsets);
@@ -84,16 +84,17 @@ impl Groups {
         after.extend(request.offsets.iter().map(|offset| offset.partition));
         check_count(after.len())?;
         let more = request.offsets.iter().map(|offset| {
-            let known = kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, Committed::stored_bytes);
-            offset.kept(now).stored_bytes().saturating_sub(known)
+            let known =
+                kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, CommittedOffset::stored_bytes);
+            offset.to_committed(now).stored_bytes().saturating_sub(known)
         });
-        self.check_room(&request.group, &request.principal, more.sum())?;
-        let mut change = Change::of(self, &request.group, now);
+        self.check_quota(&request.group, &request.principal, more.sum())?;
+        let mut change = GroupUpdate::of(self, &request.group, now);
         for partition in request.forget {
-            change.forget_offset(partition);
+            change.remove_offset(partition);
         }
         for offset in &request.offsets {
-            change.keep_offset(offset.partition, offset.kept(now));
+            change.store_offset(offset.partition, offset.to_committed(now));
         }
         Ok(change.finish())
     }
@@ -102,7 +103,7 @@ impl Groups {
         &mut self,
         now: Timestamp,
         request: &DeleteOffsets,
-    ) -> Result<(Vec<Record>, Response), GroupRefusal> {
+    ) -> Result<(Vec<Record>, Response), CoordinatorError> {
         let state = self.state(&request.group)?;
         let is_consumers = state
             .classic_protocol()
@@ -114,12 +115,12 @@ impl Groups {
         let subscribed = state.subscribed_names();
         let subscribed: BTreeSet<TopicId> =
             subscribed.iter().filter_map(|name| self.topics.named(name)).map(|topic| topic.id).collect();
-        let mut change = Change::of(self, &request.group, now);
+        let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.partitions.iter().map(|partition| {
             if subscribed.contains(&partition.topic) {
                 return (*partition, DeleteOutcome::Subscribed);
             }
-            change.forget_offset(*partition);
+            change.remove_offset(*partition);
             (*partition, DeleteOutcome::Deleted)
         });
         let response = Response::OffsetsDeleted(outcomes.collect());
@@ -130,28 +131,32 @@ impl Groups {
         &mut self,
         now: Timestamp,
         group: &Arc<str>,
-    ) -> Result<Vec<Record>, GroupRefusal> {
+    ) -> Result<Vec<Record>, CoordinatorError> {
         self.empty(group)?;
         Ok(self.forget(now, group))
     }
 
     /// Removes a group without members, with its offsets.
     pub(super) fn forget(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
-        let mut change = Change::of(self, group, now);
+        let mut change = GroupUpdate::of(self, group, now);
         change.drop_orphans();
         let offsets: Vec<TopicPartition> = change.state().offsets.keys().copied().collect();
-        offsets.into_iter().for_each(|partition| change.forget_offset(partition));
-        change.forget_group();
+        offsets.into_iter().for_each(|partition| change.remove_offset(partition));
+        change.remove_group_record();
         change.finish()
     }
 
     /// Checks the member id, principal and epoch of a native member's commit.
-    fn check_asker(&self, group: &Arc<str>, asker: &Asker) -> Result<(), GroupRefusal> {
-        let (_, current) = self.member(group, &asker.member)?;
-        self.check_principal(group, &asker.member, &asker.principal)?;
-        if asker.epoch != current.epoch && !mutant::is_on(Mutant::MemberEpochOnCommit) {
-            let member = asker.member.clone();
-            return Err(GroupRefusal::StaleMemberEpoch { member, have: current.epoch, given: asker.epoch });
+    fn check_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
+        let (_, current) = self.member(group, &sender.member)?;
+        self.check_principal(group, &sender.member, &sender.principal)?;
+        if sender.epoch != current.epoch && !mutant::is_on(Mutant::MemberEpochOnCommit) {
+            let member = sender.member.clone();
+            return Err(CoordinatorError::StaleMemberEpoch {
+                member,
+                have: current.epoch,
+                given: sender.epoch,
+            });
         }
         Ok(())
     }
@@ -159,29 +164,29 @@ impl Groups {
     /// Checks a classic member's commit. It is also accepted while the group waits for rejoins, because
     /// members commit before they revoke partitions. While the group waits for the assignment, no member owns
     /// a partition.
-    fn check_classic_asker(&self, group: &Arc<str>, asker: &Asker) -> Result<(), GroupRefusal> {
-        self.check_classic_member(group, asker)?;
+    fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
+        self.check_classic_member(group, sender)?;
         let state = self.state(group)?;
-        let (have, given) = (state.generation(), asker.epoch);
+        let (have, given) = (state.generation(), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnCommit) {
-            return Err(GroupRefusal::StaleMemberEpoch { member: asker.member.clone(), have, given });
+            return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }
         if state.classic_protocol().is_some_and(|protocol| protocol.phase == Phase::Syncing) {
-            return Err(GroupRefusal::Rebalancing { group: group.clone() });
+            return Err(CoordinatorError::Rebalancing { group: group.clone() });
         }
         Ok(())
     }
 
     /// Checks that the group is empty, or may be created.
-    fn check_vacant(&self, group: &Arc<str>, principal: &str) -> Result<(), GroupRefusal> {
+    fn check_vacant(&self, group: &Arc<str>, principal: &str) -> Result<(), CoordinatorError> {
         if self.groups.contains_key(group) {
             return self.empty(group).map(|_| ());
         }
-        self.check_is_room_for_a_group(principal)
+        self.check_can_create_group(principal)
     }
 }
 
-impl Change<'_> {
+impl GroupUpdate<'_> {
     fn commit_one(
         &mut self,
         request: &Commit,
@@ -190,7 +195,7 @@ impl Change<'_> {
     ) -> CommitOutcome {
         // Offsets are stored in 63 bits: a larger one would fail every later load.
         if offset.offset > Offset::MAX {
-            return CommitOutcome::BeyondAll;
+            return CommitOutcome::OffsetTooLarge;
         }
         if offset.metadata.len() > limits::COMMIT_METADATA_BYTES_MAX {
             return CommitOutcome::MetadataTooLong;
@@ -203,29 +208,30 @@ impl Change<'_> {
             return CommitOutcome::NotOwned;
         }
         if offset.change == OffsetChange::Remove {
-            self.forget_offset(offset.partition);
-            return CommitOutcome::Taken;
+            self.remove_offset(offset.partition);
+            return CommitOutcome::Accepted;
         }
         let known = state.offsets.get(&offset.partition);
-        let value = Committed { is_by_kafka_client: request.may_go_back, ..offset.kept(self.now) };
-        let more = value.stored_bytes().saturating_sub(known.map_or(0, Committed::stored_bytes));
+        let value =
+            CommittedOffset { is_by_kafka_client: request.may_rewind, ..offset.to_committed(self.now) };
+        let more = value.stored_bytes().saturating_sub(known.map_or(0, CommittedOffset::stored_bytes));
         let outcome = match known {
-            Some(_) if request.may_go_back || mutant::is_on(Mutant::CommitForwards) => CommitOutcome::Taken,
+            Some(_) if request.may_rewind || mutant::is_on(Mutant::CommitForwards) => CommitOutcome::Accepted,
             Some(have) => offset.compare(have, owner.is_some()),
             None if state.offsets.len() >= limits::GROUP_OFFSETS_MAX => CommitOutcome::TooMany,
-            None => CommitOutcome::Taken,
+            None => CommitOutcome::Accepted,
         };
         if outcome.code().is_some() {
             return outcome;
         }
-        if self.groups.check_room(&self.id, &request.principal, more).is_err() {
+        if self.groups.check_quota(&self.id, &request.principal, more).is_err() {
             return CommitOutcome::TooMany;
         }
-        self.keep_offset(offset.partition, value);
+        self.store_offset(offset.partition, value);
         outcome
     }
 
-    fn keep_offset(&mut self, partition: TopicPartition, value: Committed) {
+    fn store_offset(&mut self, partition: TopicPartition, value: CommittedOffset) {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
@@ -241,14 +247,14 @@ impl Change<'_> {
         self.add(Record::Offset { group, partition, value: Some(value) });
     }
 
-    fn forget_offset(&mut self, partition: TopicPartition) {
+    fn remove_offset(&mut self, partition: TopicPartition) {
         if self.state().offsets.contains_key(&partition) {
             let group = self.id.clone();
             self.add(Record::Offset { group, partition, value: None });
         }
     }
 
-    fn forget_group(&mut self) {
+    fn remove_group_record(&mut self) {
         if self.state().record.is_some() {
             let group = self.id.clone();
             self.add(Record::Group { group, value: None });
@@ -258,7 +264,7 @@ impl Change<'_> {
     /// Commits offset 0 for partitions that were added to the group's topics. Otherwise a group that starts
     /// at the log end would skip the records that were produced before a member looked up the new partition's
     /// end.
-    pub(super) fn begin_added(&mut self, added: &Additions) {
+    pub(super) fn init_added_offsets(&mut self, added: &Additions) {
         if added.is_empty() {
             return;
         }
@@ -278,15 +284,15 @@ impl Change<'_> {
         // This commit does not count as a use of the group.
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
-            let value = Committed {
+            let value = CommittedOffset {
                 offset: Offset::ZERO,
                 leader_epoch: None,
                 metadata: Arc::default(),
                 committed_at,
                 is_by_kafka_client: false,
             };
-            let has_room = self.groups.has_room_for_additions(&self.id, value.stored_bytes());
-            if has_room && self.state().offsets.len() < limits::GROUP_OFFSETS_MAX {
+            let has_capacity = self.groups.additions_fit_quota(&self.id, value.stored_bytes());
+            if has_capacity && self.state().offsets.len() < limits::GROUP_OFFSETS_MAX {
                 let group = self.id.clone();
                 self.add(Record::Offset { group, partition, value: Some(value) });
             }
@@ -295,9 +301,9 @@ impl Change<'_> {
 
     /// Removes the offsets of deleted topics. A topic that is merely unknown is kept: the metadata may be
     /// behind.
-    pub(super) fn forget_deleted(&mut self) {
+    pub(super) fn remove_deleted_topics(&mut self) {
         let topics = self.groups.topics.clone();
-        self.forget_topics(|topic| topics.is_deleted(topic), |_| true);
+        self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
@@ -306,7 +312,7 @@ impl Change<'_> {
         let (topics, now) = (self.groups.topics.clone(), self.now);
         let is_over = |since: Timestamp, time: Duration| later(since, time) <= now;
         // The metadata may have dropped a topic's deletion before this coordinator took over.
-        self.forget_topics(
+        self.remove_offsets_where(
             |topic| topics.topic(topic).is_none(),
             |committed| is_over(committed.committed_at, limits::GROUP_REMNANT_TIME_MAX),
         );
@@ -319,27 +325,31 @@ impl Change<'_> {
         }
         // The retention counts from the commit or from when the last member left, whichever is later.
         if let Some(retention) = retention {
-            self.forget_topics(|_| true, |committed| is_over(committed.committed_at, retention));
+            self.remove_offsets_where(|_| true, |committed| is_over(committed.committed_at, retention));
         }
         if self.state().offsets.is_empty() {
-            self.forget_group();
+            self.remove_group_record();
         }
     }
 
     /// Removes the offsets that match both the topic filter and the offset filter.
-    fn forget_topics(&mut self, of: impl Fn(TopicId) -> bool, which: impl Fn(&Committed) -> bool) {
+    fn remove_offsets_where(
+        &mut self,
+        of: impl Fn(TopicId) -> bool,
+        which: impl Fn(&CommittedOffset) -> bool,
+    ) {
         let state = self.state();
         let partitions = state.committed_topics().filter(|topic| of(*topic));
         let partitions = partitions.flat_map(|topic| state.committed_of(topic));
         let forgotten: Vec<_> =
             partitions.filter(|(_, committed)| which(committed)).map(|(id, _)| *id).collect();
-        forgotten.into_iter().for_each(|partition| self.forget_offset(partition));
+        forgotten.into_iter().for_each(|partition| self.remove_offset(partition));
     }
 }
 
 impl OffsetToCommit {
     /// Decides whether a native commit replaces the committed offset. See [`Commit`] for the rules.
-    fn compare(&self, have: &Committed, is_by_member: bool) -> CommitOutcome {
+    fn compare(&self, have: &CommittedOffset, is_by_member: bool) -> CommitOutcome {
         let named = OffsetChange::Replace { offset: have.offset, committed_at: have.committed_at };
         let replaces = self.change == named || (is_by_member && have.is_by_kafka_client);
         if !replaces && self.is_behind(have) {
@@ -347,22 +357,22 @@ impl OffsetToCommit {
         } else if replaces && self.offset < have.offset {
             CommitOutcome::Rewound { from: have.offset }
         } else {
-            CommitOutcome::Taken
+            CommitOutcome::Accepted
         }
     }
 
     /// Returns whether the group has committed a later position. In one log, leader epochs grow with offsets.
     /// A lower offset in a later leader epoch therefore shows that a truncation or an unclean election
     /// removed the committed position, and is accepted.
-    fn is_behind(&self, have: &Committed) -> bool {
+    fn is_behind(&self, have: &CommittedOffset) -> bool {
         match (self.leader_epoch, have.leader_epoch) {
             (Some(given), Some(known)) if given != known => given < known,
             _ => self.offset < have.offset,
         }
     }
 
-    fn kept(&self, now: Timestamp) -> Committed {
-        Committed {
+    fn to_committed(&self, now: Timestamp) -> CommittedOffset {
+        CommittedOffset {
             offset: self.offset,
             leader_epoch: self.leader_epoch,
             metadata: self.metadata.clone(),
@@ -372,7 +382,7 @@ impl OffsetToCommit {
     }
 }
 
-fn check_count(given: usize) -> Result<(), GroupRefusal> {
+fn check_count(given: usize) -> Result<(), CoordinatorError> {
     if given > limits::GROUP_OFFSETS_MAX {
         return Err(too_many("offsets", given, limits::GROUP_OFFSETS_MAX));
     }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 
-pub use super::asker::Asker;
 use super::assignment::Assignor;
 use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
-use super::records::{Committed, Generation};
+pub use super::member_ref::MemberRef;
+use super::records::{CommittedOffset, Generation};
 use super::topics::Partitions;
 
 /// A request to a group coordinator.
@@ -53,7 +53,7 @@ pub struct Heartbeat {
     /// the coordinator generates one.
     pub member: Arc<str>,
     /// The member epoch from the last response. [`Generation::JOINS`] joins, and gives up all partitions.
-    /// [`Generation::LEAVES`] leaves. With [`Generation::PAUSES`] a static member leaves, and gets its
+    /// [`Generation::LEAVES`] leaves. With [`Generation::LEAVES_TEMPORARILY`] a static member leaves, and gets its
     /// partitions back if it returns within its session.
     pub epoch: Generation,
     /// The principal that sends the request. After a join, only that one can send requests for the member.
@@ -99,12 +99,12 @@ pub struct Commit {
     /// The group. It is created if it does not exist and no member sends the request.
     pub group: Arc<str>,
     /// The member, in its current epoch; `None`: a consumer that is not a member, while the group has no members.
-    pub asker: Option<Asker>,
+    pub sender: Option<MemberRef>,
     /// The offsets. A native member can commit partitions that it owns or is revoking; a classic member can
     /// commit any.
     pub offsets: Vec<OffsetToCommit>,
     /// Whether lower offsets replace the committed ones. True for Kafka's clients.
-    pub may_go_back: bool,
+    pub may_rewind: bool,
     /// The principal that sends the request.
     pub principal: Arc<str>,
 }
@@ -176,7 +176,7 @@ pub struct DeleteOffsets {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
     /// The response to a native heartbeat.
-    Heartbeat(HeartbeatAnswer),
+    Heartbeat(HeartbeatResponse),
     /// The member has left.
     Left,
     /// The response to a classic member.
@@ -184,7 +184,7 @@ pub enum Response {
     /// The outcome of each offset, in the order of the request.
     Commit(Vec<(TopicPartition, CommitOutcome)>),
     /// The committed offsets of the requested partitions.
-    Offsets(Vec<(TopicPartition, Committed)>),
+    Offsets(Vec<(TopicPartition, CommittedOffset)>),
     /// The outcome for each partition whose offset was to be removed, in the order of the request.
     OffsetsDeleted(Vec<(TopicPartition, DeleteOutcome)>),
     /// The description of a group.
@@ -197,7 +197,7 @@ pub enum Response {
 
 /// The response to a native heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatResponse {
     /// The member id.
     pub member: Arc<str>,
     /// The new member epoch.
@@ -222,7 +222,7 @@ pub struct HeartbeatAnswer {
 pub enum CommitOutcome {
     /// It is committed.
     #[error("it is committed")]
-    Taken,
+    Accepted,
     /// It replaced a higher offset, which a native member found not to be in the log.
     #[error("it is committed in place of offset {from}")]
     Rewound {
@@ -243,7 +243,7 @@ pub enum CommitOutcome {
     UnknownPartition,
     /// It is above [`Offset::MAX`].
     #[error("an offset is at most 9223372036854775807")]
-    BeyondAll,
+    OffsetTooLarge,
     /// Its metadata string is too long.
     #[error("the text beside it is longer than 4096 bytes")]
     MetadataTooLong,
@@ -271,15 +271,15 @@ impl Request {
             | Request::Commit(Commit { principal, .. })
             | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
             Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),
-            Request::Classic(ClassicRequest::Sync(sync)) => Some(&sync.asker.principal),
+            Request::Classic(ClassicRequest::Sync(sync)) => Some(&sync.sender.principal),
             _ => None,
         }
     }
 
     /// Returns how long to wait for the response.
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         match self {
-            Request::Classic(request) => request.patience(),
+            Request::Classic(request) => request.timeout(),
             _ => limits::GROUP_ANSWER_TIME_MAX,
         }
     }

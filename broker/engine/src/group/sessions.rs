@@ -7,30 +7,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Overdue;
+use super::RemovalReason;
 use super::state::Group;
 use crate::Time;
 
 /// The members of one group that have timed out, with the reason.
-pub(super) type OverdueMembers = BTreeMap<Arc<str>, Overdue>;
+pub(super) type OverdueMembers = BTreeMap<Arc<str>, RemovalReason>;
 
 /// The timers of all native members at one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    groups: BTreeMap<Arc<str>, Watched>,
+    groups: BTreeMap<Arc<str>, GroupSessions>,
     /// Each member's next deadline, with its group id and member id.
     due: BTreeSet<(Time, Arc<str>, Arc<str>)>,
 }
 
 #[derive(Debug, Default)]
-struct Watched {
+struct GroupSessions {
     members: BTreeMap<Arc<str>, Session>,
     rebalancing_since: Option<Time>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Session {
-    heard: Time,
+    last_seen: Time,
     session: Duration,
     revoking: Option<Revoking>,
 }
@@ -45,7 +45,7 @@ struct Revoking {
 
 impl Session {
     fn ends(&self) -> Time {
-        let silent = self.heard + self.session;
+        let silent = self.last_seen + self.session;
         self.revoking.map_or(silent, |revoking| revoking.until.min(silent))
     }
 }
@@ -53,16 +53,16 @@ impl Session {
 impl Sessions {
     /// Updates the timers after a group has changed: starts those of new members, and drops those of removed
     /// ones.
-    pub(super) fn follow(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
-        let mut watched = self.groups.remove(id).unwrap_or_default();
-        for (member, session) in &watched.members {
+    pub(super) fn update(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
+        let mut sessions = self.groups.remove(id).unwrap_or_default();
+        for (member, session) in &sessions.members {
             self.due.remove(&(session.ends(), id.clone(), member.clone()));
         }
         let Some(group) = group.filter(|group| !group.native().members.is_empty()) else { return };
-        watched.members.retain(|member, _| group.native().members.contains_key(member));
+        sessions.members.retain(|member, _| group.native().members.contains_key(member));
         for (member, record) in &group.native().members {
-            let fresh = Session { heard: now, session: record.session, revoking: None };
-            let session = watched.members.entry(member.clone()).or_insert(fresh);
+            let fresh = Session { last_seen: now, session: record.session, revoking: None };
+            let session = sessions.members.entry(member.clone()).or_insert(fresh);
             session.session = record.session;
             let current = group.current(member);
             let (revision, since, until) = (current.revision, now, now + record.rebalance);
@@ -72,16 +72,16 @@ impl Sessions {
             self.due.insert((session.ends(), id.clone(), member.clone()));
         }
         let is_stable = group.native().members.keys().all(|member| group.is_settled(member));
-        watched.rebalancing_since = (!is_stable).then(|| watched.rebalancing_since.unwrap_or(now));
-        self.groups.insert(id.clone(), watched);
+        sessions.rebalancing_since = (!is_stable).then(|| sessions.rebalancing_since.unwrap_or(now));
+        self.groups.insert(id.clone(), sessions);
     }
 
     /// Restarts a member's session timer.
-    pub(super) fn hear(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {
-        let watched = self.groups.get_mut(group).and_then(|watched| watched.members.get_mut(member));
-        let Some(session) = watched else { return };
+    pub(super) fn keep_alive(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {
+        let sessions = self.groups.get_mut(group).and_then(|sessions| sessions.members.get_mut(member));
+        let Some(session) = sessions else { return };
         self.due.remove(&(session.ends(), group.clone(), member.clone()));
-        session.heard = now;
+        session.last_seen = now;
         self.due.insert((session.ends(), group.clone(), member.clone()));
     }
 
@@ -97,8 +97,8 @@ impl Sessions {
     pub(super) fn overdue(&self, now: Time) -> Option<(Arc<str>, OverdueMembers)> {
         let (_, group, _) = self.due.first().filter(|(due, _, _)| *due <= now)?;
         let overdue = |(member, session): (&Arc<str>, &Session)| {
-            let is_silent = session.heard + session.session <= now;
-            (member.clone(), if is_silent { Overdue::Silent } else { Overdue::Revoking })
+            let is_silent = session.last_seen + session.session <= now;
+            (member.clone(), if is_silent { RemovalReason::Silent } else { RemovalReason::Revoking })
         };
         let members = self.groups.get(group)?.members.iter().filter(|(_, session)| session.ends() <= now);
         Some((group.clone(), members.map(overdue).collect()))
@@ -116,7 +116,7 @@ impl Sessions {
 
     /// Returns the time since a member's last heartbeat.
     pub(super) fn silent_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
-        Some(now.since(self.session(group, member)?.heard))
+        Some(now.since(self.session(group, member)?.last_seen))
     }
 
     /// Returns how long a group has been rebalancing.

@@ -10,15 +10,15 @@ use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition, limits}
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
 use super::records::{
-    ClassicMember, ClassicProtocol, Committed, Current, Generation, GroupRecord, MemberRecord, Protocol,
-    Record,
+    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord,
+    MemberRecord, Protocol, Record,
 };
 use super::topics::{Partitions, Topics};
 
 type Targets = BTreeMap<Arc<str>, Partitions>;
 
 static NOTHING: Partitions = Partitions::new();
-static NO_CURRENT: Current = Current {
+static NO_CURRENT: CurrentAssignment = CurrentAssignment {
     epoch: Generation::JOINS,
     previous: Generation::JOINS,
     revision: 0,
@@ -58,7 +58,7 @@ pub(super) struct Group {
     pub(super) kind: GroupKind,
     /// The member id for each instance id.
     pub(super) instances: BTreeMap<Arc<str>, Arc<str>>,
-    pub(super) offsets: BTreeMap<TopicPartition, Committed>,
+    pub(super) offsets: BTreeMap<TopicPartition, CommittedOffset>,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
     /// The estimated memory of the whole group.
@@ -84,7 +84,7 @@ pub(super) type ClassicMembers = BTreeMap<Arc<str>, ClassicMember>;
 pub(super) struct NativeMembers {
     pub(super) members: BTreeMap<Arc<str>, MemberRecord>,
     pub(super) targets: Targets,
-    pub(super) currents: BTreeMap<Arc<str>, Current>,
+    pub(super) currents: BTreeMap<Arc<str>, CurrentAssignment>,
     /// The member that owns each partition, or is still revoking it.
     pub(super) owners: BTreeMap<TopicPartition, Arc<str>>,
     reads_max: ReadsMax,
@@ -173,7 +173,9 @@ impl Group {
                 .get(member)
                 .map(|current| partitions(current.assigned.len() + current.revoking.len())),
             Record::Classic { member, .. } => self.classic().get(member).map(ClassicMember::stored_bytes),
-            Record::Offset { partition, .. } => self.offsets.get(partition).map(Committed::stored_bytes),
+            Record::Offset { partition, .. } => {
+                self.offsets.get(partition).map(CommittedOffset::stored_bytes)
+            }
         };
         bytes.unwrap_or(0)
     }
@@ -206,21 +208,21 @@ impl Group {
         }
     }
 
-    fn apply_current(&mut self, member: &Arc<str>, value: Option<&Current>) {
+    fn apply_current(&mut self, member: &Arc<str>, value: Option<&CurrentAssignment>) {
         self.kind.update(|NativeMembers { currents, owners, .. }, _| {
-            for partition in currents.get(member).into_iter().flat_map(Current::held) {
+            for partition in currents.get(member).into_iter().flat_map(CurrentAssignment::held) {
                 if owners.get(partition) == Some(member) {
                     owners.remove(partition);
                 }
             }
-            for partition in value.into_iter().flat_map(Current::held) {
+            for partition in value.into_iter().flat_map(CurrentAssignment::held) {
                 owners.insert(*partition, member.clone());
             }
             put(currents, member, value);
         });
     }
 
-    fn apply_offset(&mut self, partition: &TopicPartition, value: Option<&Committed>) {
+    fn apply_offset(&mut self, partition: &TopicPartition, value: Option<&CommittedOffset>) {
         if let Some(before) = self.offsets.get(partition) {
             let count = self.commits.get_mut(&before.committed_at).expect("each offset is counted");
             *count -= 1;
@@ -273,7 +275,10 @@ impl Group {
     }
 
     /// Returns the committed offsets of one topic.
-    pub(super) fn committed_of(&self, topic: TopicId) -> impl Iterator<Item = (&TopicPartition, &Committed)> {
+    pub(super) fn committed_of(
+        &self,
+        topic: TopicId,
+    ) -> impl Iterator<Item = (&TopicPartition, &CommittedOffset)> {
         let at = |index| TopicPartition { topic, partition: PartitionIndex(index) };
         self.offsets.range(at(0)..=at(u32::MAX))
     }
@@ -291,7 +296,7 @@ impl Group {
         self.native().targets.get(member).unwrap_or(&NOTHING)
     }
 
-    pub(super) fn current(&self, member: &str) -> &Current {
+    pub(super) fn current(&self, member: &str) -> &CurrentAssignment {
         self.native().currents.get(member).unwrap_or(&NO_CURRENT)
     }
 
@@ -299,7 +304,7 @@ impl Group {
     /// temporarily.
     pub(super) fn is_settled(&self, member: &str) -> bool {
         let current = self.current(member);
-        current.epoch == Generation::PAUSES
+        current.epoch == Generation::LEAVES_TEMPORARILY
             || current.epoch == self.generation()
                 && current.revoking.is_empty()
                 && current.assigned == *self.target(member)
@@ -391,8 +396,8 @@ impl Group {
             }
         }
         let members: Vec<_> = subscribers.iter().collect();
-        match is_right && capacity::is_scarce(&members, topics) {
-            true => capacity::is_used(&members, topics, &self.native().targets),
+        match is_right && capacity::may_exceed_limits(&members, topics) {
+            true => capacity::is_fully_used(&members, topics, &self.native().targets),
             false => is_right && given.len() == expected,
         }
     }
@@ -450,7 +455,7 @@ impl ClassicMember {
     }
 }
 
-impl Committed {
+impl CommittedOffset {
     /// Returns the estimated memory.
     pub(super) fn stored_bytes(&self) -> usize {
         RECORD_BYTES + self.metadata.len()

@@ -37,7 +37,7 @@ impl StateMachine for Counter {
     type Topics = ();
     type Notice = ();
 
-    const MARK_KEY: &'static [u8] = b"mark";
+    const NO_OP_KEY: &'static [u8] = b"mark";
 
     fn appends_max(&self) -> usize {
         1
@@ -93,7 +93,7 @@ fn leads(epoch: u32, committed: Option<u64>) -> Event<Counter> {
 }
 
 #[test]
-fn the_log_is_read_once_after_all_of_it_is_committed() {
+fn log_is_read_once_after_it_is_fully_committed() {
     let mut report = driver();
     let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("it drains") };
     assert!(report(Event::Drained(load, Offset(7))).is_empty());
@@ -103,7 +103,7 @@ fn the_log_is_read_once_after_all_of_it_is_committed() {
 }
 
 #[test]
-fn nothing_is_read_for_a_leadership_that_is_over() {
+fn load_of_an_old_leader_epoch_is_not_read() {
     let mut report = driver();
     let [Command::Drain(first)] = report(leads(1, Some(7)))[..] else { panic!("it only drains") };
     let [Command::Drain(second)] = report(leads(2, Some(7)))[..] else { panic!("it drains again") };
@@ -115,18 +115,18 @@ fn nothing_is_read_for_a_leadership_that_is_over() {
 #[test]
 fn any_machine_is_loaded_responds_after_commit_and_is_reloaded_after_a_failed_append() {
     let mut report = driver();
-    let add = |request| Event::Input(Input::Asked { id: RequestId(1), request });
+    let add = |request| Event::Input(Input::Request { id: RequestId(1), request });
     let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("no load") };
-    assert!(matches!(report(add(1))[..], [Command::Answer(_, Err(Error::Rejected(Rejection::Loading)))]));
+    assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Rejected(Rejection::Loading)))]));
     replay(&mut report, load, vec![sum(5), ("mark".into(), None)]);
     let [Command::Append { serial, ref records, .. }] = report(add(2))[..] else { panic!("no append") };
     assert_eq!(*records, [sum(7)]);
-    assert!(matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Answer(_, Ok(7))]));
+    assert!(matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Respond(_, Ok(7))]));
 
     let [Command::Append { serial, .. }] = report(add(1))[..] else { panic!("no append") };
     let failed = report(Event::Appended(serial, Err(ErrorCode::TimedOut)));
-    let [Command::Answer(_, Err(ref error)), Command::Drain(load)] = failed[..] else { panic!("no reload") };
+    let [Command::Respond(_, Err(ref error)), Command::Drain(load)] = failed[..] else { panic!("no reload") };
     assert_eq!(*error, Error::Rejected(Rejection::Unknown));
     replay(&mut report, load, vec![sum(7), ("sum".into(), None)]);
-    assert!(matches!(report(add(1))[..], [Command::Answer(_, Err(Error::Corrupt))]));
+    assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Corrupt))]));
 }

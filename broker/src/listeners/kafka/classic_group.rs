@@ -10,12 +10,13 @@ use kafka_protocol::messages::{
     LeaveGroupResponse, SyncGroupRequest, SyncGroupResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::group::GroupRefusal;
+use quire_engine::group::CoordinatorError;
 use quire_engine::group::classic::request::{
-    ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup, Synced,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    SyncGroup, Synced,
 };
 use quire_engine::group::records::{Generation, MemberProtocol};
-use quire_engine::group::request::{Asker, Request, Response};
+use quire_engine::group::request::{MemberRef, Request, Response};
 use quire_protocol::group_name::GroupNameError;
 use quire_protocol::limits;
 
@@ -84,11 +85,11 @@ pub(super) async fn join(
     match send_classic(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR, member),
-        Err(GroupError::Rejected(GroupRefusal::MemberIdRequired { member })) => {
+        Err(GroupError::Rejected(CoordinatorError::MemberIdRequired { member })) => {
             failed(errors::MEMBER_ID_REQUIRED, text(&member))
         }
         // The instance id belongs to another principal, so rejoining would not help.
-        Err(GroupError::Rejected(GroupRefusal::NotItsPrincipal { .. })) if member.is_empty() => {
+        Err(GroupError::Rejected(CoordinatorError::WrongPrincipal { .. })) if member.is_empty() => {
             failed(errors::GROUP_AUTHORIZATION_FAILED, member)
         }
         Err(rejected) => failed(rejected.error_code(), member),
@@ -117,7 +118,7 @@ pub(super) async fn sync(client: &Client, message: SyncGroupRequest, version: i1
     let assignments = message.assignments.iter();
     let request = SyncGroup {
         group: shared(&message.group_id),
-        asker: asker(client, &message.member_id, message.generation_id, message.group_instance_id.as_ref()),
+        sender: sender(client, &message.member_id, message.generation_id, message.group_instance_id.as_ref()),
         protocol_type: message.protocol_type.as_ref().map(shared),
         protocol: message.protocol_name.as_ref().map(shared),
         assignments: assignments.map(|one| (shared(&one.member_id), one.assignment.clone())).collect(),
@@ -138,20 +139,21 @@ pub(super) async fn sync(client: &Client, message: SyncGroupRequest, version: i1
 }
 
 pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> HeartbeatResponse {
-    let asker = asker(client, &request.member_id, request.generation_id, request.group_instance_id.as_ref());
-    let heartbeat = ClassicBeat { group: shared(&request.group_id), asker };
-    let response = send_classic(client, &request.group_id, ClassicRequest::Beat(heartbeat)).await;
+    let sender =
+        sender(client, &request.member_id, request.generation_id, request.group_instance_id.as_ref());
+    let heartbeat = ClassicHeartbeat { group: shared(&request.group_id), sender };
+    let response = send_classic(client, &request.group_id, ClassicRequest::Heartbeat(heartbeat)).await;
     HeartbeatResponse::default()
         .with_error_code(response.map_or_else(GroupError::error_code_for_member, |_| errors::NONE))
 }
 
 /// Returns one result for each member.
 pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
-    let leaver = |member: &StrBytes, instance: Option<&StrBytes>| Leaver {
+    let leaver = |member: &StrBytes, instance: Option<&StrBytes>| LeavingMember {
         member: shared(member),
         instance: instance.map(shared),
     };
-    let members: Vec<Leaver> = match version >= LEAVES_MANY {
+    let members: Vec<LeavingMember> = match version >= LEAVES_MANY {
         true => {
             let members = message.members.iter();
             members.map(|member| leaver(&member.member_id, member.group_instance_id.as_ref())).collect()
@@ -183,7 +185,7 @@ pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: 
 pub(super) enum GroupError {
     /// The client may not join the group.
     NotAuthorized,
-    Rejected(GroupRefusal),
+    Rejected(CoordinatorError),
 }
 
 impl GroupError {
@@ -211,11 +213,11 @@ async fn send_classic(
 ) -> Result<ClassicResponse, GroupError> {
     // Clients would rejoin after UNKNOWN_MEMBER_ID, which cannot help here.
     if group.is_empty() {
-        return Err(GroupError::Rejected(GroupRefusal::InvalidName(GroupNameError::Empty)));
+        return Err(GroupError::Rejected(CoordinatorError::InvalidName(GroupNameError::Empty)));
     }
     match send_to_coordinator(client, group, Request::Classic(request)).await? {
         Response::Classic(response) => Ok(response),
-        _ => Err(GroupError::Rejected(GroupRefusal::Unknown)),
+        _ => Err(GroupError::Rejected(CoordinatorError::Unknown)),
     }
 }
 
@@ -227,17 +229,19 @@ pub(super) async fn send_to_coordinator(
 ) -> Result<Response, GroupError> {
     let authorized =
         Group::authorize(&client.caller, "join", group).map_err(|_| GroupError::NotAuthorized)?;
-    client.check_coordinator_known(group).map_err(|_| GroupError::Rejected(GroupRefusal::NotCoordinator))?;
+    client
+        .check_coordinator_known(group)
+        .map_err(|_| GroupError::Rejected(CoordinatorError::NotCoordinator))?;
     authorized.forward(request).await.map_err(GroupError::Rejected)
 }
 
-pub(super) fn asker(
+pub(super) fn sender(
     client: &Client,
     member: &StrBytes,
     generation: i32,
     instance: Option<&StrBytes>,
-) -> Asker {
-    Asker {
+) -> MemberRef {
+    MemberRef {
         member: shared(member),
         epoch: Generation(generation),
         principal: client.caller.principal.as_str().into(),
@@ -259,7 +263,7 @@ mod tests {
 
     #[test]
     fn loading_coordinator_maps_to_not_coordinator_for_members() {
-        for rejection in [GroupRefusal::Loading, GroupRefusal::Busy] {
+        for rejection in [CoordinatorError::Loading, CoordinatorError::Busy] {
             assert_eq!(GroupError::Rejected(rejection).error_code_for_member(), errors::NOT_COORDINATOR);
         }
     }

@@ -13,8 +13,8 @@ const NO_USER_DATA: i32 = 0;
 
 pub(super) fn subscription(member: &MemberDescription) -> Bytes {
     let mut bytes = VERSION.to_be_bytes().to_vec();
-    bytes.put_i32(member.about.topics.len() as i32);
-    member.about.topics.iter().for_each(|topic| put_text(&mut bytes, topic));
+    bytes.put_i32(member.record.topics.len() as i32);
+    member.record.topics.iter().for_each(|topic| put_text(&mut bytes, topic));
     bytes.put_i32(NO_USER_DATA);
     bytes.into()
 }

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
-use quire_engine::group::GroupRefusal;
+use quire_engine::group::CoordinatorError;
 use quire_engine::group::classic::subscription::CONSUMER;
 use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
 use quire_engine::group::records::{Generation, Phase, Protocol};
@@ -104,9 +104,9 @@ fn write(image: &Image, group: &GroupDescription) -> DescribedGroup {
         };
         DescribedGroupMember::default()
             .with_member_id(text(&member.member))
-            .with_group_instance_id(member.about.instance.as_deref().map(text))
-            .with_client_id(text(&member.about.client))
-            .with_client_host(format!("/{}", member.about.host).into())
+            .with_group_instance_id(member.record.instance.as_deref().map(text))
+            .with_client_id(text(&member.record.client))
+            .with_client_host(format!("/{}", member.record.host).into())
             .with_member_metadata(metadata)
             .with_member_assignment(assignment)
     });
@@ -180,7 +180,7 @@ pub(super) async fn delete_offsets(client: &Client, message: OffsetDeleteRequest
     let outcomes = match send_to_coordinator(client, &message.group_id, request).await {
         Ok(Response::OffsetsDeleted(outcomes)) => BTreeMap::from_iter(outcomes),
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
-        Err(GroupError::Rejected(GroupRefusal::GroupNotEmpty { .. })) => {
+        Err(GroupError::Rejected(CoordinatorError::GroupNotEmpty { .. })) => {
             return failed(errors::NON_EMPTY_GROUP);
         }
         Err(rejected) => return failed(rejected.error_code()),

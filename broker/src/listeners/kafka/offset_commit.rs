@@ -21,14 +21,14 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
-use quire_engine::group::GroupRefusal;
-use quire_engine::group::records::Committed;
+use quire_engine::group::CoordinatorError;
+use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, Request, Response,
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
-use super::classic_group::{GroupError, asker, send_to_coordinator};
+use super::classic_group::{GroupError, send_to_coordinator, sender};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors;
@@ -57,20 +57,21 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     }
     let is_memberless = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
     let generation = request.generation_id_or_member_epoch;
-    let member = || asker(client, &request.member_id, generation, request.group_instance_id.as_ref());
+    let member = || sender(client, &request.member_id, generation, request.group_instance_id.as_ref());
     let commit = Commit {
         group: request.group_id.as_str().into(),
-        asker: (!is_memberless).then(member),
+        sender: (!is_memberless).then(member),
         offsets,
-        may_go_back: true,
+        may_rewind: true,
         principal: client.caller.principal.as_str().into(),
     };
     // Kafka ignores the member id of a commit without a generation while the group has no members.
-    let without_member = (generation < 0 && !is_memberless).then(|| Commit { asker: None, ..commit.clone() });
+    let without_member =
+        (generation < 0 && !is_memberless).then(|| Commit { sender: None, ..commit.clone() });
     let mut response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
     if let Some(commit) = without_member
         && let Err(GroupError::Rejected(
-            GroupRefusal::UnknownMember { .. } | GroupRefusal::UnknownGroup { .. },
+            CoordinatorError::UnknownMember { .. } | CoordinatorError::UnknownGroup { .. },
         )) = response
     {
         response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
@@ -78,7 +79,7 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     let outcomes = match response {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
         Ok(_) => Err(errors::UNKNOWN_SERVER_ERROR),
-        Err(GroupError::Rejected(GroupRefusal::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
+        Err(GroupError::Rejected(CoordinatorError::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
         Err(rejected) => Err(rejected.error_code()),
     };
     // The outcomes are in request order.
@@ -120,10 +121,10 @@ fn to_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequestPartiti
 
 fn error_code(outcome: CommitOutcome) -> i16 {
     match outcome {
-        CommitOutcome::Taken | CommitOutcome::Rewound { .. } => errors::NONE,
+        CommitOutcome::Accepted | CommitOutcome::Rewound { .. } => errors::NONE,
         CommitOutcome::UnknownPartition => errors::UNKNOWN_TOPIC_OR_PARTITION,
         CommitOutcome::MetadataTooLong => errors::OFFSET_METADATA_TOO_LARGE,
-        CommitOutcome::BeyondAll | CommitOutcome::Behind { .. } => errors::INVALID_REQUEST,
+        CommitOutcome::OffsetTooLarge | CommitOutcome::Behind { .. } => errors::INVALID_REQUEST,
         CommitOutcome::NotOwned => errors::ILLEGAL_GENERATION,
         CommitOutcome::TooMany => errors::INVALID_COMMIT_OFFSET_SIZE,
     }
@@ -237,7 +238,7 @@ async fn fetch_of(
 fn topic_response(
     found: Result<TopicId, i16>,
     request: OffsetFetchRequestTopics,
-    committed: &BTreeMap<TopicPartition, Committed>,
+    committed: &BTreeMap<TopicPartition, CommittedOffset>,
 ) -> OffsetFetchResponseTopics {
     let partitions = request.partition_indexes.iter().map(|index| {
         let known = found.ok().and_then(|topic| committed.get(&partition(topic, *index)));
@@ -252,7 +253,10 @@ fn topic_response(
 }
 
 /// Groups all committed offsets by topic.
-fn all(client: &Client, committed: &BTreeMap<TopicPartition, Committed>) -> Vec<OffsetFetchResponseTopics> {
+fn all(
+    client: &Client,
+    committed: &BTreeMap<TopicPartition, CommittedOffset>,
+) -> Vec<OffsetFetchResponseTopics> {
     let image = client.caller.image();
     let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();
     let mut last = None;
@@ -268,7 +272,7 @@ fn all(client: &Client, committed: &BTreeMap<TopicPartition, Committed>) -> Vec<
     topics
 }
 
-fn describe(index: i32, committed: Option<&Committed>) -> OffsetFetchResponsePartitions {
+fn describe(index: i32, committed: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions {
     let epoch = committed.and_then(|committed| committed.leader_epoch);
     OffsetFetchResponsePartitions::default()
         .with_partition_index(index)

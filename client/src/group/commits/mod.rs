@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::consumer::{Addition, Reached};
 use crate::error::Error;
 
-use super::membership::{Life, Membership};
+use super::membership::{Incarnation, Membership};
 
 /// The positions up to which partitions were processed.
 pub(super) type Offsets = BTreeMap<TopicPartition, Reached>;
@@ -24,18 +24,18 @@ pub(super) enum Waiter {
     /// A caller that receives the result, which covers all earlier offsets too.
     Reply(oneshot::Sender<Result<(), Error>>),
     /// These partitions are released after the commit, or at `until` if it keeps failing.
-    Release { life: Life, partitions: BTreeSet<TopicPartition>, until: Instant },
+    Release { incarnation: Incarnation, partitions: BTreeSet<TopicPartition>, until: Instant },
     /// These partitions are read after their start is committed. Otherwise the next member would start elsewhere.
-    Take { life: Life, additions: Vec<Addition>, until: Instant },
+    Take { incarnation: Incarnation, additions: Vec<Addition>, until: Instant },
 }
 
 /// An operation that can proceed because its commit has ended.
 #[derive(Debug)]
-pub(super) enum Settled {
+pub(super) enum Completed {
     /// These partitions are released.
-    Released(Life, BTreeSet<TopicPartition>),
+    Released(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions can be read.
-    Take(Life, Vec<Addition>),
+    Take(Incarnation, Vec<Addition>),
 }
 
 /// The pending offsets, and the commit in flight.
@@ -46,7 +46,7 @@ pub(super) struct Commits {
     /// Positions to which the member went back, because later records are no longer in the log.
     rewinds: Offsets,
     waiters: Vec<Waiter>,
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlight>,
     retry_at: Option<Instant>,
     failures: u32,
     /// The error of each failed partition. Kept until a caller has received it, or a later offset of the
@@ -55,9 +55,9 @@ pub(super) struct Commits {
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     /// The member's incarnation when the commit was sent.
-    life: Life,
+    incarnation: Incarnation,
     offsets: Offsets,
     rewinds: Offsets,
     waiters: Vec<Waiter>,
@@ -65,11 +65,11 @@ struct UnderWay {
 
 /// The result of starting a commit.
 #[derive(Debug, Default)]
-pub(super) struct Begun {
+pub(super) struct Started {
     /// The member epoch and the offsets to send.
     pub request: Option<(i32, Offsets)>,
     /// Operations that need no request and can proceed at once.
-    pub settled: Vec<Settled>,
+    pub settled: Vec<Completed>,
 }
 
 impl Commits {
@@ -79,7 +79,7 @@ impl Commits {
             wanted: Offsets::new(),
             rewinds: Offsets::new(),
             waiters: Vec::new(),
-            under_way: None,
+            in_flight: None,
             retry_at: None,
             failures: 0,
             refused: Refused::new(),
@@ -87,7 +87,7 @@ impl Commits {
     }
 
     /// Queues offsets, and optionally an operation that waits for their commit.
-    pub(super) fn want(&mut self, offsets: Offsets, waiter: Option<Waiter>) {
+    pub(super) fn enqueue(&mut self, offsets: Offsets, waiter: Option<Waiter>) {
         self.wanted.extend(offsets);
         self.waiters.extend(waiter);
     }
@@ -99,7 +99,7 @@ impl Commits {
             *wanted = to;
         }
         // The commit in flight may be retried after the rewind.
-        let sent = self.under_way.as_mut().and_then(|under_way| under_way.offsets.get_mut(&id));
+        let sent = self.in_flight.as_mut().and_then(|in_flight| in_flight.offsets.get_mut(&id));
         if let Some(sent) = sent.filter(|sent| sent.offset > to.offset) {
             *sent = to;
         }
@@ -115,52 +115,56 @@ impl Commits {
 
     /// Returns the rewinds of the commit in flight. They are sent before its offsets.
     pub(super) fn rewinding(&self) -> Offsets {
-        self.under_way.as_ref().map(|under_way| under_way.rewinds.clone()).unwrap_or_default()
+        self.in_flight.as_ref().map(|in_flight| in_flight.rewinds.clone()).unwrap_or_default()
     }
 
-    /// Returns when to call [`Commits::begin`] for a retry.
+    /// Returns when to call [`Commits::start`] for a retry.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
     /// Starts the next commit, unless one is in flight or a retry is not due yet.
-    pub(super) fn begin(&mut self, now: Instant, membership: &Membership) -> Begun {
-        if self.under_way.is_some() || self.retry_at.is_some_and(|at| now < at) {
-            return Begun::default();
+    pub(super) fn start(&mut self, now: Instant, membership: &Membership) -> Started {
+        if self.in_flight.is_some() || self.retry_at.is_some_and(|at| now < at) {
+            return Started::default();
         }
         self.retry_at = None;
         let waiters = std::mem::take(&mut self.waiters);
         let offsets = std::mem::take(&mut self.wanted);
         let rewinds = std::mem::take(&mut self.rewinds);
         if offsets.is_empty() && rewinds.is_empty() {
-            return Begun { request: None, settled: self.finish(waiters) };
+            return Started { request: None, settled: self.finish(waiters) };
         }
         let Some(epoch) = membership.epoch() else {
             self.refuse(offsets);
-            return Begun { request: None, settled: self.finish(waiters) };
+            return Started { request: None, settled: self.finish(waiters) };
         };
-        self.under_way =
-            Some(UnderWay { life: membership.life(), offsets: offsets.clone(), rewinds, waiters });
-        Begun { request: Some((epoch, offsets)), settled: Vec::new() }
+        self.in_flight = Some(InFlight {
+            incarnation: membership.incarnation(),
+            offsets: offsets.clone(),
+            rewinds,
+            waiters,
+        });
+        Started { request: Some((epoch, offsets)), settled: Vec::new() }
     }
 
     /// Handles the response to the commit in flight. Offsets with a retriable error are queued again if the
     /// member still owns the partition.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Instant,
-        answer: Result<Refused, Error>,
+        response: Result<Refused, Error>,
         membership: &Membership,
-    ) -> Vec<Settled> {
-        let Some(UnderWay { life, offsets, rewinds, waiters }) = self.under_way.take() else {
+    ) -> Vec<Completed> {
+        let Some(InFlight { incarnation, offsets, rewinds, waiters }) = self.in_flight.take() else {
             return Vec::new();
         };
-        let mut refused = match answer {
+        let mut refused = match response {
             Ok(refused) => refused,
             Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect(),
         };
         // Partitions that the member has lost are not retried.
-        let is_own = |id| life == membership.life() && membership.owns(id);
+        let is_own = |id| incarnation == membership.incarnation() && membership.owns(id);
         let mut is_rewind_left = false;
         for (id, to) in rewinds {
             if refused.get(&id).is_some_and(Error::is_retriable) && is_own(id) {
@@ -194,7 +198,7 @@ impl Commits {
         self.try_again(now, again, waiters)
     }
 
-    fn try_again(&mut self, now: Instant, again: Offsets, waiters: Vec<Waiter>) -> Vec<Settled> {
+    fn try_again(&mut self, now: Instant, again: Offsets, waiters: Vec<Waiter>) -> Vec<Completed> {
         self.failures = self.failures.saturating_add(1);
         self.retry_at = Some(now + Duration::from_millis(50) * (1 << self.failures.min(5)));
         for (id, offset) in again {
@@ -222,7 +226,7 @@ impl Commits {
 
     /// Returns whether any offset is still uncommitted.
     pub(super) fn has_more(&self) -> bool {
-        self.under_way.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
+        self.in_flight.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
     }
 
     /// Returns a commit error that no caller has received yet.
@@ -236,15 +240,19 @@ impl Commits {
         }
     }
 
-    fn finish(&mut self, waiters: Vec<Waiter>) -> Vec<Settled> {
-        let answer = self.refusal();
+    fn finish(&mut self, waiters: Vec<Waiter>) -> Vec<Completed> {
+        let response = self.refusal();
         let mut settled = Vec::new();
         for waiter in waiters {
             match waiter {
-                Waiter::Release { life, partitions, .. } => settled.push(Settled::Released(life, partitions)),
-                Waiter::Take { life, additions, .. } => settled.push(Settled::Take(life, additions)),
+                Waiter::Release { incarnation, partitions, .. } => {
+                    settled.push(Completed::Released(incarnation, partitions))
+                }
+                Waiter::Take { incarnation, additions, .. } => {
+                    settled.push(Completed::Take(incarnation, additions))
+                }
                 Waiter::Reply(reply) => {
-                    if reply.send(answer.clone()).is_ok() {
+                    if reply.send(response.clone()).is_ok() {
                         self.refused.clear();
                     }
                 }

@@ -19,7 +19,7 @@ fn refused(of: &[(u32, ErrorCode)]) -> Result<Refused, Error> {
 }
 
 fn code_of(reply: &mut Reply) -> Option<ErrorCode> {
-    reply.try_recv().expect("it was told").expect_err("not all of it is committed").code()
+    reply.try_recv().expect("the reply was sent").expect_err("not all of it is committed").code()
 }
 
 /// The commits of a member that reads partitions 0 and 1.
@@ -36,43 +36,43 @@ impl Rig {
     /// Queues a synchronous commit.
     fn commit(&mut self, of: &[(u32, u64)]) -> Reply {
         let (reply, replied) = oneshot::channel();
-        self.commits.want(offsets(of), Some(Waiter::Reply(reply)));
+        self.commits.enqueue(offsets(of), Some(Waiter::Reply(reply)));
         replied
     }
 
     /// Returns the offsets of the next request, if one is due.
-    fn begin(&mut self) -> Option<Offsets> {
-        let begun = self.commits.begin(self.member.now, &self.member.membership);
-        assert!(begun.settled.is_empty());
-        begun.request.map(|(_, offsets)| offsets)
+    fn start(&mut self) -> Option<Offsets> {
+        let started = self.commits.start(self.member.now, &self.member.membership);
+        assert!(started.settled.is_empty());
+        started.request.map(|(_, offsets)| offsets)
     }
 
     fn answer(&mut self, answer: Result<Refused, Error>) {
-        let told = self.commits.answered(self.member.now, answer, &self.member.membership);
-        assert!(told.is_empty());
+        let sent = self.commits.on_response(self.member.now, answer, &self.member.membership);
+        assert!(sent.is_empty());
     }
 
     fn fence(&mut self) {
         self.member.pass(1000);
-        self.member.tell(refused_heartbeat(ErrorCode::FencedMemberEpoch));
+        self.member.handle(refused_heartbeat(ErrorCode::FencedMemberEpoch));
         self.commits.lose(&ids(&[0, 1]));
     }
 }
 
 #[test]
-fn one_request_at_a_time_and_what_failed_again_after_a_pause() {
+fn commits_are_serial_and_retried_with_backoff() {
     let mut rig = Rig::new();
     let mut reply = rig.commit(&[(0, 5)]);
-    assert_eq!(rig.begin(), Some(offsets(&[(0, 5)])));
-    rig.commits.want(offsets(&[(0, 7), (1, 2)]), None);
-    assert_eq!(rig.begin(), None, "one is under way");
+    assert_eq!(rig.start(), Some(offsets(&[(0, 5)])));
+    rig.commits.enqueue(offsets(&[(0, 7), (1, 2)]), None);
+    assert_eq!(rig.start(), None, "a commit is in flight");
     rig.answer(Err(error(ErrorCode::CoordinatorLoading)));
-    assert_eq!(rig.begin(), None, "it has just failed");
+    assert_eq!(rig.start(), None, "it has just failed");
     rig.member.now = rig.commits.deadline().expect("it is tried again");
-    assert_eq!(rig.begin(), Some(offsets(&[(0, 7), (1, 2)])), "the later offset counts");
+    assert_eq!(rig.start(), Some(offsets(&[(0, 7), (1, 2)])), "the later offset counts");
     assert!(reply.try_recv().is_err());
     rig.answer(refused(&[]));
-    assert_eq!(reply.try_recv().expect("it was told"), Ok(()));
+    assert_eq!(reply.try_recv().expect("the reply was sent"), Ok(()));
     assert_eq!(rig.commits.deadline(), None);
 }
 
@@ -81,105 +81,108 @@ fn one_request_at_a_time_and_what_failed_again_after_a_pause() {
 fn nothing_is_due_once_the_member_was_fenced() {
     let mut rig = Rig::new();
     let mut reply = rig.commit(&[(0, 5)]);
-    rig.begin();
+    rig.start();
     rig.answer(Err(error(ErrorCode::CoordinatorLoading)));
     rig.fence();
-    assert_eq!(rig.begin(), None);
+    assert_eq!(rig.start(), None);
     assert_eq!(rig.commits.deadline(), None);
     assert_eq!(code_of(&mut reply), Some(ErrorCode::UnknownMember), "it was not committed");
     let mut reply = rig.commit(&[]);
-    rig.begin();
-    assert_eq!(reply.try_recv().expect("it was told"), Ok(()), "an error is told once");
+    rig.start();
+    assert_eq!(reply.try_recv().expect("the reply was sent"), Ok(()), "an error is reported once");
 }
 
 #[test]
-fn what_is_pending_when_the_last_is_refused_does_not_keep_it_due() {
+fn fatal_error_clears_retry_deadline() {
     let mut rig = Rig::new();
-    rig.commits.want(offsets(&[(0, 5)]), None);
-    rig.begin();
+    rig.commits.enqueue(offsets(&[(0, 5)]), None);
+    rig.start();
     rig.answer(Err(error(ErrorCode::CoordinatorLoading)));
     rig.member.now = rig.commits.deadline().expect("it is tried again");
-    rig.begin();
+    rig.start();
     rig.answer(Err(error(ErrorCode::NotAuthorized)));
-    assert_eq!((rig.begin(), rig.commits.deadline()), (None, None));
+    assert_eq!((rig.start(), rig.commits.deadline()), (None, None));
 }
 
 #[test]
-fn who_asks_later_is_told_what_was_refused_before() {
+fn sync_commit_reports_earlier_failure() {
     let mut rig = Rig::new();
-    rig.commits.want(offsets(&[(0, 5), (1, 5)]), None);
-    rig.begin();
+    rig.commits.enqueue(offsets(&[(0, 5), (1, 5)]), None);
+    rig.start();
     rig.answer(refused(&[(1, ErrorCode::NotAuthorized)]));
     let mut reply = rig.commit(&[]);
-    rig.begin();
+    rig.start();
     assert_eq!(code_of(&mut reply), Some(ErrorCode::NotAuthorized));
     // A later successful commit clears the error.
-    rig.commits.want(offsets(&[(1, 6)]), None);
-    rig.begin();
+    rig.commits.enqueue(offsets(&[(1, 6)]), None);
+    rig.start();
     rig.answer(Err(error(ErrorCode::NotAuthorized)));
     let mut reply = rig.commit(&[(1, 7)]);
-    rig.begin();
+    rig.start();
     rig.answer(refused(&[]));
-    assert_eq!(reply.try_recv().expect("it was told"), Ok(()));
+    assert_eq!(reply.try_recv().expect("the reply was sent"), Ok(()));
 }
 
 #[test]
-fn one_partition_that_is_tried_again_hides_no_other_that_was_refused() {
+fn retry_of_one_partition_does_not_hide_error_of_another() {
     let mut rig = Rig::new();
     let mut reply = rig.commit(&[(0, 5), (1, 5)]);
-    rig.begin();
+    rig.start();
     rig.answer(refused(&[(0, ErrorCode::StaleMemberEpoch), (1, ErrorCode::UnknownPartition)]));
-    assert!(reply.try_recv().is_err(), "the other one may come right");
+    assert!(reply.try_recv().is_err(), "the other error is retriable");
     rig.member.now = rig.commits.deadline().expect("it is tried again");
-    assert_eq!(rig.begin(), Some(offsets(&[(0, 5)])));
+    assert_eq!(rig.start(), Some(offsets(&[(0, 5)])));
     rig.answer(refused(&[]));
     assert_eq!(code_of(&mut reply), Some(ErrorCode::UnknownPartition));
 }
 
 /// Offsets from before the member was fenced are not committed after it has rejoined.
 #[test]
-fn what_was_under_way_when_it_was_fenced_is_not_tried_again() {
+fn commit_in_flight_is_not_retried_after_fencing() {
     let mut rig = Rig::new();
     let mut reply = rig.commit(&[(0, 5)]);
-    rig.begin();
+    rig.start();
     rig.fence();
-    rig.member.tell(answer(3, Some(&[0])));
-    rig.member.tell(Input::Taken(1, ids(&[0])));
+    rig.member.handle(answer(3, Some(&[0])));
+    rig.member.handle(Input::Taken(1, ids(&[0])));
     rig.answer(Err(error(ErrorCode::CoordinatorLoading)));
-    assert_eq!((rig.begin(), rig.commits.deadline()), (None, None));
+    assert_eq!((rig.start(), rig.commits.deadline()), (None, None));
     assert_eq!(code_of(&mut reply), Some(ErrorCode::CoordinatorLoading));
 }
 
 #[test]
 fn partitions_are_released_once_they_are_committed_or_their_time_is_up() {
     let mut rig = Rig::new();
-    let released = || Waiter::Release { life: 0, partitions: ids(&[1]), until: Instant::now() };
-    rig.commits.want(offsets(&[(0, 5), (1, 5)]), Some(released()));
-    rig.begin();
+    let released = || Waiter::Release { incarnation: 0, partitions: ids(&[1]), until: Instant::now() };
+    rig.commits.enqueue(offsets(&[(0, 5), (1, 5)]), Some(released()));
+    rig.start();
     rig.member.now += Duration::from_secs(1);
     let loading = Err(error(ErrorCode::CoordinatorLoading));
-    let told = rig.commits.answered(rig.member.now, loading, &rig.member.membership);
-    assert!(matches!(&told[..], [Settled::Released(0, partitions)] if *partitions == ids(&[1])), "{told:?}");
-    rig.commits.want(Offsets::new(), Some(released()));
+    let sent = rig.commits.on_response(rig.member.now, loading, &rig.member.membership);
+    assert!(
+        matches!(&sent[..], [Completed::Released(0, partitions)] if *partitions == ids(&[1])),
+        "{sent:?}"
+    );
+    rig.commits.enqueue(Offsets::new(), Some(released()));
     rig.member.now += Duration::from_secs(10);
-    rig.begin();
-    let told = rig.commits.answered(rig.member.now, refused(&[]), &rig.member.membership);
-    assert_eq!(told.len(), 1);
+    rig.start();
+    let sent = rig.commits.on_response(rig.member.now, refused(&[]), &rig.member.membership);
+    assert_eq!(sent.len(), 1);
 }
 
 #[test]
 fn a_rewind_is_sent_again_after_a_failure_and_no_earlier_position_follows_it() {
     let mut rig = Rig::new();
-    rig.commits.want(offsets(&[(0, 50)]), None);
-    rig.begin();
+    rig.commits.enqueue(offsets(&[(0, 50)]), None);
+    rig.start();
     rig.commits.rewind(id(0), Offset(40).into());
     rig.answer(Err(error(ErrorCode::NotCoordinator)));
     rig.member.pass(200);
-    assert_eq!((rig.begin(), rig.commits.rewinding()), (Some(offsets(&[(0, 40)])), offsets(&[(0, 40)])));
-    rig.commits.want(offsets(&[(0, 45)]), None);
+    assert_eq!((rig.start(), rig.commits.rewinding()), (Some(offsets(&[(0, 40)])), offsets(&[(0, 40)])));
+    rig.commits.enqueue(offsets(&[(0, 45)]), None);
     rig.answer(Err(error(ErrorCode::NotCoordinator)));
     rig.member.pass(400);
-    assert_eq!((rig.begin(), rig.commits.rewinding()), (Some(offsets(&[(0, 45)])), offsets(&[(0, 40)])));
+    assert_eq!((rig.start(), rig.commits.rewinding()), (Some(offsets(&[(0, 45)])), offsets(&[(0, 40)])));
     rig.answer(refused(&[]));
     assert!(!rig.commits.has_more());
 }

@@ -14,10 +14,10 @@ use crate::error::Error;
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
-const LEAVES_FOR_A_WHILE: i32 = -2;
+const LEAVES_TEMPORARILY: i32 = -2;
 
 /// A join whose instance id is in use is retried for one session timeout plus this margin.
-const INSTANCE_TIME_SPARE: Duration = Duration::from_secs(2);
+const INSTANCE_WAIT_MARGIN: Duration = Duration::from_secs(2);
 
 /// The settings of a member.
 #[derive(Debug, Clone)]
@@ -48,23 +48,23 @@ impl Settings {
 pub(crate) type Partitions = BTreeMap<TopicPartition, Arc<str>>;
 
 /// Counts how often the member has lost its session. Results of work from an earlier incarnation are ignored.
-pub(super) type Life = u64;
+pub(super) type Incarnation = u64;
 
 #[derive(Debug)]
 pub(super) enum Input {
     /// The result of the heartbeat in flight.
-    Answered(Result<GroupHeartbeatResponse, Error>),
+    Response(Result<GroupHeartbeatResponse, Error>),
     /// These partitions are no longer read, and their processed records are committed.
-    Released(Life, BTreeSet<TopicPartition>),
+    Released(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions are read from now on.
-    Taken(Life, BTreeSet<TopicPartition>),
+    Taken(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions could not be taken. They are tried again.
-    NotTaken(Life, BTreeSet<TopicPartition>),
+    NotTaken(Incarnation, BTreeSet<TopicPartition>),
     TimePassed,
     /// The application did not poll within the poll interval. The member has left.
-    Abandoned,
+    PollTimedOut,
     /// The application polls again.
-    Returned,
+    Polled,
 }
 
 #[derive(Debug, PartialEq)]
@@ -72,9 +72,9 @@ pub(super) enum Action {
     /// Send a heartbeat. At most one is in flight.
     Heartbeat(Box<GroupHeartbeatRequest>),
     /// Stop reading these partitions, and commit their processed records.
-    Release(Life, BTreeSet<TopicPartition>),
+    Release(Incarnation, BTreeSet<TopicPartition>),
     /// Start reading these partitions at their committed offsets.
-    Take(Life, Partitions),
+    Take(Incarnation, Partitions),
     /// Stop reading these partitions, and commit nothing: others may have them.
     Lose(BTreeSet<TopicPartition>),
     /// The consumer cannot be a member.
@@ -93,7 +93,7 @@ pub(super) enum Action {
 pub(super) struct Membership {
     settings: Settings,
     member: String,
-    life: Life,
+    incarnation: Incarnation,
     state: State,
     heartbeats: Heartbeats,
     /// Whether the coordinator may have it as a member. A join may have succeeded although no response arrived.
@@ -104,7 +104,7 @@ pub(super) struct Membership {
 enum State {
     Joining,
     Member(Session),
-    /// It has left, and rejoins only after [`Input::Returned`].
+    /// It has left, and rejoins only after [`Input::Polled`].
     Away,
     /// It sends no more heartbeats. After a malformed assignment it keeps its session, so that it can still commit.
     Failed(Option<Session>),
@@ -116,7 +116,7 @@ struct Heartbeats {
     interval: Duration,
     due: Instant,
     /// When the heartbeat in flight was sent, and in which incarnation.
-    in_flight: Option<(Instant, Life)>,
+    in_flight: Option<(Instant, Incarnation)>,
     /// Consecutive errors, for the backoff.
     failures: u32,
     /// Since when the coordinator has been reporting that another member has the instance id.
@@ -180,7 +180,7 @@ impl Session {
     }
 
     /// Releases and takes partitions according to the assignment.
-    fn reconcile(&mut self, life: Life, actions: &mut Vec<Action>) {
+    fn reconcile(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
         let mut revoked = BTreeSet::new();
         for (id, ownership) in &mut self.owned {
             if *ownership == Ownership::Reading && !self.assigned.contains_key(id) {
@@ -189,13 +189,13 @@ impl Session {
             }
         }
         if !revoked.is_empty() {
-            actions.push(Action::Release(life, revoked));
+            actions.push(Action::Release(incarnation, revoked));
         }
         let mut missing = self.assigned.clone();
         missing.retain(|id, _| !self.owned.contains_key(id));
         if !missing.is_empty() {
             self.owned.extend(missing.keys().map(|id| (*id, Ownership::Taking)));
-            actions.push(Action::Take(life, missing));
+            actions.push(Action::Take(incarnation, missing));
         }
     }
 }
@@ -206,15 +206,22 @@ impl Membership {
         let interval = Duration::from_secs(3);
         let heartbeats =
             Heartbeats { interval, due: now, in_flight: None, failures: 0, instance_taken_since: None };
-        Membership { settings, member, life: 0, state: State::Joining, heartbeats, may_be_member: false }
+        Membership {
+            settings,
+            member,
+            incarnation: 0,
+            state: State::Joining,
+            heartbeats,
+            may_be_member: false,
+        }
     }
 
     pub(super) fn member(&self) -> &str {
         &self.member
     }
 
-    pub(super) fn life(&self) -> Life {
-        self.life
+    pub(super) fn incarnation(&self) -> Incarnation {
+        self.incarnation
     }
 
     /// Returns the member epoch for commits; `None` while it is not a member.
@@ -252,10 +259,16 @@ impl Membership {
     pub(super) fn handle(&mut self, now: Instant, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         match (input, self.state.session_mut()) {
-            (Input::Answered(result), _) => {
+            (Input::Response(result), _) => {
                 // A response for an earlier incarnation is ignored: the member has lost its partitions since,
                 // and rejoins next.
-                match (self.heartbeats.in_flight.take().filter(|(_, life)| *life == self.life), result) {
+                match (
+                    self.heartbeats
+                        .in_flight
+                        .take()
+                        .filter(|(_, incarnation)| *incarnation == self.incarnation),
+                    result,
+                ) {
                     (Some((sent_at, _)), Ok(response)) => {
                         self.on_response(now, sent_at, &response, &mut actions)
                     }
@@ -263,21 +276,21 @@ impl Membership {
                     (None, _) => {}
                 }
             }
-            (Input::Released(life, partitions), Some(session)) if life == self.life => {
+            (Input::Released(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
                 session.owned.retain(|id, it| *it == Ownership::Taking || !partitions.contains(id));
                 session.has_changed = true;
             }
-            (Input::Taken(life, partitions), Some(session)) if life == self.life => {
+            (Input::Taken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
                 session.owned.extend(partitions.into_iter().map(|id| (id, Ownership::Reading)));
-                session.reconcile(life, &mut actions);
+                session.reconcile(incarnation, &mut actions);
             }
-            (Input::NotTaken(life, partitions), Some(session)) if life == self.life => {
+            (Input::NotTaken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
                 session.owned.retain(|id, it| *it != Ownership::Taking || !partitions.contains(id));
                 session.has_changed = true;
-                session.reconcile(life, &mut actions);
+                session.reconcile(incarnation, &mut actions);
             }
             (Input::Released(..) | Input::Taken(..) | Input::NotTaken(..) | Input::TimePassed, _) => {}
-            (Input::Abandoned, _) => {
+            (Input::PollTimedOut, _) => {
                 self.end_session(&mut actions);
                 self.heartbeats.in_flight = None;
                 self.may_be_member = false;
@@ -285,7 +298,7 @@ impl Membership {
                     self.state = State::Away;
                 }
             }
-            (Input::Returned, _) => {
+            (Input::Polled, _) => {
                 self.heartbeats.due = now;
                 if let State::Away = self.state {
                     self.state = State::Joining;
@@ -305,7 +318,7 @@ impl Membership {
 
     /// Returns the request to leave the group; `None` if the coordinator cannot have it as a member.
     pub(super) fn leaving(&self) -> Option<GroupHeartbeatRequest> {
-        let epoch = if self.settings.instance_id.is_empty() { LEAVES } else { LEAVES_FOR_A_WHILE };
+        let epoch = if self.settings.instance_id.is_empty() { LEAVES } else { LEAVES_TEMPORARILY };
         self.may_be_member.then(|| GroupHeartbeatRequest { member_epoch: epoch, ..self.request() })
     }
 
@@ -354,7 +367,7 @@ impl Membership {
                     return actions.push(Action::Fail(error));
                 }
             }
-            session.reconcile(self.life, actions);
+            session.reconcile(self.incarnation, actions);
         }
         session.release_by = response.revoke_within_ms.map(|ms| sent_at + millis(ms));
         self.state = State::Member(session);
@@ -395,7 +408,7 @@ impl Membership {
         let since = *self.heartbeats.instance_taken_since.get_or_insert(now);
         let session =
             self.settings.session_timeout.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX);
-        now < since + session + INSTANCE_TIME_SPARE
+        now < since + session + INSTANCE_WAIT_MARGIN
     }
 
     /// Drops all partitions without committing, and starts the next incarnation.
@@ -403,7 +416,7 @@ impl Membership {
         if let Some(session) = self.state.session().filter(|session| !session.owned.is_empty()) {
             actions.push(Action::Lose(session.owned.keys().copied().collect()));
         }
-        self.life += 1;
+        self.incarnation += 1;
         self.state = match self.state {
             State::Joining | State::Member(_) => State::Joining,
             State::Away => State::Away,
@@ -434,7 +447,7 @@ impl Membership {
             session.has_changed = false;
         }
         self.may_be_member = true;
-        self.heartbeats.in_flight = Some((now, self.life));
+        self.heartbeats.in_flight = Some((now, self.incarnation));
         actions.push(Action::Heartbeat(Box::new(request)));
     }
 
@@ -472,9 +485,9 @@ pub(crate) fn write(ids: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicP
 }
 
 /// Decodes partitions.
-pub(crate) fn read(told: &[TopicPartitions]) -> Result<Partitions, Error> {
+pub(crate) fn read(sent: &[TopicPartitions]) -> Result<Partitions, Error> {
     let mut partitions = Partitions::new();
-    for TopicPartitions { topic_id, partitions: indexes, topic } in told {
+    for TopicPartitions { topic_id, partitions: indexes, topic } in sent {
         let Some(id) = TopicId::from_slice(topic_id) else {
             let why = "it assigned a topic whose id is not 16 bytes long".to_owned();
             return Err(Error::Protocol { address: "the coordinator".into(), why });

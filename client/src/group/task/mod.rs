@@ -21,11 +21,11 @@ use crate::error::Error;
 use crate::patience::{self, Hindrance};
 use crate::position::Position;
 
-use super::busy::Busy;
-use super::commits::{Commits, Offsets, Refused, Settled, Waiter};
+use super::commits::{Commits, Completed, Offsets, Refused, Waiter};
 use super::coordinator::{Coordinator, unexpected};
-use super::membership::{Action, Input, Life, Membership, Partitions};
-use super::preparing::{NotFound, Preparation, Prepared, fetch_committed};
+use super::membership::{Action, Incarnation, Input, Membership, Partitions};
+use super::polls::PollTracker;
+use super::preparing::{LookupError, Preparation, Prepared, fetch_committed};
 
 /// The timeout for leaving the group.
 pub(super) const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -37,9 +37,9 @@ const PREPARE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) enum Command {
     /// These partitions are no longer read. Commit their offsets.
-    Released(Life, BTreeSet<TopicPartition>, Offsets),
+    Released(Incarnation, BTreeSet<TopicPartition>, Offsets),
     /// These partitions are read from now on.
-    Taken(Life, BTreeSet<TopicPartition>),
+    Taken(Incarnation, BTreeSet<TopicPartition>),
     /// Commit these offsets, and send the result.
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
     /// The records after this position are no longer in the log: move a higher committed offset back to it.
@@ -52,9 +52,9 @@ pub(super) enum Command {
 #[derive(Debug)]
 pub(super) enum Event {
     /// Stop reading these partitions, and confirm it.
-    Release(Life, BTreeSet<TopicPartition>),
+    Release(Incarnation, BTreeSet<TopicPartition>),
     /// Start reading these partitions, and confirm it.
-    Take(Life, Vec<Addition>),
+    Take(Incarnation, Vec<Addition>),
     /// These partitions belong to other members.
     Lose(BTreeSet<TopicPartition>),
     /// The consumer cannot be a member.
@@ -77,7 +77,7 @@ pub(super) struct Task {
     pub membership: Membership,
     pub options: Options,
     pub events: mpsc::UnboundedSender<Event>,
-    pub busy: Arc<Busy>,
+    pub polls: Arc<PollTracker>,
     heartbeats: FuturesUnordered<BoxFuture<'static, Result<GroupHeartbeatResponse, Error>>>,
     preparing: SelectAll<BoxStream<'static, Prepared>>,
     /// The pause before the next lookup of start offsets.
@@ -99,7 +99,7 @@ impl Task {
         membership: Membership,
         options: Options,
         events: mpsc::UnboundedSender<Event>,
-        busy: Arc<Busy>,
+        polls: Arc<PollTracker>,
     ) -> Task {
         let commits = Commits::new(coordinator.group());
         Task {
@@ -108,7 +108,7 @@ impl Task {
             membership,
             options,
             events,
-            busy,
+            polls,
             heartbeats: FuturesUnordered::new(),
             preparing: SelectAll::new(),
             prepare_after: Duration::ZERO,
@@ -122,32 +122,32 @@ impl Task {
 
     /// Runs until the consumer leaves or is dropped.
     pub(super) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
-        self.tell(Input::TimePassed);
+        self.handle(Input::TimePassed);
         loop {
-            self.begin_commit();
-            self.say_while_joining();
+            self.start_commit();
+            self.warn_while_joining();
             let idle_at = match self.away_since {
                 Some(_) => None,
-                None => Some(self.busy.polled_at() + self.options.poll_interval),
+                None => Some(self.polls.polled_at() + self.options.poll_interval),
             };
             let deadline = [self.membership.deadline(), self.commits.deadline(), idle_at];
             let deadline = deadline.into_iter().flatten().min();
             tokio::select! {
-                Some(answer) = self.heartbeats.next() => self.heard(answer),
+                Some(response) = self.heartbeats.next() => self.on_heartbeat(response),
                 Some(prepared) = self.preparing.next() => self.prepared(prepared),
-                answer = done(&mut self.committing) => self.committed(answer),
+                response = done(&mut self.committing) => self.committed(response),
                 command = commands.recv() => match command {
                     None => return self.leave(Offsets::new(), None).await,
                     Some(Command::Leave(offsets, reply)) => return self.leave(offsets, Some(reply)).await,
                     Some(command) => self.command(command),
                 },
-                () = polled_after(&self.busy, self.away_since) => {
+                () = polled_after(&self.polls, self.away_since) => {
                     self.away_since = None;
-                    self.tell(Input::Returned);
+                    self.handle(Input::Polled);
                 }
                 () = until(deadline) => {
-                    self.look_for_polls().await;
-                    self.tell(Input::TimePassed);
+                    self.leave_if_idle().await;
+                    self.handle(Input::TimePassed);
                 }
                 never = done(&mut self.joining) => match never {},
             }
@@ -156,32 +156,34 @@ impl Task {
 
     fn command(&mut self, command: Command) {
         match command {
-            Command::Released(life, partitions, offsets) => {
+            Command::Released(incarnation, partitions, offsets) => {
                 let until = Instant::now() + self.options.retry_timeout;
-                self.commits.want(offsets, Some(Waiter::Release { life, partitions, until }));
+                self.commits.enqueue(offsets, Some(Waiter::Release { incarnation, partitions, until }));
             }
-            Command::Taken(life, partitions) => self.tell(Input::Taken(life, partitions)),
-            Command::Commit(offsets, reply) => self.commits.want(offsets, reply.map(Waiter::Reply)),
+            Command::Taken(incarnation, partitions) => self.handle(Input::Taken(incarnation, partitions)),
+            Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(Waiter::Reply)),
             Command::Rewind(id, to) => self.commits.rewind(id, to),
             Command::Leave(..) => unreachable!("ends the task"),
         }
     }
 
-    fn heard(&mut self, answer: Result<GroupHeartbeatResponse, Error>) {
-        if let Err(error) = &answer {
+    fn on_heartbeat(&mut self, response: Result<GroupHeartbeatResponse, Error>) {
+        if let Err(error) = &response {
             self.hindrance.set(error);
         }
-        self.tell(Input::Answered(answer));
+        self.handle(Input::Response(response));
     }
 
-    fn tell(&mut self, input: Input) {
+    fn handle(&mut self, input: Input) {
         for action in self.membership.handle(Instant::now(), input) {
             match action {
                 Action::Heartbeat(request) => {
                     self.heartbeats.push(Box::pin(heartbeat(Arc::clone(&self.coordinator), *request)));
                 }
-                Action::Release(life, partitions) => self.show(Event::Release(life, partitions)),
-                Action::Take(life, partitions) => self.prepare(life, partitions),
+                Action::Release(incarnation, partitions) => {
+                    self.emit(Event::Release(incarnation, partitions))
+                }
+                Action::Take(incarnation, partitions) => self.prepare(incarnation, partitions),
                 Action::Lose(partitions) => {
                     tracing::info!(
                         group = self.coordinator.group(),
@@ -190,32 +192,32 @@ impl Task {
                     );
                     self.commits.lose(&partitions);
                     self.preparing.clear();
-                    self.show(Event::Lose(partitions));
+                    self.emit(Event::Lose(partitions));
                 }
-                Action::Fail(error) => self.show(Event::Fail(error)),
+                Action::Fail(error) => self.emit(Event::Fail(error)),
             }
         }
     }
 
-    fn show(&self, event: Event) {
+    fn emit(&self, event: Event) {
         // A dropped consumer has closed the other channel as well.
         let _ = self.events.send(event);
     }
 
-    fn prepare(&mut self, life: Life, partitions: Partitions) {
+    fn prepare(&mut self, incarnation: Incarnation, partitions: Partitions) {
         let preparation = Preparation {
             client: self.client.clone(),
             coordinator: Arc::clone(&self.coordinator),
             from: self.options.from,
             time_max: self.options.retry_timeout,
         };
-        self.preparing.push(preparation.begin(self.prepare_after, life, partitions));
+        self.preparing.push(preparation.start(self.prepare_after, incarnation, partitions));
     }
 
     fn prepared(&mut self, prepared: Prepared) {
-        let Prepared { life, partitions, found } = prepared;
+        let Prepared { incarnation, partitions, found } = prepared;
         // The member was fenced meanwhile, and others may read them.
-        if life != self.membership.life() {
+        if incarnation != self.membership.incarnation() {
             return;
         }
         match found {
@@ -224,20 +226,20 @@ impl Task {
                 for addition in &additions {
                     missing.remove(&addition.id());
                 }
-                self.take(life, additions);
+                self.take(incarnation, additions);
                 self.prepare_after = if missing.is_empty() { Duration::ZERO } else { PREPARE_INTERVAL };
                 if !missing.is_empty() {
-                    self.tell(Input::NotTaken(life, missing));
+                    self.handle(Input::NotTaken(incarnation, missing));
                 }
             }
-            Err(NotFound::Ever(error)) => self.show(Event::Fail(error)),
-            Err(NotFound::Yet(error)) => {
+            Err(LookupError::Fatal(error)) => self.emit(Event::Fail(error)),
+            Err(LookupError::Retriable(error)) => {
                 self.prepare_after = PREPARE_INTERVAL;
                 tracing::warn!(
                     group = self.coordinator.group(), %error,
                     "the offsets to read the assigned partitions from are not known; trying again"
                 );
-                self.tell(Input::NotTaken(life, partitions.keys().copied().collect()));
+                self.handle(Input::NotTaken(incarnation, partitions.keys().copied().collect()));
             }
         }
     }
@@ -245,39 +247,41 @@ impl Task {
     /// Starts reading these partitions. A start offset that is not committed yet is committed first.
     /// Otherwise the next member, or this one after a restart, would look it up again and find a later log
     /// end.
-    fn take(&mut self, life: Life, additions: Vec<Addition>) {
+    fn take(&mut self, incarnation: Incarnation, additions: Vec<Addition>) {
         let (new, known): (Vec<_>, Vec<_>) = additions.into_iter().partition(|addition| addition.is_new);
         if !known.is_empty() {
-            self.show(Event::Take(life, known));
+            self.emit(Event::Take(incarnation, known));
         }
         if !new.is_empty() {
             let begins = new.iter().map(|addition| (addition.id(), addition.reached)).collect();
             let until = Instant::now() + self.options.retry_timeout;
-            self.commits.want(begins, Some(Waiter::Take { life, additions: new, until }));
+            self.commits.enqueue(begins, Some(Waiter::Take { incarnation, additions: new, until }));
         }
     }
 
-    fn settled(&mut self, settled: Settled) {
+    fn settled(&mut self, settled: Completed) {
         match settled {
-            Settled::Released(life, partitions) => self.tell(Input::Released(life, partitions)),
+            Completed::Released(incarnation, partitions) => {
+                self.handle(Input::Released(incarnation, partitions))
+            }
             // The member was fenced meanwhile, and others may read them.
-            Settled::Take(life, _) if life != self.membership.life() => {}
-            Settled::Take(life, additions) => self.show(Event::Take(life, additions)),
+            Completed::Take(incarnation, _) if incarnation != self.membership.incarnation() => {}
+            Completed::Take(incarnation, additions) => self.emit(Event::Take(incarnation, additions)),
         }
     }
 
     /// Sends the pending offsets, unless a commit is in flight.
-    fn begin_commit(&mut self) {
-        let begun = self.commits.begin(Instant::now(), &self.membership);
-        if let Some((epoch, offsets)) = begun.request {
+    fn start_commit(&mut self) {
+        let started = self.commits.start(Instant::now(), &self.membership);
+        if let Some((epoch, offsets)) = started.request {
             self.committing = Some(Box::pin(self.commit(epoch, offsets)));
         }
-        begun.settled.into_iter().for_each(|settled| self.settled(settled));
+        started.settled.into_iter().for_each(|settled| self.settled(settled));
     }
 
-    fn committed(&mut self, answer: Result<Refused, Error>) {
+    fn committed(&mut self, response: Result<Refused, Error>) {
         self.committing = None;
-        let settled = self.commits.answered(Instant::now(), answer, &self.membership);
+        let settled = self.commits.on_response(Instant::now(), response, &self.membership);
         settled.into_iter().for_each(|settled| self.settled(settled));
     }
 
@@ -296,7 +300,7 @@ impl Task {
     }
 
     /// Starts or stops the periodic warning about a slow join.
-    fn say_while_joining(&mut self) {
+    fn warn_while_joining(&mut self) {
         if !self.membership.is_joining() {
             self.joining = None;
         } else if self.joining.is_none() {
@@ -307,8 +311,8 @@ impl Task {
     }
 
     /// Leaves the group if the application does not poll, so that others get the partitions until it does.
-    async fn look_for_polls(&mut self) {
-        let polled_at = self.busy.polled_at();
+    async fn leave_if_idle(&mut self) {
+        let polled_at = self.polls.polled_at();
         if self.away_since.is_some() || polled_at.elapsed() < self.options.poll_interval {
             return;
         }
@@ -317,16 +321,16 @@ impl Task {
             "the application asked for no record within the poll interval: the member leaves the group until it does"
         );
         // If this fails, the coordinator waits for the end of the session.
-        let _ = self.tell_leaving(Instant::now() + LEAVE_TIME_MAX).await;
+        let _ = self.send_leave(Instant::now() + LEAVE_TIME_MAX).await;
         self.heartbeats.clear();
-        self.tell(Input::Abandoned);
+        self.handle(Input::PollTimedOut);
         self.away_since = Some(polled_at);
     }
 
     async fn leave(mut self, offsets: Offsets, reply: Option<oneshot::Sender<Result<(), Error>>>) {
-        let begun = Instant::now();
-        let committed = self.commit_last(begun + LEAVE_TIME_MAX / 2, offsets).await;
-        let left = self.tell_leaving(begun + LEAVE_TIME_MAX).await;
+        let started = Instant::now();
+        let committed = self.commit_last(started + LEAVE_TIME_MAX / 2, offsets).await;
+        let left = self.send_leave(started + LEAVE_TIME_MAX).await;
         if let Some(reply) = reply {
             let _ = reply.send(left.and(committed));
         }
@@ -334,18 +338,18 @@ impl Task {
 
     /// Commits these offsets and all earlier ones, if there is enough time.
     async fn commit_last(&mut self, end: Instant, offsets: Offsets) -> Result<(), Error> {
-        self.commits.want(offsets, None);
+        self.commits.enqueue(offsets, None);
         let commit = async {
             self.settle().await;
             if let Some(committing) = self.committing.take() {
-                let answer = committing.await;
-                let _ = self.commits.answered(Instant::now(), answer, &self.membership);
+                let response = committing.await;
+                let _ = self.commits.on_response(Instant::now(), response, &self.membership);
             }
             loop {
-                let begun = self.commits.begin(Instant::now(), &self.membership);
-                if let Some((epoch, offsets)) = begun.request {
-                    let answer = self.commit(epoch, offsets).await;
-                    let _ = self.commits.answered(Instant::now(), answer, &self.membership);
+                let started = self.commits.start(Instant::now(), &self.membership);
+                if let Some((epoch, offsets)) = started.request {
+                    let response = self.commit(epoch, offsets).await;
+                    let _ = self.commits.on_response(Instant::now(), response, &self.membership);
                 } else if let Some(at) = self.commits.deadline() {
                     sleep_until(at.into()).await;
                 } else {
@@ -362,11 +366,11 @@ impl Task {
 
     /// Waits for the heartbeat in flight, which may be a successful join.
     async fn settle(&mut self) {
-        while let Some(answer) = self.heartbeats.next().await {
-            for action in self.membership.handle(Instant::now(), Input::Answered(answer)) {
+        while let Some(response) = self.heartbeats.next().await {
+            for action in self.membership.handle(Instant::now(), Input::Response(response)) {
                 match action {
                     Action::Lose(partitions) => self.commits.lose(&partitions),
-                    Action::Fail(error) => self.show(Event::Fail(error)),
+                    Action::Fail(error) => self.emit(Event::Fail(error)),
                     // The member is about to leave.
                     Action::Heartbeat(_) | Action::Release(..) | Action::Take(..) => {}
                 }
@@ -375,33 +379,33 @@ impl Task {
     }
 
     /// Sends the leave request, if the coordinator may have this consumer as a member.
-    async fn tell_leaving(&mut self, end: Instant) -> Result<(), Error> {
+    async fn send_leave(&mut self, end: Instant) -> Result<(), Error> {
         // The heartbeat in flight gets at most half of the time.
         let half = Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
         let _ = timeout_at(half.into(), self.settle()).await;
         let Some(request) = self.membership.leaving() else { return Ok(()) };
         let time = end.saturating_duration_since(Instant::now());
         let body = request::Body::GroupHeartbeat(request);
-        let told = self.coordinator.ask_within(time, "leaving the group", body);
-        match timeout_at(end.into(), told).await.unwrap_or(Err(late("leaving the group"))) {
+        let sent = self.coordinator.send_with_retries(time, "leaving the group", body);
+        match timeout_at(end.into(), sent).await.unwrap_or(Err(late("leaving the group"))) {
             // The coordinator had already removed the member.
             Err(error) if error.code() == Some(ErrorCode::UnknownMember) => Ok(()),
-            told => told.map(drop),
+            sent => sent.map(drop),
         }
     }
 }
 
 /// Awaits the future; stays pending if there is none.
-async fn done<T>(under_way: &mut Option<BoxFuture<'static, T>>) -> T {
-    match under_way {
-        Some(under_way) => under_way.await,
+async fn done<T>(in_flight: &mut Option<BoxFuture<'static, T>>) -> T {
+    match in_flight {
+        Some(in_flight) => in_flight.await,
         None => std::future::pending().await,
     }
 }
 
-async fn polled_after(busy: &Busy, last: Option<Instant>) {
+async fn polled_after(polls: &PollTracker, last: Option<Instant>) {
     match last {
-        Some(last) => busy.polled_after(last).await,
+        Some(last) => polls.polled_after(last).await,
         None => std::future::pending().await,
     }
 }
@@ -421,8 +425,8 @@ async fn heartbeat(
     coordinator: Arc<Coordinator>,
     request: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse, Error> {
-    match coordinator.ask("group heartbeat", request::Body::GroupHeartbeat(request)).await? {
-        response::Body::GroupHeartbeat(answer) => Ok(answer),
+    match coordinator.send("group heartbeat", request::Body::GroupHeartbeat(request)).await? {
+        response::Body::GroupHeartbeat(response) => Ok(response),
         _ => Err(unexpected("group heartbeat")),
     }
 }
@@ -458,13 +462,13 @@ async fn commit(
         return Ok(Refused::new());
     }
     let group = coordinator.group().to_owned();
-    let (ids, told): (Vec<_>, Vec<_>) = commits.into_iter().unzip();
-    let body = control::CommitOffsetsRequest { group, member, member_epoch, offsets: told };
-    let answer = coordinator.ask("commit offsets", request::Body::CommitOffsets(body)).await?;
-    let response::Body::CommitOffsets(answer) = answer else { return Err(unexpected("commit offsets")) };
+    let (ids, sent): (Vec<_>, Vec<_>) = commits.into_iter().unzip();
+    let body = control::CommitOffsetsRequest { group, member, member_epoch, offsets: sent };
+    let response = coordinator.send("commit offsets", request::Body::CommitOffsets(body)).await?;
+    let response::Body::CommitOffsets(response) = response else { return Err(unexpected("commit offsets")) };
     let is_refusal =
         |error: &control::Error| error.code != 0 && error.error_code() != ErrorCode::OffsetGoesBack;
-    let errors = ids.into_iter().zip(&answer.errors).filter(|(_, error)| is_refusal(error));
+    let errors = ids.into_iter().zip(&response.errors).filter(|(_, error)| is_refusal(error));
     Ok(errors.map(|(id, error)| (id, broker_error(error, ""))).collect())
 }
 

@@ -27,7 +27,7 @@ fn additions(partitions: &[u32]) -> Vec<Addition> {
 
 fn assigned(partitions: &[u32]) -> Input {
     let assigned = membership::write(partitions.iter().copied().map(id));
-    Input::Answered(Ok(GroupHeartbeatResponse {
+    Input::Response(Ok(GroupHeartbeatResponse {
         member_epoch: 1,
         heartbeat_interval_ms: 1000,
         has_assignment: true,
@@ -63,83 +63,86 @@ impl Rig {
             retry_timeout: Duration::from_secs(60),
             poll_interval: Duration::from_secs(300),
         };
-        let (events, shown) = mpsc::unbounded_channel();
+        let (events, emitted) = mpsc::unbounded_channel();
         let mut task = Task::new(
             client.clone(),
             Arc::new(Coordinator::new(client, "g".into())),
             Membership::new(now, settings, "m".into()),
             options,
             events,
-            Arc::new(Busy::new(now)),
+            Arc::new(PollTracker::new(now)),
         );
-        task.tell(Input::TimePassed);
-        Rig { task, events: shown }
+        task.handle(Input::TimePassed);
+        Rig { task, events: emitted }
     }
 
-    fn shown(&mut self) -> Vec<String> {
-        let mut shown = Vec::new();
+    fn emitted(&mut self) -> Vec<String> {
+        let mut emitted = Vec::new();
         while let Ok(event) = self.events.try_recv() {
-            shown.push(match event {
-                Event::Take(life, additions) => format!("take {} in {life}", additions.len()),
-                Event::Release(life, ids) => format!("release {} in {life}", ids.len()),
+            emitted.push(match event {
+                Event::Take(incarnation, additions) => format!("take {} in {incarnation}", additions.len()),
+                Event::Release(incarnation, ids) => format!("release {} in {incarnation}", ids.len()),
                 Event::Lose(ids) => format!("lose {}", ids.len()),
                 Event::Fail(error) => format!("fail: {error}"),
             });
         }
-        shown
+        emitted
     }
 }
 
 /// A lookup of start offsets may finish after the member was fenced. Two members would then read the same
 /// partition.
 #[test]
-fn what_was_prepared_before_it_was_fenced_is_not_read() {
+fn partitions_prepared_before_fencing_are_not_read() {
     let mut rig = Rig::new();
-    rig.task.tell(assigned(&[0, 1]));
+    rig.task.handle(assigned(&[0, 1]));
     assert_eq!(rig.task.preparing.len(), 1);
-    rig.task.tell(Input::Abandoned);
-    assert!(rig.task.preparing.is_empty(), "nobody needs it any more");
-    rig.task.tell(Input::Returned);
-    rig.task.tell(assigned(&[1]));
-    let prepared = |life, partitions: &[u32]| Prepared {
-        life,
+    rig.task.handle(Input::PollTimedOut);
+    assert!(rig.task.preparing.is_empty(), "the lookup is cancelled");
+    rig.task.handle(Input::Polled);
+    rig.task.handle(assigned(&[1]));
+    let prepared = |incarnation, partitions: &[u32]| Prepared {
+        incarnation,
         partitions: named(partitions),
         found: Ok(additions(partitions)),
     };
     rig.task.prepared(prepared(0, &[0, 1]));
     rig.task.prepared(prepared(1, &[1]));
-    assert_eq!(rig.shown(), ["lose 2", "take 1 in 1"]);
+    assert_eq!(rig.emitted(), ["lose 2", "take 1 in 1"]);
 }
 
 /// Otherwise a group that starts at the log end, and restarts before its first commit, would skip the records
 /// in between.
 #[test]
-fn where_a_group_begins_is_committed_before_it_reads() {
+fn start_offset_is_committed_before_reading() {
     let new = |partitions: &[u32]| {
         let new = additions(partitions).into_iter().map(|addition| Addition { is_new: true, ..addition });
         new.collect::<Vec<_>>()
     };
-    let prepared =
-        |life, found: Vec<Addition>| Prepared { life, partitions: named(&[0, 1]), found: Ok(found) };
+    let prepared = |incarnation, found: Vec<Addition>| Prepared {
+        incarnation,
+        partitions: named(&[0, 1]),
+        found: Ok(found),
+    };
     let wanted = |rig: &mut Rig| {
-        let begun = rig.task.commits.begin(Instant::now(), &rig.task.membership);
-        begun.request.map(|(_, offsets)| {
+        let started = rig.task.commits.start(Instant::now(), &rig.task.membership);
+        started.request.map(|(_, offsets)| {
             offsets.into_iter().map(|(id, reached)| (id.partition.0, reached.offset.0)).collect::<Vec<_>>()
         })
     };
     let mut rig = Rig::new();
-    rig.task.tell(assigned(&[0, 1]));
+    rig.task.handle(assigned(&[0, 1]));
     rig.task.prepared(prepared(0, [additions(&[0]), new(&[1])].concat()));
-    assert_eq!(rig.shown(), ["take 1 in 0"], "the other waits");
+    assert_eq!(rig.emitted(), ["take 1 in 0"], "the other waits");
     assert_eq!(wanted(&mut rig), Some(vec![(1, 3)]));
     rig.task.committed(Ok(Refused::new()));
-    assert_eq!(rig.shown(), ["take 1 in 0"]);
+    assert_eq!(rig.emitted(), ["take 1 in 0"]);
     // The member loses its partitions before the commit completes.
     let mut rig = Rig::new();
-    rig.task.tell(assigned(&[0, 1]));
+    rig.task.handle(assigned(&[0, 1]));
     rig.task.prepared(prepared(0, new(&[0, 1])));
     assert_eq!(wanted(&mut rig), Some(vec![(0, 3), (1, 3)]));
-    rig.task.tell(Input::Abandoned);
+    rig.task.handle(Input::PollTimedOut);
     rig.task.committed(Ok(Refused::new()));
-    assert_eq!(rig.shown(), ["lose 2"]);
+    assert_eq!(rig.emitted(), ["lose 2"]);
 }

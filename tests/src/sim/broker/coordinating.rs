@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_broker::simulation::{Event, Now};
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
-use quire_engine::group::{GroupRefusal, GroupSettings, Request};
+use quire_engine::group::{CoordinatorError, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, TopicPartition};
 
 use super::super::desk::{Desk, Want};
@@ -22,14 +22,14 @@ impl Running {
         let mut refuse = |refusal| effects.push(Effect::GroupAnswered(id, Err(refusal)));
         let image = self.metadata.image();
         let Some(topic) = image.topic_named(OFFSETS_TOPIC) else {
-            return refuse(GroupRefusal::NotCoordinator);
+            return refuse(CoordinatorError::NotCoordinator);
         };
         let partition = partition_of(group, topic.partitions.len());
         let place = TopicPartition { topic: topic.id, partition };
         if image.partition(place).is_none_or(|known| known.leader != Some(self.id)) {
-            return refuse(GroupRefusal::NotCoordinator);
+            return refuse(CoordinatorError::NotCoordinator);
         }
-        let Some(desk) = self.desks.get_mut(&place) else { return refuse(GroupRefusal::Loading) };
+        let Some(desk) = self.desks.get_mut(&place) else { return refuse(CoordinatorError::Loading) };
         desk.ask(id, request);
         effects.push(Effect::Coordinate);
     }

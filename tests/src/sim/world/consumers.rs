@@ -8,11 +8,12 @@ use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::group::classic::request::{
-    ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    SyncGroup,
 };
 use quire_engine::group::records::MemberProtocol;
-use quire_engine::group::request::{Asker, Commit, CommitOutcome, OffsetChange, OffsetToCommit};
-use quire_engine::group::{Generation, GroupRefusal, Request, Response};
+use quire_engine::group::request::{Commit, CommitOutcome, MemberRef, OffsetChange, OffsetToCommit};
+use quire_engine::group::{CoordinatorError, Generation, Request, Response};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::super::desk::GroupAnswer;
@@ -112,9 +113,9 @@ impl Consumer {
         (self.number % 2 == 1).then(|| format!("i{}", self.number).into())
     }
 
-    fn asker(&self) -> Asker {
+    fn sender(&self) -> MemberRef {
         let (member, epoch) = (self.member.clone(), self.generation);
-        Asker { member, epoch, instance: self.instance(), principal: Arc::default() }
+        MemberRef { member, epoch, instance: self.instance(), principal: Arc::default() }
     }
 
     fn next_request(&self) -> ClassicRequest {
@@ -134,12 +135,12 @@ impl Consumer {
             }),
             Stage::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
                 group,
-                asker: self.asker(),
+                sender: self.sender(),
                 protocol_type: None,
                 protocol: None,
                 assignments: assignments.clone(),
             }),
-            Stage::Reads => ClassicRequest::Beat(ClassicBeat { group, asker: self.asker() }),
+            Stage::Reads => ClassicRequest::Heartbeat(ClassicHeartbeat { group, sender: self.sender() }),
         }
     }
 
@@ -213,8 +214,8 @@ impl World {
             return;
         }
         consumer.position += dice.below(5);
-        let asker = consumer.asker();
-        let epoch = Generation(asker.epoch.0 - i32::from(dice.happens(100)));
+        let sender = consumer.sender();
+        let epoch = Generation(sender.epoch.0 - i32::from(dice.happens(100)));
         let offset = |partition: &TopicPartition| OffsetToCommit {
             partition: *partition,
             offset: Offset(consumer.position),
@@ -223,14 +224,14 @@ impl World {
             change: OffsetChange::Set,
         };
         let offsets = consumer.owned.iter().map(offset).collect();
-        let asker = Some(Asker { epoch, ..asker });
+        let sender = Some(MemberRef { epoch, ..sender });
         self.ask_for_consumer(
             number,
             Request::Commit(Commit {
                 group: GROUP.into(),
-                asker,
+                sender,
                 offsets,
-                may_go_back: true,
+                may_rewind: true,
                 principal: "".into(),
             }),
         );
@@ -272,8 +273,8 @@ impl World {
     pub(super) fn consumer_asked(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
         let generation = self.ledger.generation(GROUP);
         let sent = self.consumers.sent.get_mut(&id).expect("it was sent");
-        if let Request::Commit(Commit { asker: Some(asker), .. }) = &sent.request {
-            sent.was_stale = generation.is_some_and(|generation| generation != asker.epoch);
+        if let Request::Commit(Commit { sender: Some(sender), .. }) = &sent.request {
+            sent.was_stale = generation.is_some_and(|generation| generation != sender.epoch);
         }
         let request = sent.request.clone();
         self.tell(broker, |running, effects| running.ask_group(RequestId(id), GROUP, request, effects))
@@ -297,13 +298,13 @@ impl World {
                 Request::Classic(ClassicRequest::Sync(request)),
             ) => {
                 self.coverage.classic_assignments += 1;
-                let given = request.asker.epoch;
+                let given = request.sender.epoch;
                 if let Some((of, _)) = read(&synced.assignment).filter(|(of, _)| *of != given) {
                     return violation(format!("a member of generation {given} gets an assignment of {of}"));
                 }
             }
             (Ok(Response::Commit(outcomes)), _) => {
-                let is_taken = outcomes.iter().any(|(_, outcome)| *outcome == CommitOutcome::Taken);
+                let is_taken = outcomes.iter().any(|(_, outcome)| *outcome == CommitOutcome::Accepted);
                 if is_taken && sent.was_stale {
                     return violation(format!("{:?} was taken, whose generation is over", sent.request));
                 }
@@ -355,17 +356,19 @@ impl World {
         Ok(())
     }
 
-    fn consumer_refused(&mut self, number: usize, refusal: GroupRefusal) -> Result<(), Violation> {
+    fn consumer_refused(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), Violation> {
         let now = self.schedule.now();
         let consumer = &mut self.consumers.all[number];
         match refusal {
-            GroupRefusal::MemberIdRequired { member } => consumer.member = member,
-            GroupRefusal::UnknownMember { .. } => {
+            CoordinatorError::MemberIdRequired { member } => consumer.member = member,
+            CoordinatorError::UnknownMember { .. } => {
                 consumer.member = Arc::default();
                 consumer.rejoin();
             }
-            GroupRefusal::Rebalancing { .. } | GroupRefusal::StaleMemberEpoch { .. } => consumer.rejoin(),
-            GroupRefusal::InstanceInUse { .. } => consumer.begin_life(now + Duration::from_millis(300)),
+            CoordinatorError::Rebalancing { .. } | CoordinatorError::StaleMemberEpoch { .. } => {
+                consumer.rejoin()
+            }
+            CoordinatorError::InstanceInUse { .. } => consumer.begin_life(now + Duration::from_millis(300)),
             other if other.code().is_retriable() => consumer.acts_at = now + Duration::from_millis(100),
             other => return Err(Violation::Group { what: format!("a classic member was refused: {other}") }),
         }
@@ -387,7 +390,7 @@ impl World {
             0 => consumer.runs_from = now + pause,
             1 | 2 => consumer.begin_life(now + pause / 2),
             _ => {
-                let leaver = Leaver { member: consumer.member.clone(), instance: consumer.instance() };
+                let leaver = LeavingMember { member: consumer.member.clone(), instance: consumer.instance() };
                 let leave = LeaveGroup { group: GROUP.into(), members: vec![leaver] };
                 self.ask_for_consumer(number, Request::Classic(ClassicRequest::Leave(leave)));
                 self.consumers.all[number].begin_life(now + pause / 2);

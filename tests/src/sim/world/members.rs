@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::group::request::{
-    Asker, Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit,
+    Commit, CommitOutcome, FetchOffsets, MemberRef, OffsetChange, OffsetToCommit,
 };
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics};
 use quire_engine::machine::Replicated;
@@ -170,12 +170,12 @@ impl World {
         let membership = member.membership.as_ref().filter(|_| !offsets.is_empty())?;
         let is_late = self.dice_of_members.happens(50);
         let epoch = Generation(membership.epoch.0 - i32::from(is_late));
-        let asker = Some(Asker { member: member.id(), epoch, ..Asker::default() });
+        let sender = Some(MemberRef { member: member.id(), epoch, ..MemberRef::default() });
         Some(Request::Commit(Commit {
             group: member.group.clone(),
-            asker,
+            sender,
             offsets,
-            may_go_back: false,
+            may_rewind: false,
             principal: "".into(),
         }))
     }
@@ -224,8 +224,8 @@ impl World {
         }
         let Some(asked) = self.asks.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
-        if let Request::Commit(Commit { asker: Some(asker), .. }) = &asked.request {
-            asked.was_stale = self.ledger.epoch(&group, &asker.member) != Some(asker.epoch);
+        if let Request::Commit(Commit { sender: Some(sender), .. }) = &asked.request {
+            asked.was_stale = self.ledger.epoch(&group, &sender.member) != Some(sender.epoch);
         }
         let request = asked.request.clone();
         self.tell(broker, |running, effects| running.ask_group(RequestId(id), &group, request, effects))
@@ -483,12 +483,12 @@ impl World {
         outcomes: &[(TopicPartition, CommitOutcome)],
     ) -> Result<(), Violation> {
         for ((partition, outcome), offset) in outcomes.iter().zip(&commit.offsets) {
-            if *outcome != CommitOutcome::Taken {
+            if *outcome != CommitOutcome::Accepted {
                 continue;
             }
             self.coverage.commits += 1;
             if asked.was_stale {
-                let what = format!("a commit of {:?} was taken, which is over", commit.asker);
+                let what = format!("a commit of {:?} was taken, which is over", commit.sender);
                 return Err(Violation::Group { what });
             }
             if self.exists(*partition) {

@@ -7,11 +7,11 @@ use quire_protocol::{group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, Joined, JoinedMember};
 use super::subscription::{self, CONSUMER};
-use super::{Turn, owned};
+use super::{Transition, owned};
 use crate::Random;
 use crate::coordination::RequestId;
-use crate::group::GroupRefusal;
-use crate::group::heartbeat::{check_text, too_many, whole};
+use crate::group::CoordinatorError;
+use crate::group::heartbeat::{check_text, too_many, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 use crate::group::state::GroupKind;
 use crate::mutant::{self, Mutant};
@@ -26,25 +26,25 @@ struct Joiner {
     replaces: Option<Arc<str>>,
 }
 
-impl Turn<'_> {
+impl Transition<'_> {
     /// Handles a join. Returns `None` if the response must wait for the next generation.
     pub(super) fn join(
         &mut self,
         random: &mut dyn Random,
         id: RequestId,
         request: JoinGroup,
-    ) -> Result<Option<ClassicResponse>, GroupRefusal> {
+    ) -> Result<Option<ClassicResponse>, CoordinatorError> {
         check(&request)?;
         self.check_group(&request)?;
         let Joiner { member, replaces } = self.identify(random, &request)?;
         let before = self.members().get(replaces.as_ref().unwrap_or(&member)).cloned();
         self.check_protocols(replaces.as_ref().unwrap_or(&member), &request)?;
         let assignment = before.as_ref().and_then(|before| before.assignment.clone());
-        let record = ClassicMember { assignment, ..described(&request) };
+        let record = ClassicMember { assignment, ..member_record(&request) };
         self.check_fits(before.as_ref(), &record)?;
         let phase = self.phase();
         let is_current = before.is_some_and(|before| match (phase, &replaces) {
-            (Phase::Stable, Some(_)) => self.is_assigned_alike(&before, &record),
+            (Phase::Stable, Some(_)) => self.can_keep_assignment(&before, &record),
             // The leader rejoins to trigger a new assignment.
             (Phase::Stable, None) => before.protocols == record.protocols && !self.is_leader(&member),
             // The previous response was lost.
@@ -52,7 +52,7 @@ impl Turn<'_> {
             (Phase::Syncing, Some(_)) | (Phase::Joining, _) => false,
         });
         if !is_current && phase != Phase::Joining {
-            self.begin_joining(&request.protocol_type);
+            self.start_rebalance(&request.protocol_type);
         }
         let was_leader = replaces.as_ref().is_some_and(|before| self.is_leader(before));
         match &replaces {
@@ -60,7 +60,7 @@ impl Turn<'_> {
             None => self.put_member(&member, Some(record)),
         }
         if is_current {
-            self.round.note_joined(self.now.time, &member);
+            self.timers.record_join(self.now.time, &member);
             let mut joined = self.joined(&member);
             if was_leader {
                 // As leader it would compute an assignment that no member fetches.
@@ -72,38 +72,38 @@ impl Turn<'_> {
             }
             return Ok(Some(ClassicResponse::Joined(joined)));
         }
-        if let Some(earlier) = self.round.park_join(self.now.time, &member, id) {
-            let refusal = self.rebalancing();
-            self.answer(earlier, Err(refusal));
+        if let Some(earlier) = self.timers.park_join(self.now.time, &member, id) {
+            let error = self.rebalancing();
+            self.respond(earlier, Err(error));
         }
         self.end_joining_if_complete();
         Ok(None)
     }
 
     /// Checks that the group can have members of this protocol type.
-    fn check_group(&self, request: &JoinGroup) -> Result<(), GroupRefusal> {
+    fn check_group(&self, request: &JoinGroup) -> Result<(), CoordinatorError> {
         let state = self.change.state();
         let group = &request.group;
         if let GroupKind::Native(_) = state.kind {
-            return Err(GroupRefusal::OtherProtocol { group: group.clone(), have: "native".into() });
+            return Err(CoordinatorError::OtherProtocol { group: group.clone(), have: "native".into() });
         }
         let Some(protocol) = self.protocol() else {
             if self.now.has_older_brokers {
-                return Err(GroupRefusal::OlderBrokers);
+                return Err(CoordinatorError::OlderBrokers);
             }
             return match state.is_gone() {
-                true => self.change.groups.check_is_room_for_a_group(&request.principal),
+                true => self.change.groups.check_can_create_group(&request.principal),
                 false => Ok(()),
             };
         };
         if !state.classic().is_empty() && protocol.protocol_type != request.protocol_type {
             let have = protocol.protocol_type.clone();
-            return Err(GroupRefusal::OtherProtocol { group: group.clone(), have });
+            return Err(CoordinatorError::OtherProtocol { group: group.clone(), have });
         }
         Ok(())
     }
 
-    fn identify(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<Joiner, GroupRefusal> {
+    fn identify(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<Joiner, CoordinatorError> {
         let JoinGroup { member, instance, .. } = request;
         let holder =
             instance.as_ref().and_then(|instance| self.change.state().instances.get(instance)).cloned();
@@ -113,19 +113,22 @@ impl Turn<'_> {
             let member: Arc<str> = format!("{name}-{:032x}", u128::from_be_bytes(random.next_id())).into();
             if instance.is_none() && request.needs_id {
                 let until = self.now.time + session(request);
-                self.ids.give(self.now.time, member.clone(), until);
-                return Err(GroupRefusal::MemberIdRequired { member });
+                self.ids.insert(self.now.time, member.clone(), until);
+                return Err(CoordinatorError::MemberIdRequired { member });
             }
             return Ok(Joiner { member, replaces: holder });
         }
         if let (Some(instance), Some(holder)) = (instance, &holder)
             && holder != member
         {
-            return Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: holder.clone() });
+            return Err(CoordinatorError::InstanceInUse {
+                instance: instance.clone(),
+                member: holder.clone(),
+            });
         }
         match self.members().get(member).map(|known| known.principal == request.principal) {
             Some(false) => {
-                Err(GroupRefusal::NotItsPrincipal { group: request.group.clone(), member: member.clone() })
+                Err(CoordinatorError::WrongPrincipal { group: request.group.clone(), member: member.clone() })
             }
             None if instance.is_some() || !self.ids.take(self.now.time, member) => Err(self.unknown(member)),
             _ => Ok(Joiner { member: member.clone(), replaces: None }),
@@ -133,7 +136,7 @@ impl Turn<'_> {
     }
 
     /// Checks that the member supports a protocol that all others support.
-    fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<(), GroupRefusal> {
+    fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<(), CoordinatorError> {
         let others =
             || self.members().iter().filter(|(other, _)| ***other != *member).map(|(_, other)| other);
         let is_common = |name: &str| others().all(|other| other.metadata(name).is_some());
@@ -143,16 +146,20 @@ impl Turn<'_> {
         let theirs = others().flat_map(|other| &other.protocols).map(|protocol| &*protocol.name);
         let theirs: std::collections::BTreeSet<&str> = theirs.collect();
         let have = theirs.into_iter().collect::<Vec<_>>().join(", ").into();
-        Err(GroupRefusal::OtherProtocol { group: request.group.clone(), have })
+        Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have })
     }
 
-    fn check_fits(&self, before: Option<&ClassicMember>, record: &ClassicMember) -> Result<(), GroupRefusal> {
+    fn check_fits(
+        &self,
+        before: Option<&ClassicMember>,
+        record: &ClassicMember,
+    ) -> Result<(), CoordinatorError> {
         let (count, max) = (self.members().len(), self.change.groups.settings.members_max);
         if before.is_none() && count >= max {
             return Err(too_many("members", count + 1, max));
         }
         let known = before.map_or(0, ClassicMember::stored_bytes);
-        self.change.groups.check_room(
+        self.change.groups.check_quota(
             &self.change.id,
             &record.principal,
             record.stored_bytes().saturating_sub(known),
@@ -165,7 +172,7 @@ impl Turn<'_> {
 
     /// Returns whether a static member's assignment also suits its replacement. It does not if the selected
     /// protocol or a consumer's subscription changes.
-    fn is_assigned_alike(&self, before: &ClassicMember, after: &ClassicMember) -> bool {
+    fn can_keep_assignment(&self, before: &ClassicMember, after: &ClassicMember) -> bool {
         let Some(protocol) = self.protocol() else { return false };
         let others = self.members().values().filter(|member| *member != before);
         select(others.chain([after])) == Some(protocol.protocol.clone())
@@ -180,8 +187,8 @@ impl Turn<'_> {
     /// Replaces a static member by a new process with the same instance id.
     fn replace(&mut self, before: &Arc<str>, after: &Arc<str>, record: ClassicMember) {
         let instance = record.instance.clone().unwrap_or_default();
-        let refusal = GroupRefusal::InstanceInUse { instance, member: after.clone() };
-        self.answer_parked(before, &refusal);
+        let error = CoordinatorError::InstanceInUse { instance, member: after.clone() };
+        self.reject_parked(before, &error);
         self.put_member(after, Some(record));
         if let Some(protocol) = self.protocol().filter(|protocol| protocol.leader == *before).cloned() {
             self.put_group(self.generation(), ClassicProtocol { leader: after.clone(), ..protocol });
@@ -196,19 +203,19 @@ impl Turn<'_> {
         else {
             return;
         };
-        let is_over = self.now.time >= self.round.joins_deadline(self.members());
+        let is_over = self.now.time >= self.timers.joins_deadline(self.members());
         let is_awaited = |(id, member): (&Arc<str>, &ClassicMember)| {
-            !(self.round.has_joined(id) || (is_over && member.instance.is_some()))
+            !(self.timers.has_joined(id) || (is_over && member.instance.is_some()))
         };
-        if self.members().iter().any(is_awaited) || self.now.time < self.round.joins_until {
+        if self.members().iter().any(is_awaited) || self.now.time < self.timers.joins_until {
             return;
         }
-        let Some(first) = self.members().keys().find(|member| self.round.has_joined(member)).cloned() else {
-            self.round.joins_since = self.now.time;
+        let Some(first) = self.members().keys().find(|member| self.timers.has_joined(member)).cloned() else {
+            self.timers.joins_since = self.now.time;
             return;
         };
         let is_back =
-            self.members().contains_key(&protocol.leader) && self.round.has_joined(&protocol.leader);
+            self.members().contains_key(&protocol.leader) && self.timers.has_joined(&protocol.leader);
         let leader = if is_back { protocol.leader } else { first };
         let selected = select(self.members().values());
         let selected = selected.expect("a member joins only with a protocol that all others support");
@@ -218,11 +225,11 @@ impl Turn<'_> {
         if mutant::is_on(Mutant::StoreGeneration) {
             self.change.records.pop();
         }
-        self.round.since = self.now.time;
-        for (member, id) in self.round.take_joins() {
-            self.round.note_joined(self.now.time, &member);
+        self.timers.since = self.now.time;
+        for (member, id) in self.timers.take_joins() {
+            self.timers.record_join(self.now.time, &member);
             let joined = self.joined(&member);
-            self.answer(id, Ok(ClassicResponse::Joined(joined)));
+            self.respond(id, Ok(ClassicResponse::Joined(joined)));
         }
     }
 
@@ -265,11 +272,11 @@ fn select<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<st
 }
 
 fn session(request: &JoinGroup) -> Duration {
-    whole(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
+    whole_millis(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
 }
 
 /// Builds the member's record from its request.
-fn described(request: &JoinGroup) -> ClassicMember {
+fn member_record(request: &JoinGroup) -> ClassicMember {
     let protocols = request.protocols.iter();
     let protocols = protocols
         .map(|protocol| MemberProtocol { name: protocol.name.clone(), metadata: owned(&protocol.metadata) });
@@ -280,13 +287,13 @@ fn described(request: &JoinGroup) -> ClassicMember {
         host: request.host.clone(),
         principal: request.principal.clone(),
         session: session(request),
-        rebalance: whole(rebalance),
+        rebalance: whole_millis(rebalance),
         protocols: protocols.collect(),
         assignment: None,
     }
 }
 
-fn check(request: &JoinGroup) -> Result<(), GroupRefusal> {
+fn check(request: &JoinGroup) -> Result<(), CoordinatorError> {
     if request.group.is_empty() {
         return Err(group_name::GroupNameError::Empty.into());
     }
@@ -298,7 +305,7 @@ fn check(request: &JoinGroup) -> Result<(), GroupRefusal> {
     check_text("protocol type", &request.protocol_type, limits::GROUP_TEXT_BYTES_MAX)?;
     let protocols = &request.protocols;
     if request.protocol_type.is_empty() || protocols.is_empty() {
-        return Err(GroupRefusal::Invalid("a member that joins names a protocol type and its protocols"));
+        return Err(CoordinatorError::Invalid("a member that joins names a protocol type and its protocols"));
     }
     if protocols.len() > limits::GROUP_PROTOCOLS_MAX {
         return Err(too_many("protocols of a member", protocols.len(), limits::GROUP_PROTOCOLS_MAX));
@@ -309,7 +316,7 @@ fn check(request: &JoinGroup) -> Result<(), GroupRefusal> {
     let given = protocols.iter().map(|protocol| protocol.metadata.len()).sum();
     if given > limits::GROUP_METADATA_BYTES_MAX {
         let (what, max) = ("metadata of a member", limits::GROUP_METADATA_BYTES_MAX);
-        return Err(GroupRefusal::TooLong { what, given, max });
+        return Err(CoordinatorError::TooLong { what, given, max });
     }
     Ok(())
 }

@@ -21,9 +21,9 @@
 
 mod join;
 pub mod request;
-mod round;
 pub mod subscription;
 mod sync;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,15 +31,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::limits;
 
-use super::asker::Asker;
+use super::member_ref::MemberRef;
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
 use super::state::ClassicMembers;
-use super::{Change, GroupRefusal, Groups, Overdue};
+use super::{CoordinatorError, GroupUpdate, Groups, RemovalReason};
 use crate::coordination::{Now, RequestId};
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};
-use round::{Parked, Round};
+use timers::{GroupTimers, Parked};
 
 /// The effects of a request or a timeout.
 #[derive(Debug, Default)]
@@ -47,33 +47,33 @@ pub(super) struct Outcome {
     /// Records to commit, in this order. They are already applied.
     pub(super) records: Vec<Record>,
     /// Responses to send once the records are committed.
-    pub(super) answers: Vec<(RequestId, Result<ClassicResponse, GroupRefusal>)>,
+    pub(super) responses: Vec<(RequestId, Result<ClassicResponse, CoordinatorError>)>,
     /// Members that missed a deadline.
-    pub(super) removed: Vec<(Arc<str>, Overdue)>,
+    pub(super) removed: Vec<(Arc<str>, RemovalReason)>,
 }
 
 /// The timers and parked requests of one coordinator's classic groups. They are not in the log.
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
-    groups: BTreeMap<Arc<str>, Round>,
+pub(super) struct ClassicTimers {
+    groups: BTreeMap<Arc<str>, GroupTimers>,
     /// A lower bound on each group's next deadline.
     due: BTreeSet<(Time, Arc<str>)>,
-    ids: GivenIds,
+    ids: PendingMemberIds,
 }
 
 /// Member ids that were issued with `MEMBER_ID_REQUIRED`, and have not joined or expired yet.
 #[derive(Debug, Default)]
-struct GivenIds {
+struct PendingMemberIds {
     /// The sequence number of each id, and when it expires.
     ids: BTreeMap<Arc<str>, (u64, Time)>,
     /// The ids, oldest first.
     by_number: BTreeMap<u64, Arc<str>>,
 }
 
-impl GivenIds {
+impl PendingMemberIds {
     /// Adds an id, evicting the oldest at the limit. Evicting the one that expires first would let a client
     /// with long sessions displace the ids of all others.
-    fn give(&mut self, now: Time, member: Arc<str>, until: Time) {
+    fn insert(&mut self, now: Time, member: Arc<str>, until: Time) {
         while let Some(oldest) = self.by_number.values().next().cloned()
             && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_MEMBER_IDS_GIVEN_MAX)
         {
@@ -93,9 +93,9 @@ impl GivenIds {
     }
 }
 
-impl Rounds {
+impl ClassicTimers {
     /// Decides a request. Its response is in this outcome, or in a later one if the request is parked.
-    pub(super) fn ask(
+    pub(super) fn decide(
         &mut self,
         groups: &mut Groups,
         now: Now,
@@ -104,38 +104,38 @@ impl Rounds {
         request: ClassicRequest,
     ) -> Outcome {
         let group = request.group().clone();
-        let mut turn = Turn::of(self, groups, now, &group);
-        turn.may_be_due_earlier = matches!(request, ClassicRequest::Join(_));
-        let answer = match request {
-            ClassicRequest::Join(request) => turn.join(random, id, request),
-            ClassicRequest::Sync(request) => turn.sync(id, request),
-            ClassicRequest::Beat(request) => turn.beat(&request).map(Some),
-            ClassicRequest::Leave(request) => turn.leave(&request).map(Some),
+        let mut transition = Transition::of(self, groups, now, &group);
+        transition.may_be_due_earlier = matches!(request, ClassicRequest::Join(_));
+        let response = match request {
+            ClassicRequest::Join(request) => transition.join(random, id, request),
+            ClassicRequest::Sync(request) => transition.sync(id, request),
+            ClassicRequest::Heartbeat(request) => transition.on_heartbeat(&request).map(Some),
+            ClassicRequest::Leave(request) => transition.leave(&request).map(Some),
         };
-        if let Some(answer) = answer.transpose() {
-            turn.outcome.answers.push((id, answer));
+        if let Some(response) = response.transpose() {
+            transition.outcome.responses.push((id, response));
         }
-        turn.finish()
+        transition.finish()
     }
 
     /// Restarts a member's session timer.
-    pub(super) fn hear(&mut self, now: Time, group: &str, member: &str) {
-        if let Some(round) = self.groups.get_mut(group) {
-            round.hear(now, member);
+    pub(super) fn keep_alive(&mut self, now: Time, group: &str, member: &str) {
+        if let Some(timers) = self.groups.get_mut(group) {
+            timers.keep_alive(now, member);
         }
     }
 
     /// Restarts a group's timers, after a load or a pause. Every member gets a full session.
     pub(super) fn resume(&mut self, groups: &mut Groups, now: Now, group: &Arc<str>) -> Outcome {
-        let mut turn = Turn::of(self, groups, now, group);
-        turn.resume();
-        turn.finish()
+        let mut transition = Transition::of(self, groups, now, group);
+        transition.resume();
+        transition.finish()
     }
 
     /// Drops all timers, and returns the parked requests.
     pub(super) fn clear(&mut self) -> Vec<RequestId> {
-        let rounds = std::mem::take(self).groups;
-        rounds.into_values().flat_map(|mut round| round.take_parked()).collect()
+        let timers_by_group = std::mem::take(self).groups;
+        timers_by_group.into_values().flat_map(|mut timers| timers.take_parked()).collect()
     }
 
     /// Returns a lower bound on the next deadline.
@@ -146,9 +146,9 @@ impl Rounds {
     /// Handles the earliest deadline that has passed, and returns its group.
     pub(super) fn expire(&mut self, groups: &mut Groups, now: Now) -> Option<(Arc<str>, Outcome)> {
         let (_, group) = self.due.first().filter(|(due, _)| *due <= now.time)?.clone();
-        let mut turn = Turn::of(self, groups, now, &group);
-        turn.expire();
-        let outcome = turn.finish();
+        let mut transition = Transition::of(self, groups, now, &group);
+        transition.expire();
+        let outcome = transition.finish();
         Some((group, outcome))
     }
 
@@ -158,40 +158,45 @@ impl Rounds {
     }
 
     /// Returns when a member was last known to be alive.
-    pub(super) fn heard(&self, now: Time, group: &str, member: &str) -> Option<Time> {
+    pub(super) fn last_seen(&self, now: Time, group: &str, member: &str) -> Option<Time> {
         Some(self.groups.get(group)?.members.get(member)?.alive_at(now))
     }
 }
 
 /// Applies one request or timeout to one classic group.
-struct Turn<'a> {
-    change: Change<'a>,
-    round: Round,
+struct Transition<'a> {
+    change: GroupUpdate<'a>,
+    timers: GroupTimers,
     now: Now,
     outcome: Outcome,
     /// Whether some deadline may be earlier than before.
     may_be_due_earlier: bool,
     due: &'a mut BTreeSet<(Time, Arc<str>)>,
-    rounds: &'a mut BTreeMap<Arc<str>, Round>,
-    ids: &'a mut GivenIds,
+    timers_by_group: &'a mut BTreeMap<Arc<str>, GroupTimers>,
+    ids: &'a mut PendingMemberIds,
 }
 
-impl<'a> Turn<'a> {
-    fn of(rounds: &'a mut Rounds, groups: &'a mut Groups, now: Now, group: &Arc<str>) -> Turn<'a> {
-        let Rounds { groups: known, due, ids } = rounds;
-        let round = known.remove(group).unwrap_or_default();
-        if let Some(at) = round.due {
+impl<'a> Transition<'a> {
+    fn of(
+        timers_by_group: &'a mut ClassicTimers,
+        groups: &'a mut Groups,
+        now: Now,
+        group: &Arc<str>,
+    ) -> Transition<'a> {
+        let ClassicTimers { groups: known, due, ids } = timers_by_group;
+        let timers = known.remove(group).unwrap_or_default();
+        if let Some(at) = timers.due {
             due.remove(&(at, group.clone()));
         }
-        let change = Change::of(groups, group, now.wall);
-        Turn {
+        let change = GroupUpdate::of(groups, group, now.wall);
+        Transition {
             change,
-            round,
+            timers,
             now,
             outcome: Outcome::default(),
             may_be_due_earlier: true,
             due,
-            rounds: known,
+            timers_by_group: known,
             ids,
         }
     }
@@ -201,13 +206,13 @@ impl<'a> Turn<'a> {
         let state = self.change.state();
         // Heartbeats only postpone deadlines, so the stored one remains a lower bound.
         if self.may_be_due_earlier || !self.change.records.is_empty() {
-            self.round.members.retain(|member, _| state.classic().contains_key(member));
-            self.round.due = self.round.next_due(self.now.time, state.classic(), self.phase());
+            self.timers.members.retain(|member, _| state.classic().contains_key(member));
+            self.timers.due = self.timers.next_due(self.now.time, state.classic(), self.phase());
         }
         if !state.classic().is_empty() {
             let id = self.change.id.clone();
-            self.due.extend(self.round.due.map(|due| (due, id.clone())));
-            self.rounds.insert(id, self.round);
+            self.due.extend(self.timers.due.map(|due| (due, id.clone())));
+            self.timers_by_group.insert(id, self.timers);
         }
         self.outcome.records = self.change.finish();
         self.outcome
@@ -256,40 +261,40 @@ impl<'a> Turn<'a> {
         }
     }
 
-    fn answer(&mut self, id: RequestId, answer: Result<ClassicResponse, GroupRefusal>) {
-        self.outcome.answers.push((id, answer));
+    fn respond(&mut self, id: RequestId, response: Result<ClassicResponse, CoordinatorError>) {
+        self.outcome.responses.push((id, response));
     }
 
     /// Rejects the parked requests of a member.
-    fn answer_parked(&mut self, member: &str, refusal: &GroupRefusal) {
-        let Some(presence) = self.round.members.get_mut(member) else { return };
+    fn reject_parked(&mut self, member: &str, error: &CoordinatorError) {
+        let Some(timers) = self.timers.members.get_mut(member) else { return };
         // The member was alive while it waited, and gets a full session for its next request.
-        presence.heard = self.now.time;
-        let answers = presence.take_parked().map(|Parked { id, .. }| (id, Err(refusal.clone())));
-        self.outcome.answers.extend(answers);
+        timers.last_seen = self.now.time;
+        let responses = timers.take_parked().map(|Parked { id, .. }| (id, Err(error.clone())));
+        self.outcome.responses.extend(responses);
     }
 
-    fn rebalancing(&self) -> GroupRefusal {
-        GroupRefusal::Rebalancing { group: self.change.id.clone() }
+    fn rebalancing(&self) -> CoordinatorError {
+        CoordinatorError::Rebalancing { group: self.change.id.clone() }
     }
 
-    fn unknown(&self, member: &Arc<str>) -> GroupRefusal {
-        GroupRefusal::UnknownMember { group: self.change.id.clone(), member: member.clone() }
+    fn unknown(&self, member: &Arc<str>) -> CoordinatorError {
+        CoordinatorError::UnknownMember { group: self.change.id.clone(), member: member.clone() }
     }
 
     /// Starts the next rebalance, and rejects the parked `SyncGroup` requests.
-    fn begin_joining(&mut self, protocol_type: &Arc<str>) {
+    fn start_rebalance(&mut self, protocol_type: &Arc<str>) {
         let known = self.protocol().cloned();
         let is_empty = self.members().is_empty();
         let delay =
             if is_empty { self.change.groups.settings.first_rebalance_delay } else { Default::default() };
-        self.round.since = self.now.time;
-        self.round.joins_since = self.now.time;
-        self.round.joins_until = self.now.time + delay;
-        let refusal = self.rebalancing();
+        self.timers.since = self.now.time;
+        self.timers.joins_since = self.now.time;
+        self.timers.joins_until = self.now.time + delay;
+        let error = self.rebalancing();
         if !mutant::is_on(Mutant::RefuseParkedAssignments) {
-            let members: Vec<Arc<str>> = self.round.members.keys().cloned().collect();
-            members.iter().for_each(|member| self.answer_parked(member, &refusal));
+            let members: Vec<Arc<str>> = self.timers.members.keys().cloned().collect();
+            members.iter().for_each(|member| self.reject_parked(member, &error));
         }
         let (protocol, leader) = known.map(|known| (known.protocol, known.leader)).unwrap_or_default();
         let protocol_type = protocol_type.clone();
@@ -305,11 +310,11 @@ impl<'a> Turn<'a> {
         let Some(protocol) = self.protocol().cloned() else { return };
         let is_last = self.members().keys().all(|member| gone.contains(member));
         if !is_last && protocol.phase != Phase::Joining && !gone.is_empty() {
-            self.begin_joining(&protocol.protocol_type);
+            self.start_rebalance(&protocol.protocol_type);
         }
         for member in gone {
-            let refusal = self.unknown(member);
-            self.answer_parked(member, &refusal);
+            let error = self.unknown(member);
+            self.reject_parked(member, &error);
             self.put_member(member, None);
         }
         if is_last {
@@ -324,7 +329,7 @@ impl<'a> Turn<'a> {
     fn expire(&mut self) {
         let now = self.now.time;
         let phase = self.phase();
-        let overdue = self.round.overdue(now, self.members(), phase);
+        let overdue = self.timers.overdue(now, self.members(), phase);
         self.outcome.removed.extend(overdue.iter().map(|(member, why)| (member.clone(), *why)));
         let gone: BTreeSet<Arc<str>> = overdue.into_keys().collect();
         if gone.is_empty() {
@@ -337,7 +342,7 @@ impl<'a> Turn<'a> {
     /// Restarts the timers. In a group that is Joining, removes the members that never had an assignment.
     fn resume(&mut self) {
         let phase = self.phase();
-        self.round = Round::of(self.now.time, self.members().keys(), phase);
+        self.timers = GroupTimers::of(self.now.time, self.members().keys(), phase);
         let is_new = |(_, member): &(&Arc<str>, &ClassicMember)| {
             phase == Phase::Joining && member.assignment.is_none()
         };
@@ -351,15 +356,15 @@ impl<'a> Turn<'a> {
     }
 
     /// Checks that a request comes from a member, in its current generation.
-    fn check_asker(&mut self, asker: &Asker) -> Result<(), GroupRefusal> {
-        self.change.groups.check_classic_member(&self.change.id, asker)?;
-        let (have, given) = (self.generation(), asker.epoch);
+    fn check_sender(&mut self, sender: &MemberRef) -> Result<(), CoordinatorError> {
+        self.change.groups.check_classic_member(&self.change.id, sender)?;
+        let (have, given) = (self.generation(), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnSync) {
-            return Err(GroupRefusal::StaleMemberEpoch { member: asker.member.clone(), have, given });
+            return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }
         // Only after the checks: heartbeats of an old generation must not keep a static member alive that
         // never rejoins.
-        self.round.hear(self.now.time, &asker.member);
+        self.timers.keep_alive(self.now.time, &sender.member);
         Ok(())
     }
 }
@@ -372,20 +377,33 @@ fn owned(bytes: &Bytes) -> Bytes {
 
 impl Groups {
     /// Checks that a request comes from a classic member.
-    pub(super) fn check_classic_member(&self, group: &Arc<str>, asker: &Asker) -> Result<(), GroupRefusal> {
+    pub(super) fn check_classic_member(
+        &self,
+        group: &Arc<str>,
+        sender: &MemberRef,
+    ) -> Result<(), CoordinatorError> {
         let state = self.groups.get(group);
-        if let Some(instance) = &asker.instance
+        if let Some(instance) = &sender.instance
             && let Some(holder) = state.and_then(|state| state.instances.get(instance))
-            && *holder != asker.member
+            && *holder != sender.member
         {
-            return Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: holder.clone() });
+            return Err(CoordinatorError::InstanceInUse {
+                instance: instance.clone(),
+                member: holder.clone(),
+            });
         }
-        let known = state.and_then(|state| state.classic().get(&asker.member));
+        let known = state.and_then(|state| state.classic().get(&sender.member));
         let Some(known) = known else {
-            return Err(GroupRefusal::UnknownMember { group: group.clone(), member: asker.member.clone() });
+            return Err(CoordinatorError::UnknownMember {
+                group: group.clone(),
+                member: sender.member.clone(),
+            });
         };
-        if known.principal != asker.principal {
-            return Err(GroupRefusal::NotItsPrincipal { group: group.clone(), member: asker.member.clone() });
+        if known.principal != sender.principal {
+            return Err(CoordinatorError::WrongPrincipal {
+                group: group.clone(),
+                member: sender.member.clone(),
+            });
         }
         Ok(())
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_protocol::limits;
 
-use crate::group::GroupRefusal;
-use crate::group::asker::Asker;
+use crate::group::CoordinatorError;
+use crate::group::member_ref::MemberRef;
 use crate::group::records::{Generation, MemberProtocol};
 
 /// A request of a classic member.
@@ -19,18 +19,18 @@ pub enum ClassicRequest {
     /// leader's request.
     Sync(SyncGroup),
     /// Keeps the member's session alive.
-    Beat(ClassicBeat),
+    Heartbeat(ClassicHeartbeat),
     /// Removes members.
     Leave(LeaveGroup),
 }
 
 /// A classic member's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClassicBeat {
+pub struct ClassicHeartbeat {
     /// The group.
     pub group: Arc<str>,
     /// The member and its generation.
-    pub asker: Asker,
+    pub sender: MemberRef,
 }
 
 /// A `JoinGroup` request.
@@ -58,7 +58,7 @@ pub struct JoinGroup {
     /// The protocols that the member supports, the preferred one first.
     pub protocols: Vec<MemberProtocol>,
     /// Whether a new dynamic member must repeat its request with the id from
-    /// [`GroupRefusal::MemberIdRequired`]. True from request version 4 on.
+    /// [`CoordinatorError::MemberIdRequired`]. True from request version 4 on.
     pub needs_id: bool,
     /// Whether the member understands [`Joined::skip_assignment`]. True from request version 9 on.
     pub can_skip_assignment: bool,
@@ -70,7 +70,7 @@ pub struct SyncGroup {
     /// The group.
     pub group: Arc<str>,
     /// The member, in the generation that it joined.
-    pub asker: Asker,
+    pub sender: MemberRef,
     /// The protocol type, if the request contains it. It must match the group's.
     pub protocol_type: Option<Arc<str>>,
     /// The protocol name, if the request contains it. It must match the group's.
@@ -85,12 +85,12 @@ pub struct LeaveGroup {
     /// The group.
     pub group: Arc<str>,
     /// The members.
-    pub members: Vec<Leaver>,
+    pub members: Vec<LeavingMember>,
 }
 
 /// One member that leaves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Leaver {
+pub struct LeavingMember {
     /// Its id; empty if only the instance id is known.
     pub member: Arc<str>,
     /// Its instance id, if it has one.
@@ -107,7 +107,7 @@ pub enum ClassicResponse {
     /// The heartbeat was accepted.
     Alive,
     /// The result for each leaving member, in the order of the request.
-    Left(Vec<Result<(), GroupRefusal>>),
+    Left(Vec<Result<(), CoordinatorError>>),
 }
 
 /// A `JoinGroup` response.
@@ -157,20 +157,20 @@ impl ClassicRequest {
         match self {
             ClassicRequest::Join(request) => &request.group,
             ClassicRequest::Sync(request) => &request.group,
-            ClassicRequest::Beat(request) => &request.group,
+            ClassicRequest::Heartbeat(request) => &request.group,
             ClassicRequest::Leave(request) => &request.group,
         }
     }
 
     /// Returns how long to wait for the response. A join waits for the other members. A sync waits for the
     /// leader, at most for the longest rebalance timeout of any member.
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         match self {
             ClassicRequest::Join(request) => {
                 request.rebalance.min(limits::GROUP_REBALANCE_MAX) + limits::GROUP_ANSWER_TIME_MAX
             }
             ClassicRequest::Sync(_) => limits::GROUP_REBALANCE_MAX + limits::GROUP_ANSWER_TIME_MAX,
-            ClassicRequest::Beat(_) | ClassicRequest::Leave(_) => limits::GROUP_ANSWER_TIME_MAX,
+            ClassicRequest::Heartbeat(_) | ClassicRequest::Leave(_) => limits::GROUP_ANSWER_TIME_MAX,
         }
     }
 }

@@ -6,46 +6,46 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::limits;
 
-use super::request::{ClassicBeat, ClassicResponse, LeaveGroup, Leaver, SyncGroup, Synced};
-use super::{Turn, owned};
+use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, Synced};
+use super::{Transition, owned};
 use crate::coordination::RequestId;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
-use crate::group::{GroupRefusal, heartbeat};
+use crate::group::{CoordinatorError, heartbeat};
 
-impl Turn<'_> {
+impl Transition<'_> {
     /// Handles a sync. Returns `None` if the response must wait for the leader's assignment.
     pub(super) fn sync(
         &mut self,
         id: RequestId,
         request: SyncGroup,
-    ) -> Result<Option<ClassicResponse>, GroupRefusal> {
-        let member = &request.asker.member;
-        self.check_asker(&request.asker)?;
+    ) -> Result<Option<ClassicResponse>, CoordinatorError> {
+        let member = &request.sender.member;
+        self.check_sender(&request.sender)?;
         let protocol = self.protocol().ok_or_else(|| self.unknown(member))?.clone();
         let is_other = |given: &Option<Arc<str>>, have| given.as_ref().is_some_and(|given| given != have);
         if is_other(&request.protocol_type, &protocol.protocol_type)
             || is_other(&request.protocol, &protocol.protocol)
         {
             let have = format!("{} {}", protocol.protocol_type, protocol.protocol).into();
-            return Err(GroupRefusal::OtherProtocol { group: request.group, have });
+            return Err(CoordinatorError::OtherProtocol { group: request.group, have });
         }
         match protocol.phase {
             Phase::Joining => return Err(self.rebalancing()),
             Phase::Stable => {
-                self.round.note_sync(member);
+                self.timers.record_sync(member);
                 return Ok(Some(self.synced(member)));
             }
             Phase::Syncing => {}
         }
         if *member == protocol.leader {
             self.assign(&protocol, request.assignments)?;
-            self.round.note_sync(member);
+            self.timers.record_sync(member);
             return Ok(Some(self.synced(member)));
         }
-        self.round.note_sync(member);
-        if let Some(earlier) = self.round.park_sync(self.now.time, member, id) {
-            let refusal = self.rebalancing();
-            self.answer(earlier, Err(refusal));
+        self.timers.record_sync(member);
+        if let Some(earlier) = self.timers.park_sync(self.now.time, member, id) {
+            let error = self.rebalancing();
+            self.respond(earlier, Err(error));
         }
         Ok(None)
     }
@@ -55,10 +55,10 @@ impl Turn<'_> {
         &mut self,
         protocol: &ClassicProtocol,
         assignments: Vec<(Arc<str>, Bytes)>,
-    ) -> Result<(), GroupRefusal> {
+    ) -> Result<(), CoordinatorError> {
         let (what, max) = ("assignment of a member", limits::GROUP_METADATA_BYTES_MAX);
         if let Some(given) = assignments.iter().map(|(_, bytes)| bytes.len()).find(|given| *given > max) {
-            return Err(GroupRefusal::TooLong { what, given, max });
+            return Err(CoordinatorError::TooLong { what, given, max });
         }
         let mut assignments: BTreeMap<Arc<str>, Bytes> = assignments.into_iter().collect();
         let assigned: Vec<(Arc<str>, ClassicMember)> = self
@@ -72,15 +72,15 @@ impl Turn<'_> {
         let before: usize = self.members().values().map(ClassicMember::stored_bytes).sum();
         let after: usize = assigned.iter().map(|(_, member)| member.stored_bytes()).sum();
         let principal = self.members().get(&protocol.leader).map_or("", |leader| &leader.principal);
-        self.change.groups.check_room(&self.change.id, principal, after.saturating_sub(before))?;
+        self.change.groups.check_quota(&self.change.id, principal, after.saturating_sub(before))?;
         for (id, member) in assigned {
             self.put_member(&id, Some(member));
         }
         self.put_group(self.generation(), ClassicProtocol { phase: Phase::Stable, ..protocol.clone() });
-        for (member, id) in self.round.take_syncs() {
-            self.round.hear(self.now.time, &member);
-            let answer = self.synced(&member);
-            self.answer(id, Ok(answer));
+        for (member, id) in self.timers.take_syncs() {
+            self.timers.keep_alive(self.now.time, &member);
+            let response = self.synced(&member);
+            self.respond(id, Ok(response));
         }
         Ok(())
     }
@@ -96,8 +96,11 @@ impl Turn<'_> {
         })
     }
 
-    pub(super) fn beat(&mut self, request: &ClassicBeat) -> Result<ClassicResponse, GroupRefusal> {
-        self.check_asker(&request.asker)?;
+    pub(super) fn on_heartbeat(
+        &mut self,
+        request: &ClassicHeartbeat,
+    ) -> Result<ClassicResponse, CoordinatorError> {
+        self.check_sender(&request.sender)?;
         match self.phase() {
             Phase::Joining => Err(self.rebalancing()),
             Phase::Syncing | Phase::Stable => Ok(ClassicResponse::Alive),
@@ -106,7 +109,7 @@ impl Turn<'_> {
 
     /// Removes members. Any principal that may join the group may do so, because operators remove members
     /// too.
-    pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, GroupRefusal> {
+    pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, CoordinatorError> {
         if request.members.len() > limits::GROUP_MEMBERS_MAX {
             let (what, given) = ("members that leave", request.members.len());
             return Err(heartbeat::too_many(what, given, limits::GROUP_MEMBERS_MAX));
@@ -127,15 +130,15 @@ impl Turn<'_> {
     }
 
     /// Resolves a leaving member to its id; `None` if it was issued an id but has not joined yet.
-    fn leaving(&mut self, leaver: &Leaver) -> Result<Option<Arc<str>>, GroupRefusal> {
-        let Leaver { member, instance } = leaver;
+    fn leaving(&mut self, leaver: &LeavingMember) -> Result<Option<Arc<str>>, CoordinatorError> {
+        let LeavingMember { member, instance } = leaver;
         if let Some(instance) = instance {
             let holder = self.change.state().instances.get(instance);
             let holder = holder.filter(|holder| self.members().contains_key(*holder)).cloned();
             return match holder {
                 Some(holder) if member.is_empty() || holder == *member => Ok(Some(holder)),
                 Some(holder) => {
-                    Err(GroupRefusal::InstanceInUse { instance: instance.clone(), member: holder })
+                    Err(CoordinatorError::InstanceInUse { instance: instance.clone(), member: holder })
                 }
                 None => Err(self.unknown(member)),
             };

@@ -41,7 +41,7 @@ const MEMBER_VERSION: u8 = 2;
 const BY_KAFKA_CLIENT: &[u8] = b"kafka";
 
 /// The key of the no-op record, which has no value. A broker that commits one still leads.
-pub const MARK_KEY: &[u8] = &[VERSION, 0];
+pub const NO_OP_KEY: &[u8] = &[VERSION, 0];
 
 /// Counts the assignments of a group; a member's epoch is the generation that it has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -53,7 +53,7 @@ impl Generation {
     /// The epoch of a member that leaves.
     pub const LEAVES: Generation = Generation(-1);
     /// The epoch of a static member that leaves temporarily.
-    pub const PAUSES: Generation = Generation(-2);
+    pub const LEAVES_TEMPORARILY: Generation = Generation(-2);
 
     /// Returns the next generation.
     #[must_use]
@@ -130,8 +130,8 @@ pub struct MemberRecord {
 
 /// A native member's current assignment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Current {
-    /// The member epoch; [`Generation::PAUSES`] while a static member is away.
+pub struct CurrentAssignment {
+    /// The member epoch; [`Generation::LEAVES_TEMPORARILY`] while a static member is away.
     pub epoch: Generation,
     /// The previous member epoch.
     pub previous: Generation,
@@ -145,7 +145,7 @@ pub struct Current {
 
 /// A group's committed offset for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedOffset {
     /// The next record to be processed.
     pub offset: Offset,
     /// The leader epoch of the last processed record, if it is known.
@@ -193,7 +193,7 @@ pub enum Record {
         /// The member id.
         member: Arc<str>,
         /// The whole assignment.
-        value: Option<Current>,
+        value: Option<CurrentAssignment>,
     },
     /// A classic member.
     Classic {
@@ -211,7 +211,7 @@ pub enum Record {
         /// The partition.
         partition: TopicPartition,
         /// The offset.
-        value: Option<Committed>,
+        value: Option<CommittedOffset>,
     },
 }
 
@@ -289,7 +289,9 @@ impl Record {
     fn note(&self) -> &[u8] {
         match self {
             Record::Group { value: Some(GroupRecord { owner: Some(owner), .. }), .. } => owner.as_bytes(),
-            Record::Offset { value: Some(Committed { is_by_kafka_client: true, .. }), .. } => BY_KAFKA_CLIENT,
+            Record::Offset { value: Some(CommittedOffset { is_by_kafka_client: true, .. }), .. } => {
+                BY_KAFKA_CLIENT
+            }
             _ => &[],
         }
     }
@@ -432,15 +434,15 @@ fn encode_target(target: &Partitions) -> Vec<u8> {
     out.0
 }
 
-fn encode_current(current: &Current) -> Vec<u8> {
+fn encode_current(current: &CurrentAssignment) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
     out.u32(current.epoch.0 as u32).u32(current.previous.0 as u32).u32(current.revision);
     out.partitions(&current.assigned).partitions(&current.revoking);
     out.0
 }
 
-fn decode_current(fields: &mut Fields<'_>) -> Result<Current, DecodeError> {
-    let current = Current {
+fn decode_current(fields: &mut Fields<'_>) -> Result<CurrentAssignment, DecodeError> {
+    let current = CurrentAssignment {
         epoch: fields.generation()?,
         previous: fields.generation()?,
         revision: fields.u32()?,
@@ -453,7 +455,7 @@ fn decode_current(fields: &mut Fields<'_>) -> Result<Current, DecodeError> {
     Ok(current)
 }
 
-fn encode_committed(committed: &Committed) -> Vec<u8> {
+fn encode_committed(committed: &CommittedOffset) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
     out.i64(committed.offset.0 as i64);
     out.option(committed.leader_epoch, |out, epoch| out.u32(epoch.0));
@@ -461,12 +463,12 @@ fn encode_committed(committed: &Committed) -> Vec<u8> {
     out.0
 }
 
-fn decode_committed(fields: &mut Fields<'_>) -> Result<Committed, DecodeError> {
+fn decode_committed(fields: &mut Fields<'_>) -> Result<CommittedOffset, DecodeError> {
     let offset = Offset(fields.i64()? as u64);
     if offset > Offset::MAX {
         return Err(DecodeError::Field("offset"));
     }
-    Ok(Committed {
+    Ok(CommittedOffset {
         offset,
         leader_epoch: fields.option(|fields| fields.u32().map(LeaderEpoch))?,
         metadata: fields.text(limits::COMMIT_METADATA_BYTES_MAX)?,
@@ -618,7 +620,7 @@ impl Fields<'_> {
 
     fn generation(&mut self) -> Result<Generation, DecodeError> {
         let generation = Generation(self.u32()? as i32);
-        if generation < Generation::PAUSES {
+        if generation < Generation::LEAVES_TEMPORARILY {
             return Err(DecodeError::Field("epoch"));
         }
         Ok(generation)

@@ -13,7 +13,7 @@ use quire_engine::group::{Assignor, Partitions, Topics};
 use quire_engine::machine::Replicated;
 use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
 
-use crate::groups::desk::{partitions, topic_id, topics};
+use crate::groups::harness::{partitions, topic_id, topics};
 
 type Members = BTreeMap<Arc<str>, Subscriber>;
 type Assignment = BTreeMap<Arc<str>, Partitions>;
@@ -68,7 +68,7 @@ fn everything(counts: &[(&str, u32)]) -> Partitions {
 }
 
 fn assert_each_once(members: &Members, counts: &[(&str, u32)], assignment: &Assignment) {
-    assert!(assignment.keys().eq(members.keys()), "everybody is told");
+    assert!(assignment.keys().eq(members.keys()), "every member has an entry");
     let subscribed: BTreeSet<_> = members.values().flat_map(|member| member.topics.iter()).collect();
     let expected = everything(counts).into_iter().filter(|id| subscribed.contains(&id.topic));
     let mut given: Vec<_> = assignment.values().flatten().copied().collect();
@@ -80,7 +80,7 @@ fn assert_each_once(members: &Members, counts: &[(&str, u32)], assignment: &Assi
 }
 
 #[test]
-fn ranges_are_of_each_topic_and_turns_of_all() {
+fn range_assigns_per_topic_and_round_robin_across_topics() {
     let (counts, three) = ([("a", 4), ("b", 2)], members(3, &["a", "b"]));
     let known = topics(&counts);
     let ranges = assign(Assignor::Range, &three, &known, &BTreeMap::new());
@@ -100,7 +100,7 @@ fn ranges_are_of_each_topic_and_turns_of_all() {
 }
 
 #[test]
-fn an_instance_keeps_its_place_under_another_id() {
+fn static_member_keeps_its_range_under_a_new_member_id() {
     let known = topics(&[("a", 4)]);
     let named = |id: &str| -> Members {
         let (id, mut static_one) = subscriber(id, &["a"], None);
@@ -174,7 +174,7 @@ fn topics_are_those_of_the_metadata_image() {
     decide(register(0, ""));
     let known = decide(create("flights"));
     let flights = known.named("flights").expect("it exists").clone();
-    assert_eq!((flights.partitions, flights.racks.len()), (2, 0), "nobody has a rack");
+    assert_eq!((flights.partitions, flights.racks.len()), (2, 0), "no broker has a rack");
     decide(register(1, "east"));
     let known = decide(controller::Request::DeleteTopic { name: "flights".into() });
     assert_eq!((known.named("flights"), known.is_deleted(flights.id)), (None, true));
@@ -213,7 +213,7 @@ fn is_within(members: &Members, assignment: &Assignment) -> bool {
 
 /// Otherwise a topic with 4,000 partitions on one broker makes one member after another fail.
 #[test]
-fn nobody_is_given_more_than_it_can_read() {
+fn assignment_respects_read_limit() {
     let known = topics(&[("a", 4000)]);
     for assignor in Assignor::ALL {
         let one = assign(assignor, &members(1, &["a"]), &known, &BTreeMap::new());
@@ -226,7 +226,7 @@ fn nobody_is_given_more_than_it_can_read() {
 
 /// Two brokers lead half of the partitions each, and the read limit applies to each separately.
 #[test]
-fn each_broker_is_read_by_itself() {
+fn read_limit_applies_per_broker() {
     let leaders = (0..10).map(|index| BrokerId(index % 2)).collect();
     let topic = Topic { id: topic_id("a"), name: "a".into(), partitions: 10, racks: Vec::new(), leaders };
     let known = Topics::new([topic], []);
@@ -264,7 +264,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn every_assignor_gives_each_partition_once_and_the_same_each_time(
+    fn every_assignor_is_complete_and_deterministic(
         counts in any_counts(), before in any_members(), after in any_members()
     ) {
         let known = topics(&counts);
@@ -278,7 +278,7 @@ proptest! {
     }
 
     #[test]
-    fn what_nobody_can_read_is_nobodys_and_no_more(
+    fn only_partitions_beyond_read_limits_stay_unassigned(
         counts in any_counts(), before in any_members(), after in any_members(),
         reads in proptest::collection::vec(1..20usize, 12)
     ) {
@@ -303,7 +303,7 @@ proptest! {
                     let could = |(id, member): (&Arc<str>, &Subscriber)| {
                         member.topics.contains(&partition.topic) && assignment[id].len() < member.reads_max
                     };
-                    prop_assert!(!members.iter().any(could), "{partition} is nobody's");
+                    prop_assert!(!members.iter().any(could), "{partition} is unassigned");
                 }
             }
         }
@@ -311,7 +311,7 @@ proptest! {
 
     /// Otherwise a group would rebalance forever.
     #[test]
-    fn members_that_read_all_they_can_keep_it(
+    fn assignment_at_read_limits_is_stable(
         counts in any_counts(), count in 1..8usize, reads in proptest::collection::vec(1..20usize, 8)
     ) {
         let known = topics(&counts);
@@ -340,7 +340,7 @@ proptest! {
     }
 
     #[test]
-    fn the_sticky_one_moves_only_what_it_must(counts in any_counts(), rounds in any_rounds()) {
+    fn sticky_assignor_moves_the_minimum(counts in any_counts(), rounds in any_rounds()) {
         let known = topics(&counts);
         let count = everything(&counts).len();
         let mut before = Assignment::new();
@@ -357,7 +357,7 @@ proptest! {
     }
 
     #[test]
-    fn with_any_subscriptions_nobody_has_what_another_lacks(
+    fn sticky_assignor_balances_mixed_subscriptions(
         counts in any_counts(), before in any_members(), after in any_members()
     ) {
         let known = topics(&counts);
@@ -372,6 +372,6 @@ proptest! {
             }
         }
         let again = assign(Assignor::Sticky, &after, &known, &second);
-        prop_assert_eq!(again, second, "what is balanced stays");
+        prop_assert_eq!(again, second, "a balanced assignment is stable");
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::group::request::HeartbeatAnswer;
+use quire_engine::group::request::HeartbeatResponse;
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 use quire_protocol::TopicPartition;
 
-use crate::groups::desk::GROUP;
+use crate::groups::harness::GROUP;
 
 /// A member's own view of its membership.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ pub struct Membership {
     pub epoch: Generation,
     pub revision: u32,
     /// The assignment from the last response.
-    pub told: Partitions,
+    pub assigned: Partitions,
     /// The partitions that it processes: the assignment, and those that it is still revoking.
     pub owned: Partitions,
     /// The end of the session, by the member's own clock.
@@ -42,7 +42,7 @@ pub struct Client {
     pub beating: Option<(u64, Time)>,
     pub beats_at: Time,
     /// Whether the next heartbeat carries the full state.
-    pub tells_all: bool,
+    pub sends_full_state: bool,
     pub node: usize,
     /// Its read limit.
     pub reads_max: Option<u32>,
@@ -51,7 +51,7 @@ pub struct Client {
 }
 
 /// The client's request timeout.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     pub fn new(number: usize, topics: Vec<Arc<str>>, reads_max: Option<u32>) -> Client {
@@ -66,7 +66,7 @@ impl Client {
             membership: None,
             beating: None,
             beats_at: Time::ZERO,
-            tells_all: true,
+            sends_full_state: true,
             node: 0,
             reads_max,
             positions: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Fires its timers: session, revocation and request timeout.
-    pub fn look_at_clock(&mut self, now: Time) {
+    pub fn fire_timers(&mut self, now: Time) {
         if self.membership.is_some() && self.owned(now).is_none() {
             self.lose_all();
         }
@@ -93,13 +93,13 @@ impl Client {
             && member.revokes_at.is_some_and(|at| at <= now)
         {
             member.revokes_at = None;
-            member.owned = &member.owned & &member.told;
+            member.owned = &member.owned & &member.assigned;
             self.positions.retain(|partition, _| member.owned.contains(partition));
             self.beats_at = now;
         }
-        if self.beating.is_some_and(|(_, sent)| now.since(sent) >= PATIENCE) {
+        if self.beating.is_some_and(|(_, sent)| now.since(sent) >= REQUEST_TIMEOUT) {
             self.beating = None;
-            self.tells_all = true;
+            self.sends_full_state = true;
             self.beats_at = now;
         }
     }
@@ -109,11 +109,11 @@ impl Client {
         self.membership = None;
         self.positions.clear();
         self.beating = None;
-        self.tells_all = true;
+        self.sends_full_state = true;
     }
 
     /// Restarts the process with a new member id.
-    pub fn begin_life(&mut self, at: Time) {
+    pub fn restart(&mut self, at: Time) {
         self.lose_all();
         self.life += 1;
         self.is_alive = true;
@@ -124,7 +124,7 @@ impl Client {
     pub fn heartbeat(&self) -> Heartbeat {
         let member = self.membership.as_ref();
         let joins = member.is_none();
-        let has_other = member.is_some_and(|member| member.owned != member.told || self.tells_all);
+        let has_other = member.is_some_and(|member| member.owned != member.assigned || self.sends_full_state);
         Heartbeat {
             group: GROUP.into(),
             member: self.member_id(),
@@ -132,7 +132,7 @@ impl Client {
             instance: self.is_static.then(|| format!("i{}", self.number).into()),
             session: Some(Duration::from_secs(4 + 2 * (self.number as u64 % 3))),
             rebalance: Some(Duration::from_secs(10)),
-            topics: (joins || self.tells_all).then(|| self.topics.clone()),
+            topics: (joins || self.sends_full_state).then(|| self.topics.clone()),
             // After a revocation it reports its partitions until the coordinator confirms that. Odd-numbered
             // clients always report them.
             owned: member
@@ -149,7 +149,7 @@ impl Client {
         &mut self,
         now: Time,
         sent: Time,
-        answer: &HeartbeatAnswer,
+        answer: &HeartbeatResponse,
         slowness: Duration,
     ) -> Partitions {
         let session_ends = sent + answer.session;
@@ -158,22 +158,23 @@ impl Client {
             return Partitions::new();
         }
         let before = self.membership.take();
-        let (told, owned) = before.map_or_else(Default::default, |before| (before.told, before.owned));
-        let told = answer.assignment.clone().unwrap_or(told);
-        let added = &told - &owned;
-        let owned = &owned | &told;
+        let (assigned, owned) =
+            before.map_or_else(Default::default, |before| (before.assigned, before.owned));
+        let assigned = answer.assignment.clone().unwrap_or(assigned);
+        let added = &assigned - &owned;
+        let owned = &owned | &assigned;
         self.beats_at = now + answer.interval;
-        self.tells_all = false;
+        self.sends_full_state = false;
         let mut member = Membership {
             epoch: answer.epoch,
             revision: answer.revision,
             session_ends,
             revoke_by: answer.revoke_within.map(|within| sent + within),
             revokes_at: None,
-            told,
+            assigned,
             owned,
         };
-        if member.owned != member.told {
+        if member.owned != member.assigned {
             member.revokes_at = Some(now + slowness);
         }
         self.membership = Some(member);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_engine::group::records::{Current, KeyValue};
+use quire_engine::group::records::{CurrentAssignment, KeyValue};
 use quire_engine::group::{Generation, Partitions, Record};
 use quire_protocol::TopicPartition;
 
@@ -18,9 +18,9 @@ pub struct Log {
     /// The group's generation at the log end.
     pub generation: Generation,
     /// Whether offsets may go back.
-    pub may_go_back: bool,
+    pub may_rewind: bool,
     /// Each member's assignment at the log end.
-    pub members: BTreeMap<Arc<str>, Current>,
+    pub members: BTreeMap<Arc<str>, CurrentAssignment>,
     /// The committed offsets at the log end.
     pub offsets: BTreeMap<TopicPartition, u64>,
 }
@@ -62,7 +62,7 @@ impl Log {
                 }
                 Record::Offset { partition, value: Some(committed), .. } => {
                     let before = self.offsets.insert(partition, committed.offset.0);
-                    if !self.may_go_back && before.is_some_and(|before| before > committed.offset.0) {
+                    if !self.may_rewind && before.is_some_and(|before| before > committed.offset.0) {
                         return Err(format!("the offset of {partition} goes back in the log"));
                     }
                 }

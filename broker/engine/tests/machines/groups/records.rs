@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quire_engine::group::records::{
-    ClassicMember, ClassicProtocol, Committed, Current, GroupRecord, KeyValue, MemberProtocol, MemberRecord,
-    Phase, Protocol,
+    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue,
+    MemberProtocol, MemberRecord, Phase, Protocol,
 };
-use quire_engine::group::request::{Asker, Commit, OffsetChange, OffsetToCommit, ResetOffsets};
+use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
-use crate::groups::desk::{
-    Desk, GROUP, apply, beat, compacted, join, offset, owns, partition, rebuild, topics,
+use crate::groups::harness::{
+    GROUP, Harness, apply, beat, compacted, join, offset, owns, partition, rebuild, topics,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -94,9 +94,9 @@ fn any_member() -> impl Strategy<Value = MemberRecord> {
     })
 }
 
-fn any_current() -> impl Strategy<Value = Current> {
+fn any_current() -> impl Strategy<Value = CurrentAssignment> {
     (-2..i32::MAX, -2..i32::MAX, any::<u32>(), any_partitions(), any_partitions()).prop_map(
-        |(epoch, previous, revision, assigned, revoking)| Current {
+        |(epoch, previous, revision, assigned, revoking)| CurrentAssignment {
             epoch: Generation(epoch),
             previous: Generation(previous),
             revision,
@@ -106,9 +106,9 @@ fn any_current() -> impl Strategy<Value = Current> {
     )
 }
 
-fn any_committed() -> impl Strategy<Value = Committed> {
+fn any_committed() -> impl Strategy<Value = CommittedOffset> {
     (0..=i64::MAX as u64, any::<Option<u32>>(), any_text(), any::<i64>()).prop_map(
-        |(offset, leader_epoch, metadata, committed_at)| Committed {
+        |(offset, leader_epoch, metadata, committed_at)| CommittedOffset {
             offset: Offset(offset),
             leader_epoch: leader_epoch.map(LeaderEpoch),
             metadata,
@@ -180,15 +180,15 @@ fn any_request() -> impl Strategy<Value = Request> {
         seen: None,
         reads_max: None,
     });
-    let asker = proptest::option::of((id(), -1..4i32, principal()));
+    let sender = proptest::option::of((id(), -1..4i32, principal()));
     prop_oneof![
         heartbeat.prop_map(Request::Heartbeat),
-        (asker, offsets(), any::<bool>()).prop_map(|(asker, offsets, may_go_back)| {
-            let asker = asker.map(|(member, epoch, principal)| {
+        (sender, offsets(), any::<bool>()).prop_map(|(sender, offsets, may_rewind)| {
+            let sender = sender.map(|(member, epoch, principal)| {
                 let epoch = Generation(epoch);
-                Asker { member, epoch, principal, instance: None }
+                MemberRef { member, epoch, principal, instance: None }
             });
-            Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back, principal: "".into() })
+            Request::Commit(Commit { group: GROUP.into(), sender, offsets, may_rewind, principal: "".into() })
         }),
         offsets().prop_map(|offsets| {
             let forget = vec![partition("a", 1)];
@@ -198,12 +198,12 @@ fn any_request() -> impl Strategy<Value = Request> {
 }
 
 #[test]
-fn the_encoding_is_what_it_was() {
+fn record_encoding_is_stable() {
     let hex = |(key, value): KeyValue| {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         (hex(&key), hex(&value.expect("a value")))
     };
-    let committed = Committed {
+    let committed = CommittedOffset {
         offset: Offset(258),
         leader_epoch: Some(LeaderEpoch(3)),
         metadata: "x".into(),
@@ -233,7 +233,7 @@ fn the_encoding_is_what_it_was() {
     assert_eq!(named(&member), ("010201006701006d".to_owned(), format!("01{before}")));
     member.principal = Some("p".into());
     assert_eq!(named(&member), ("010201006701006d".to_owned(), format!("02{before}010070")));
-    let current = Current {
+    let current = CurrentAssignment {
         epoch: Generation(-2),
         previous: Generation(1),
         revision: 4,
@@ -249,13 +249,13 @@ fn the_encoding_is_what_it_was() {
 
 proptest! {
     #[test]
-    fn what_is_written_can_be_read(record in any_record()) {
+    fn records_round_trip(record in any_record()) {
         let (key, value) = record.encode();
         prop_assert_eq!(Record::decode(&key, value.as_deref()), Ok(record));
     }
 
     #[test]
-    fn whatever_is_read_is_read_or_refused(
+    fn corrupted_record_is_rejected_or_round_trips(
         record in any_record(), in_key in any::<bool>(), at in any::<usize>(), byte in any::<u8>(), cut in any::<usize>()
     ) {
         let (key, value) = record.encode();
@@ -282,22 +282,22 @@ proptest! {
     }
 
     #[test]
-    fn whatever_is_decided_can_be_read(requests in proptest::collection::vec(any_request(), 1..12)) {
+    fn records_of_arbitrary_requests_can_be_replayed(requests in proptest::collection::vec(any_request(), 1..12)) {
         let all = topics(&[("a", 3), ("b", 2)]);
-        let mut desk = Desk::with(all.clone());
+        let mut harness = Harness::with(all.clone());
         for request in requests {
-            let _ = desk.ask(request);
+            let _ = harness.request(request);
         }
-        for (key, value) in &desk.log {
+        for (key, value) in &harness.log {
             let read = Record::decode(key, value.as_deref());
-            let (again, written) = read.expect("what was decided can be read").encode();
+            let (again, written) = read.expect("written records decode").encode();
             prop_assert_eq!((&again, &written), (key, value));
         }
-        prop_assert_eq!(&rebuild(&desk.log, all), desk.coordinator().groups());
+        prop_assert_eq!(&rebuild(&harness.log, all), harness.coordinator().groups());
     }
 
     #[test]
-    fn noise_is_refused_or_says_what_it_says(
+    fn random_bytes_are_rejected_or_round_trip(
         record in any_record(),
         noise in proptest::collection::vec(any::<u8>(), 0..64),
         value in proptest::collection::vec(any::<u8>(), 0..256),
@@ -316,16 +316,16 @@ proptest! {
     }
 
     #[test]
-    fn a_log_read_again_compacted_or_not_says_the_same(
+    fn replay_is_idempotent_and_unaffected_by_compaction(
         steps in proptest::collection::vec((0..4u32, 0..8u8), 0..60),
         upto in any::<usize>(),
         compacted_to in any::<usize>(),
     ) {
         let all = topics(&[("a", 3), ("b", 2)]);
-        let desk = lived_through(&steps);
-        let log = &desk.log;
+        let harness = run_steps(&steps);
+        let log = &harness.log;
         let once = rebuild(log, all.clone());
-        prop_assert_eq!(&once, desk.coordinator().groups(), "what was decided is in the log");
+        prop_assert_eq!(&once, harness.coordinator().groups(), "the log matches the state");
         let mut twice = once.clone();
         apply(&mut twice, log);
         prop_assert_eq!(&twice, &once, "the whole log again");
@@ -342,70 +342,77 @@ proptest! {
 /// A replica that was offline for longer than tombstones are kept lacks them. A member that seems to hold
 /// another's partition must not crash the broker at every start.
 #[test]
-fn members_whose_end_was_missed_are_dropped() {
+fn members_with_missed_tombstones_are_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut desk = Desk::with(all.clone());
-    desk.joins(join("m1", &["a"]));
-    let missed_from = desk.log.len();
-    desk.leaves("m1", Generation::LEAVES).expect("it leaves");
-    let (epoch, _) = desk.joins(join("m2", &["a"]));
+    let mut harness = Harness::with(all.clone());
+    harness.joins(join("m1", &["a"]));
+    let missed_from = harness.log.len();
+    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
+    let (epoch, _) = harness.joins(join("m2", &["a"]));
     let is_tombstone = |record: &KeyValue| record.1.is_none();
-    let later = desk.log.split_off(missed_from);
-    desk.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
-    desk.lead();
-    let answer = desk.beats(beat("m2", epoch)).expect("it is there, and nobody stops over it");
+    let later = harness.log.split_off(missed_from);
+    harness.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
+    harness.lead();
+    let answer = harness.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
     assert_eq!(answer.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
-    assert_eq!(desk.beats(beat("m1", 1)).expect_err("it is gone").code(), ErrorCode::UnknownMember);
-    assert_eq!(desk.rebuilt(all.clone()), *desk.coordinator().groups(), "its end is in the log now");
-    assert_eq!(rebuild(&compacted(&desk.log), all), *desk.coordinator().groups());
+    assert_eq!(
+        harness.heartbeat(beat("m1", 1)).expect_err("it was removed").code(),
+        ErrorCode::UnknownMember
+    );
+    assert_eq!(
+        harness.rebuilt(all.clone()),
+        *harness.coordinator().groups(),
+        "its tombstones are in the log now"
+    );
+    assert_eq!(rebuild(&compacted(&harness.log), all), *harness.coordinator().groups());
 }
 
 #[test]
-fn a_member_of_a_group_that_was_there_before_is_dropped() {
+fn member_of_a_deleted_group_with_same_id_is_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut desk = Desk::with(all.clone());
+    let mut harness = Harness::with(all.clone());
     for _ in 0..5 {
-        desk.joins(join("m1", &["a"]));
-        desk.leaves("m1", Generation::LEAVES).expect("it leaves");
+        harness.joins(join("m1", &["a"]));
+        harness.leaves("m1", Generation::LEAVES).expect("it leaves");
     }
-    let (epoch, _) = desk.joins(join("m1", &["a"]));
-    let old: Vec<KeyValue> = desk.log.clone();
-    desk.leaves("m1", Generation::LEAVES).expect("it leaves");
-    desk.ask(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
-    let begins = desk.log.len();
-    desk.joins(join("m2", &["b"]));
+    let (epoch, _) = harness.joins(join("m1", &["a"]));
+    let old: Vec<KeyValue> = harness.log.clone();
+    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
+    harness.request(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
+    let begins = harness.log.len();
+    harness.joins(join("m2", &["b"]));
     assert!(epoch > 1, "the member is ahead of the group that follows");
-    desk.log = [old, desk.log[begins..].to_vec()].concat();
-    desk.lead();
-    let gone = desk.beats(beat("m1", epoch)).expect_err("it is gone");
+    harness.log = [old, harness.log[begins..].to_vec()].concat();
+    harness.lead();
+    let gone = harness.heartbeat(beat("m1", epoch)).expect_err("it was removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
-    assert_eq!(desk.rebuilt(all), *desk.coordinator().groups());
+    assert_eq!(harness.rebuilt(all), *harness.coordinator().groups());
 }
 
 #[test]
 fn a_group_whose_last_member_is_dropped_is_empty() {
-    let mut desk = Desk::with(topics(&[("a", 2)]));
-    desk.joins(join("m1", &["a"]));
-    let ahead = Current { epoch: Generation(7), ..Current::default() };
+    let mut harness = Harness::with(topics(&[("a", 2)]));
+    harness.joins(join("m1", &["a"]));
+    let ahead = CurrentAssignment { epoch: Generation(7), ..CurrentAssignment::default() };
     let member = Record::Current { group: GROUP.into(), member: "m1".into(), value: Some(ahead) };
-    desk.log.push(member.encode());
-    desk.lead();
-    let Ok(Response::Description(group)) = desk.ask(Request::Describe { group: GROUP.into() }) else {
+    harness.log.push(member.encode());
+    harness.lead();
+    let Ok(Response::Description(group)) = harness.request(Request::Describe { group: GROUP.into() }) else {
         panic!("the group is there");
     };
-    assert_eq!((group.members, group.empty_since), (Vec::new(), Some(desk.now.wall)));
+    assert_eq!((group.members, group.empty_since), (Vec::new(), Some(harness.now.wall)));
 }
 
 /// Returns a coordinator after four members, two of them static, have taken these steps.
-fn lived_through(steps: &[(u32, u8)]) -> Desk {
-    let mut desk = Desk::with(topics(&[("a", 3), ("b", 2)]));
+fn run_steps(steps: &[(u32, u8)]) -> Harness {
+    let mut harness = Harness::with(topics(&[("a", 3), ("b", 2)]));
     let mut lives = [0; 4];
-    let mut told: BTreeMap<u32, (i32, Partitions)> = BTreeMap::new();
+    let mut assigned: BTreeMap<u32, (i32, Partitions)> = BTreeMap::new();
     for (member, step) in steps {
         let id = format!("m{member}-{}", lives[*member as usize]);
-        let (epoch, has) = told.get(member).cloned().unwrap_or_default();
-        let said = match step {
+        let (epoch, has) = assigned.get(member).cloned().unwrap_or_default();
+        let heartbeat_sent = match step {
             0..=2 if epoch == 0 => {
                 let join = join(&id, if member % 2 == 0 { &["a", "b"] } else { &["a"] });
                 Heartbeat { instance: (*member < 2).then(|| format!("i{member}").into()), ..join }
@@ -417,29 +424,29 @@ fn lived_through(steps: &[(u32, u8)]) -> Desk {
                 beat(&id, if *member < 2 { -2 } else { -1 })
             }
             5 => {
-                let own = has.iter().map(|partition| offset(*partition, desk.log.len() as u64)).collect();
-                let _ = desk.commits(&id, epoch, own);
+                let own = has.iter().map(|partition| offset(*partition, harness.log.len() as u64)).collect();
+                let _ = harness.commits(&id, epoch, own);
                 continue;
             }
             6 => {
-                desk.wait(Duration::from_secs(4));
+                harness.wait(Duration::from_secs(4));
                 continue;
             }
             _ => {
-                desk.lead();
+                harness.lead();
                 continue;
             }
         };
-        match desk.beats_or_leaves(said) {
+        match harness.try_heartbeat(heartbeat_sent) {
             Some(answer) => {
-                let entry = told.entry(*member).or_default();
+                let entry = assigned.entry(*member).or_default();
                 entry.0 = answer.epoch.0;
                 entry.1 = answer.assignment.unwrap_or(std::mem::take(&mut entry.1));
             }
             None => {
-                told.remove(member);
+                assigned.remove(member);
             }
         }
     }
-    desk
+    harness
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::{Generation, Record, Request};
 
-use crate::groups::desk::{
-    Desk, GROUP, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
+use crate::groups::harness::{
+    GROUP, Harness, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
 };
 
 enum Step {
@@ -27,7 +27,7 @@ fn steps() -> Vec<(&'static str, Step)> {
         ("the first member joins", says(join("m1", &["a"]))),
         ("it commits", asks(commit("m1", 1, vec![offset(partition("a", 2), 7)]))),
         ("a second one joins, and waits", says(join_as("i2", "m2", &["a"]))),
-        ("the first learns what to give up", says(beat("m1", 1))),
+        ("the first is asked to revoke", says(beat("m1", 1))),
         ("it commits once more", asks(commit("m1", 1, vec![offset(partition("a", 2), 9)]))),
         ("an offset does not go back", asks(commit("m1", 1, vec![offset(partition("a", 2), 8)]))),
         ("it has given it up", says(owns("m1", 1, partitions("a", [0, 1])))),
@@ -35,51 +35,55 @@ fn steps() -> Vec<(&'static str, Step)> {
         ("the second takes over", says(beat("m2", 2))),
         ("the coordinator moves", Step::Moves),
         ("the second goes on", says(beat("m2", 2))),
-        ("it leaves for a while", says(beat("m2", Generation::PAUSES.0))),
+        ("it leaves for a while", says(beat("m2", Generation::LEAVES_TEMPORARILY.0))),
         ("and is back in another process", says(join_as("i2", "m3", &["a"]))),
         ("the topic grows", Step::Topics(4)),
         ("the first learns of it", says(beat("m1", 2))),
-        ("nobody is heard of", Step::Waits(10)),
-        ("the first thinks that it is there", says(beat("m1", 3))),
-        ("the group is forgotten", asks(Request::DeleteGroup { group: GROUP.into() })),
+        ("no heartbeats arrive", Step::Waits(10)),
+        ("the first has not noticed its removal", says(beat("m1", 3))),
+        ("the group is deleted", asks(Request::DeleteGroup { group: GROUP.into() })),
     ]
 }
 
 #[test]
 fn the_script_gives_its_recorded_output() {
-    let mut desk = Desk::with(topics(&[("a", 3)]));
+    let mut harness = Harness::with(topics(&[("a", 3)]));
     let mut script = String::new();
     for (what, step) in steps() {
-        writeln!(script, "# {what}").expect("strings take everything");
-        let before = desk.log.len();
+        writeln!(script, "# {what}").expect("writing to a string cannot fail");
+        let before = harness.log.len();
         let answer = match step {
-            Step::Asks(request) => Some(desk.ask(*request)),
+            Step::Asks(request) => Some(harness.request(*request)),
             Step::Waits(seconds) => {
-                desk.wait(Duration::from_secs(seconds));
+                harness.wait(Duration::from_secs(seconds));
                 None
             }
             Step::Topics(count) => {
-                desk.give(Input::Topics(topics(&[("a", count)])));
+                harness.handle(Input::Topics(topics(&[("a", count)])));
                 None
             }
             Step::Moves => {
-                desk.lead();
+                harness.lead();
                 None
             }
         };
-        for (key, value) in &desk.log[before..] {
-            let record = Record::decode(key, value.as_deref()).expect("what was written can be read");
-            writeln!(script, "record: {record:?}").expect("strings take everything");
+        for (key, value) in &harness.log[before..] {
+            let record = Record::decode(key, value.as_deref()).expect("written records decode");
+            writeln!(script, "record: {record:?}").expect("writing to a string cannot fail");
         }
-        for removed in desk.removed.drain(..) {
-            writeln!(script, "removed: {removed}").expect("strings take everything");
+        for removed in harness.removed.drain(..) {
+            writeln!(script, "removed: {removed}").expect("writing to a string cannot fail");
         }
         match answer {
             None => {}
-            Some(Ok(response)) => writeln!(script, "answer: {response:?}").expect("strings take everything"),
-            Some(Err(refusal)) => writeln!(script, "refused: {refusal}").expect("strings take everything"),
+            Some(Ok(response)) => {
+                writeln!(script, "answer: {response:?}").expect("writing to a string cannot fail")
+            }
+            Some(Err(refusal)) => {
+                writeln!(script, "refused: {refusal}").expect("writing to a string cannot fail")
+            }
         }
-        writeln!(script).expect("strings take everything");
+        writeln!(script).expect("writing to a string cannot fail");
     }
     for index in 0..4 {
         let each = partition("a", index);

@@ -10,7 +10,7 @@ fn rounds(all: u64) -> u64 {
 }
 
 #[test]
-fn members_and_offsets_survive_whatever_happens() {
+fn native_members_survive_every_fault() {
     let seeds = rounds(SEEDS);
     let mut sum = Coverage::default();
     for seed in 0..seeds {
@@ -31,9 +31,9 @@ fn members_and_offsets_survive_whatever_happens() {
     println!("{seeds} seeds: {sum:?}");
     let often =
         [sum.moves, sum.short, sum.taken_late, sum.unknown, sum.not_confirmed, sum.taken_over, sum.removed];
-    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
     let often = [sum.committed, sum.stale, sum.behind, sum.read, sum.fenced * 10];
-    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn classic_members_survive_every_fault() {
     println!("{seeds} seeds: {sum:?}");
     let often =
         [sum.moves, sum.unknown, sum.removed, sum.fenced, sum.committed, sum.stale * 10, sum.taken_over];
-    assert!(often.iter().all(|count| *count >= seeds), "something hardly ever happens: {sum:?}");
+    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_seed_replays_a_run_exactly() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn every_rule_that_is_left_out_is_missed() {
+fn simulation_detects_every_mutant() {
     use quire_engine::mutant::Mutant;
 
     check_mutants(Mutant::OF_GROUPS, World::run);
@@ -96,5 +96,5 @@ fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Resul
             None => survivors.push(mutant),
         }
     }
-    assert!(survivors.is_empty(), "nothing is missed without {survivors:?}");
+    assert!(survivors.is_empty(), "undetected mutants: {survivors:?}");
 }

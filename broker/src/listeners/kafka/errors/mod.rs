@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::group::GroupRefusal;
+use quire_engine::group::CoordinatorError;
 use quire_protocol::ErrorCode;
 
 use crate::error::RequestError;
@@ -215,34 +215,36 @@ fn temporary(code: ErrorCode, kind: RequestKind) -> i16 {
 }
 
 /// Returns Kafka's error code for a coordinator's rejection.
-pub(super) fn of_group(rejection: &GroupRefusal) -> i16 {
+pub(super) fn of_group(rejection: &CoordinatorError) -> i16 {
     match rejection {
-        GroupRefusal::NotCoordinator => NOT_COORDINATOR,
-        GroupRefusal::Loading | GroupRefusal::Busy => COORDINATOR_LOAD_IN_PROGRESS,
+        CoordinatorError::NotCoordinator => NOT_COORDINATOR,
+        CoordinatorError::Loading | CoordinatorError::Busy => COORDINATOR_LOAD_IN_PROGRESS,
         // The change does not fit into a batch, so a retry cannot succeed.
-        GroupRefusal::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
+        CoordinatorError::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
             UNKNOWN_SERVER_ERROR
         }
-        GroupRefusal::NotAppended { code } => temporary(*code, RequestKind::Group),
-        GroupRefusal::Unknown | GroupRefusal::Unreadable(_) | GroupRefusal::OlderBrokers => {
+        CoordinatorError::NotAppended { code } => temporary(*code, RequestKind::Group),
+        CoordinatorError::Unknown | CoordinatorError::Unreadable(_) | CoordinatorError::OlderBrokers => {
             COORDINATOR_NOT_AVAILABLE
         }
-        GroupRefusal::UnknownGroup { .. } => GROUP_ID_NOT_FOUND,
-        GroupRefusal::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
+        CoordinatorError::UnknownGroup { .. } => GROUP_ID_NOT_FOUND,
+        CoordinatorError::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
         // Listeners on two brokers can give one client two principals. The client rejoins as a new member.
-        GroupRefusal::NotItsPrincipal { .. } => UNKNOWN_MEMBER_ID,
-        GroupRefusal::FencedMemberEpoch { .. } | GroupRefusal::StaleMemberEpoch { .. } => ILLEGAL_GENERATION,
-        GroupRefusal::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
-        GroupRefusal::Rebalancing { .. } => 27,
-        GroupRefusal::OtherProtocol { .. } => 23,
-        // Only commits from consumers outside the group get this rejection.
-        GroupRefusal::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
-        GroupRefusal::InstanceInUse { .. } => 82,
-        GroupRefusal::InvalidName(_) => INVALID_GROUP_ID,
-        GroupRefusal::Invalid(_) | GroupRefusal::ControlCharacter { .. } | GroupRefusal::TooLong { .. } => {
-            INVALID_REQUEST
+        CoordinatorError::WrongPrincipal { .. } => UNKNOWN_MEMBER_ID,
+        CoordinatorError::FencedMemberEpoch { .. } | CoordinatorError::StaleMemberEpoch { .. } => {
+            ILLEGAL_GENERATION
         }
-        GroupRefusal::TooMany { .. } => 81,
+        CoordinatorError::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
+        CoordinatorError::Rebalancing { .. } => 27,
+        CoordinatorError::OtherProtocol { .. } => 23,
+        // Only commits from consumers outside the group get this rejection.
+        CoordinatorError::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
+        CoordinatorError::InstanceInUse { .. } => 82,
+        CoordinatorError::InvalidName(_) => INVALID_GROUP_ID,
+        CoordinatorError::Invalid(_)
+        | CoordinatorError::ControlCharacter { .. }
+        | CoordinatorError::TooLong { .. } => INVALID_REQUEST,
+        CoordinatorError::TooMany { .. } => 81,
     }
 }
 

@@ -128,7 +128,7 @@ fn unknown_produce_outcome_maps_to_request_timed_out() {
 #[test]
 fn members_retry_unless_the_change_can_never_be_appended() {
     for code in ErrorCode::ALL.iter().copied() {
-        let error_code = of_group(&GroupRefusal::NotAppended { code });
+        let error_code = of_group(&CoordinatorError::NotAppended { code });
         let is_too_large = matches!(code, ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge);
         assert_eq!([14, 15, 16].contains(&error_code), !is_too_large, "{code} is {error_code}");
     }

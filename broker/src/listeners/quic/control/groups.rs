@@ -7,11 +7,11 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{
     GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
 };
-use quire_engine::group::records::{Committed, Protocol};
+use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
-    Asker, Commit, FetchOffsets, Heartbeat, OffsetChange, OffsetToCommit, ResetOffsets,
+    Commit, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
 };
-use quire_engine::group::{Assignor, Generation, Overdue, Partitions};
+use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_protocol::rpc::control;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
@@ -61,7 +61,7 @@ pub(super) async fn commit(
     request: control::CommitOffsetsRequest,
 ) -> Result<control::CommitOffsetsResponse, RequestError> {
     let offsets = read_offsets(&request.offsets)?;
-    let asker = (!request.member.is_empty()).then(|| Asker {
+    let sender = (!request.member.is_empty()).then(|| MemberRef {
         member: request.member.as_str().into(),
         epoch: Generation(request.member_epoch),
         principal: caller.principal.as_str().into(),
@@ -69,7 +69,7 @@ pub(super) async fn commit(
     });
     let principal = caller.principal.as_str().into();
     let commit =
-        Commit { group: request.group.as_str().into(), asker, offsets, may_go_back: false, principal };
+        Commit { group: request.group.as_str().into(), sender, offsets, may_rewind: false, principal };
     let outcomes = groups::commit(caller, commit).await?;
     let image = caller.image();
     Ok(control::CommitOffsetsResponse {
@@ -228,7 +228,7 @@ fn write(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions
     topics
 }
 
-fn write_offset(image: &Image, id: TopicPartition, committed: &Committed) -> control::CommittedOffset {
+fn write_offset(image: &Image, id: TopicPartition, committed: &CommittedOffset) -> control::CommittedOffset {
     control::CommittedOffset {
         topic_id: id.topic.as_bytes().to_vec(),
         partition: id.partition.0,
@@ -302,12 +302,12 @@ fn write_departure(departure: &Departure) -> control::RemovedMember {
     control::RemovedMember {
         member: departure.member.to_string(),
         ago_ms: departure.at.elapsed().as_millis() as u64,
-        kept_partitions: departure.why != Overdue::Silent,
+        kept_partitions: departure.why != RemovalReason::Silent,
     }
 }
 
 fn write_member(image: &Image, member: &MemberDescription) -> control::GroupMember {
-    let about = &member.about;
+    let about = &member.record;
     let text = |text: &Option<Arc<str>>| text.as_deref().unwrap_or_default().to_owned();
     let (revoking, revoking_for) = match &member.state {
         MemberState::Revoking { partitions, revoking_for } => (write(image, partitions), *revoking_for),

@@ -1,7 +1,7 @@
 //! Classic groups: their state table, static members, offsets, and coordinator failover.
 
-mod desk;
 mod groups;
+mod harness;
 mod moves;
 mod offsets;
 mod statics;

@@ -10,16 +10,17 @@ use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::group::classic::request::{
-    ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    SyncGroup,
 };
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::records::MemberProtocol;
-use quire_engine::group::request::{Asker, Commit, CommitOutcome};
-use quire_engine::group::{Generation, GroupRefusal, Partitions, Request, Response};
+use quire_engine::group::request::{Commit, CommitOutcome, MemberRef};
+use quire_engine::group::{CoordinatorError, Generation, Partitions, Request, Response};
 use quire_protocol::{ErrorCode, TopicPartition};
 
 use super::{END, Event, NODES, World};
-use crate::groups::desk::{GROUP, offset, partition, partitions};
+use crate::groups::harness::{GROUP, offset, partition, partitions};
 
 /// A running coordinator must respond within this time.
 const WAIT_MAX: Duration = Duration::from_secs(15);
@@ -102,8 +103,8 @@ impl Consumers {
 }
 
 impl Consumer {
-    fn asker(&self) -> Asker {
-        Asker {
+    fn sender(&self) -> MemberRef {
+        MemberRef {
             member: self.member.clone(),
             epoch: self.generation,
             instance: self.instance.clone(),
@@ -133,12 +134,14 @@ impl Consumer {
             Stage::Joins => ClassicRequest::Join(self.join()),
             Stage::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
                 group: GROUP.into(),
-                asker: self.asker(),
+                sender: self.sender(),
                 protocol_type: None,
                 protocol: None,
                 assignments: assignments.clone(),
             }),
-            Stage::Reads => ClassicRequest::Beat(ClassicBeat { group: GROUP.into(), asker: self.asker() }),
+            Stage::Reads => {
+                ClassicRequest::Heartbeat(ClassicHeartbeat { group: GROUP.into(), sender: self.sender() })
+            }
         }
     }
 
@@ -147,7 +150,7 @@ impl Consumer {
         self.owned.clear();
     }
 
-    fn begin_life(&mut self, at: Time) {
+    fn restart(&mut self, at: Time) {
         self.rejoin();
         self.life += 1;
         self.starts_at = at;
@@ -163,7 +166,7 @@ fn assign(joined: &Joined, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>
     let all = known.iter().flat_map(|(name, count)| (0..*count).map(move |index| (name, index)));
     for (at, (name, index)) in all.enumerate() {
         let text = &mut texts[at % joined.members.len()];
-        write!(text, " {name}/{index}").expect("strings take everything");
+        write!(text, " {name}/{index}").expect("writing to a string cannot fail");
     }
     joined
         .members
@@ -212,10 +215,10 @@ impl World {
         }
         if self.consumers.all[number].pending.is_none() && self.consumers.all[number].acts_at <= now {
             let request = self.consumers.all[number].next_request();
-            let patience =
+            let rebalance_wait =
                 if matches!(request, ClassicRequest::Join(_)) { REBALANCE } else { Duration::ZERO };
             let id = self.send_classic(number, Request::Classic(request));
-            let until = now + patience + Duration::from_secs(5);
+            let until = now + rebalance_wait + Duration::from_secs(5);
             self.consumers.all[number].pending = Some((id, until));
             self.repeat(number, id);
         }
@@ -248,10 +251,10 @@ impl World {
         consumer.position += step;
         let offsets = consumer.owned.iter().map(|partition| offset(*partition, consumer.position)).collect();
         let is_late = step == 4;
-        let asker = consumer.asker();
+        let sender = consumer.sender();
         // Some commits carry the previous generation.
-        let asker = Some(Asker { epoch: Generation(asker.epoch.0 - i32::from(is_late)), ..asker });
-        let commit = Commit { group: GROUP.into(), asker, offsets, may_go_back: true, principal: "".into() };
+        let sender = Some(MemberRef { epoch: Generation(sender.epoch.0 - i32::from(is_late)), ..sender });
+        let commit = Commit { group: GROUP.into(), sender, offsets, may_rewind: true, principal: "".into() };
         let id = self.send_classic(number, Request::Commit(commit));
         self.consumers.all[number].committing = Some((id, self.now + Duration::from_secs(2)));
     }
@@ -276,18 +279,18 @@ impl World {
         }
         let sent = self.consumers.sent.get_mut(&id).expect("it was sent");
         sent.at = Some((node, self.nodes[node].incarnation, self.now));
-        if let Request::Commit(Commit { asker: Some(asker), .. }) = &sent.request {
-            sent.was_stale = self.log.generation != asker.epoch;
+        if let Request::Commit(Commit { sender: Some(sender), .. }) = &sent.request {
+            sent.was_stale = self.log.generation != sender.epoch;
         }
         let request = sent.request.clone();
-        self.give(node, Input::Asked { id: RequestId(id), request })
+        self.handle(node, Input::Request { id: RequestId(id), request })
     }
 
     /// Checks a response when the coordinator sends it, whether or not it arrives.
-    pub(super) fn check_told(
+    pub(super) fn check_response(
         &mut self,
         id: u64,
-        result: &Result<Response, GroupRefusal>,
+        result: &Result<Response, CoordinatorError>,
     ) -> Result<(), String> {
         let Some(sent) = self.consumers.sent.get_mut(&id) else { return Ok(()) };
         if sent.at.take().is_none() {
@@ -303,7 +306,10 @@ impl World {
                     return Err(format!("generation {} has two leaders", joined.generation));
                 }
                 if self.log.generation < joined.generation {
-                    return Err(format!("generation {} is told, and not in the log", joined.generation));
+                    return Err(format!(
+                        "generation {} was announced, and is not in the log",
+                        joined.generation
+                    ));
                 }
             }
             (
@@ -312,13 +318,14 @@ impl World {
             ) => {
                 self.coverage.taken_over += 1;
                 let of = read(&synced.assignment).map(|(generation, _)| generation);
-                if of.is_some_and(|of| of != request.asker.epoch.0) {
-                    let given = request.asker.epoch;
+                if of.is_some_and(|of| of != request.sender.epoch.0) {
+                    let given = request.sender.epoch;
                     return Err(format!("a member of generation {given} gets an assignment of {of:?}"));
                 }
             }
             (Ok(Response::Commit(outcomes)), _) => {
-                let taken = outcomes.iter().filter(|(_, outcome)| *outcome == CommitOutcome::Taken).count();
+                let taken =
+                    outcomes.iter().filter(|(_, outcome)| *outcome == CommitOutcome::Accepted).count();
                 self.coverage.committed += taken as u64;
                 if sent.was_stale && taken > 0 {
                     return Err("an offset was committed in a generation that was over".to_owned());
@@ -338,9 +345,9 @@ impl World {
     pub(super) fn answered_classic(
         &mut self,
         id: u64,
-        result: Result<Response, GroupRefusal>,
+        result: Result<Response, CoordinatorError>,
     ) -> Result<(), String> {
-        let sent = self.consumers.sent.remove(&id).expect("it is answered once");
+        let sent = self.consumers.sent.remove(&id).expect("each request gets one response");
         let now = self.now;
         let consumer = &mut self.consumers.all[sent.consumer];
         if consumer.life != sent.life || now < consumer.starts_at || now < consumer.paused_until {
@@ -356,7 +363,7 @@ impl World {
         consumer.acts_at = now;
         match result {
             Ok(Response::Classic(response)) => self.take_response(sent.consumer, response),
-            Ok(other) => Err(format!("a classic member was answered with {other:?}")),
+            Ok(other) => Err(format!("unexpected response to a classic member: {other:?}")),
             Err(refusal) => self.take_refusal(sent.consumer, refusal),
         }
     }
@@ -382,30 +389,32 @@ impl World {
                 consumer.stage = Stage::Reads;
             }
             ClassicResponse::Alive => consumer.acts_at = self.now + Duration::from_millis(800),
-            ClassicResponse::Left(_) => return Err("nobody waits for this".to_owned()),
+            ClassicResponse::Left(_) => return Err("a leave is never awaited".to_owned()),
         }
         Ok(())
     }
 
-    fn take_refusal(&mut self, number: usize, refusal: GroupRefusal) -> Result<(), String> {
+    fn take_refusal(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), String> {
         let now = self.now;
         let elsewhere = if self.chance(85) { self.log.leader } else { self.below(NODES as u64) as usize };
         let pause = self.millis(100, 3000);
         let consumer = &mut self.consumers.all[number];
         match refusal {
-            GroupRefusal::MemberIdRequired { member } => consumer.member = member,
-            GroupRefusal::UnknownMember { .. } => {
+            CoordinatorError::MemberIdRequired { member } => consumer.member = member,
+            CoordinatorError::UnknownMember { .. } => {
                 consumer.member = Arc::default();
                 consumer.rejoin();
             }
-            GroupRefusal::Rebalancing { .. } | GroupRefusal::StaleMemberEpoch { .. } => consumer.rejoin(),
+            CoordinatorError::Rebalancing { .. } | CoordinatorError::StaleMemberEpoch { .. } => {
+                consumer.rejoin()
+            }
             // Another process has its instance id: this one restarts.
-            GroupRefusal::InstanceInUse { .. } => consumer.begin_life(now + pause),
+            CoordinatorError::InstanceInUse { .. } => consumer.restart(now + pause),
             other if other.code().is_retriable() => {
                 consumer.node = elsewhere;
                 consumer.acts_at = now + Duration::from_millis(150);
             }
-            other => return Err(format!("a classic member was refused: {other}")),
+            other => return Err(format!("a classic member was rejected: {other}")),
         }
         Ok(())
     }
@@ -417,12 +426,13 @@ impl World {
         let consumer = &mut self.consumers.all[number];
         match kind {
             0 | 1 => consumer.paused_until = self.now + long,
-            2 | 3 => consumer.begin_life(self.now + short),
+            2 | 3 => consumer.restart(self.now + short),
             _ => {
-                let leaver = Leaver { member: consumer.member.clone(), instance: consumer.instance.clone() };
+                let leaver =
+                    LeavingMember { member: consumer.member.clone(), instance: consumer.instance.clone() };
                 let leave = LeaveGroup { group: GROUP.into(), members: vec![leaver] };
                 self.send_classic(number, Request::Classic(ClassicRequest::Leave(leave)));
-                self.consumers.all[number].begin_life(self.now + short);
+                self.consumers.all[number].restart(self.now + short);
             }
         }
     }
@@ -459,6 +469,6 @@ impl World {
                 return Err(format!("consumer {} owns partitions of another one", consumer.number));
             }
         }
-        if free.is_empty() { Ok(()) } else { Err(format!("{} partitions are nobody's", free.len())) }
+        if free.is_empty() { Ok(()) } else { Err(format!("{} partitions have no owner", free.len())) }
     }
 }

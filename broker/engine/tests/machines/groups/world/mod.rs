@@ -9,15 +9,15 @@ use std::time::Duration;
 use quire_engine::coordination::{self, Command, Driver, Load, Now, RequestId, Serial};
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::records::KeyValue;
-use quire_engine::group::request::{Asker, Commit, CommitOutcome, FetchOffsets};
+use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, MemberRef};
 use quire_engine::group::{
-    Generation, GroupRefusal, GroupSettings, Heartbeat, Partitions, Request, Response,
+    CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response,
 };
 use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::groups::client::Client;
-use crate::groups::desk::{GROUP, compacted, leads, offset, topics, unmarked};
+use crate::groups::harness::{GROUP, compacted, leads, offset, topics, without_no_ops};
 use crate::groups::log::Log;
 use classic::Consumers;
 
@@ -25,7 +25,7 @@ const NODES: usize = 3;
 /// The read limit in groups of four or more members. Together they can read all partitions.
 const READS_MAX: u32 = 5;
 /// Faults stop at this time.
-const CALM: Duration = Duration::from_secs(45);
+const FAULTS_END: Duration = Duration::from_secs(45);
 /// The group must have recovered by this time.
 const END: Duration = Duration::from_secs(100);
 
@@ -52,11 +52,11 @@ pub struct Coverage {
 type Report = coordination::Event<GroupMachine>;
 
 enum Event {
-    Tell { node: usize, incarnation: u32, report: Report },
+    Deliver { node: usize, incarnation: u32, report: Report },
     Timer { node: usize, incarnation: u32 },
-    Enters { node: usize, handed: u64 },
+    Enters { node: usize, pending: u64 },
     Arrives { id: u64, node: usize },
-    Answered { id: u64, result: Result<Response, GroupRefusal> },
+    Responded { id: u64, result: Result<Response, CoordinatorError> },
     Wakes(usize),
     Fault,
     Restarts(usize),
@@ -64,7 +64,7 @@ enum Event {
 }
 
 /// An append in flight from a node to the log.
-struct Handed {
+struct PendingAppend {
     number: u64,
     leader_epoch: u32,
     serial: Serial,
@@ -76,7 +76,7 @@ struct Node {
     driver: Driver<GroupMachine>,
     incarnation: u32,
     is_up: bool,
-    handed: VecDeque<Handed>,
+    pending: VecDeque<PendingAppend>,
     /// The log has rejected or lost an append of this node, and accepts no more until the node reloads.
     is_cut: bool,
     /// When the last metadata update arrives. Updates arrive in order.
@@ -85,7 +85,7 @@ struct Node {
     timer: Option<Time>,
 }
 
-struct Asked {
+struct SentRequest {
     client: usize,
     life: u32,
     sent: Time,
@@ -109,7 +109,7 @@ pub struct World {
     /// Classic members, used instead of `clients`.
     consumers: Consumers,
     is_classic: bool,
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, SentRequest>,
     partitions: BTreeMap<&'static str, u32>,
     floor: BTreeMap<TopicPartition, u64>,
     pub coverage: Coverage,
@@ -144,7 +144,7 @@ impl World {
             driver: Driver::new(GroupMachine::new(settings())),
             incarnation: 0,
             is_up: true,
-            handed: VecDeque::new(),
+            pending: VecDeque::new(),
             is_cut: false,
             metadata_at: Time::ZERO,
             log_at: Time::ZERO,
@@ -162,7 +162,7 @@ impl World {
             events: BTreeMap::new(),
             numbers: 0,
             nodes: (0..NODES).map(node).collect(),
-            log: Log { may_go_back: is_classic, ..Log::default() },
+            log: Log { may_rewind: is_classic, ..Log::default() },
             is_short: false,
             clients: (0..clients).map(|number| Client::new(number, subscribes(number), reads_max)).collect(),
             consumers: Consumers::new(count - clients),
@@ -172,7 +172,7 @@ impl World {
             floor: BTreeMap::new(),
             coverage: Coverage::default(),
         };
-        world.tell_topics();
+        world.deliver_topics();
         world.move_leader(0);
         (0..count).for_each(|client| world.after(Duration::ZERO, Event::Wakes(client)));
         world.after(Duration::from_secs(2), Event::Fault);
@@ -194,7 +194,7 @@ impl World {
     }
 
     fn is_calm(&self) -> bool {
-        self.now >= Time::after_origin(CALM)
+        self.now >= Time::after_origin(FAULTS_END)
     }
 
     fn after(&mut self, delay: Duration, event: Event) {
@@ -216,20 +216,20 @@ impl World {
 
     fn happen(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::Tell { node, incarnation, report } if self.is_running(node, incarnation) => {
+            Event::Deliver { node, incarnation, report } if self.is_running(node, incarnation) => {
                 self.note(1, node as u64);
                 self.report(node, report)
             }
             Event::Timer { node, incarnation } if self.is_running(node, incarnation) => {
                 self.nodes[node].timer = None;
-                self.give(node, Input::TimePassed)
+                self.handle(node, Input::TimePassed)
             }
-            Event::Tell { .. } | Event::Timer { .. } => Ok(()),
-            Event::Enters { node, handed } => self.enter(node, handed),
+            Event::Deliver { .. } | Event::Timer { .. } => Ok(()),
+            Event::Enters { node, pending } => self.enter(node, pending),
             Event::Arrives { id, node } if self.is_classic => self.arrive_classic(id, node),
             Event::Arrives { id, node } => self.arrive(id, node),
-            Event::Answered { id, result } if self.is_classic => self.answered_classic(id, result),
-            Event::Answered { id, result } => self.answered(id, result),
+            Event::Responded { id, result } if self.is_classic => self.answered_classic(id, result),
+            Event::Responded { id, result } => self.answered(id, result),
             Event::Wakes(client) => {
                 match self.is_classic {
                     true => self.wake_consumer(client),
@@ -242,12 +242,12 @@ impl World {
             Event::Fault => self.fault(),
             Event::EnoughReplicas => {
                 self.is_short = false;
-                self.tell_replicas();
+                self.deliver_replicas();
                 Ok(())
             }
             Event::Restarts(node) => {
                 self.nodes[node].is_up = true;
-                self.tell_topics();
+                self.deliver_topics();
                 Ok(())
             }
         }
@@ -257,7 +257,7 @@ impl World {
         self.nodes[node].is_up && self.nodes[node].incarnation == incarnation
     }
 
-    fn give(&mut self, node: usize, input: Input) -> Result<(), String> {
+    fn handle(&mut self, node: usize, input: Input) -> Result<(), String> {
         self.report(node, Report::Input(input))
     }
 
@@ -269,10 +269,10 @@ impl World {
                 Command::Drain(load) => self.drain(node, load)?,
                 Command::Read(load, _) => self.read(node, load),
                 Command::Append { leader_epoch, serial, records } => {
-                    self.hand(node, leader_epoch, serial, unmarked(records));
+                    self.send_append(node, leader_epoch, serial, without_no_ops(records));
                 }
-                Command::Answer(id, result) => {
-                    self.check_told(id.0, &result)?;
+                Command::Respond(id, result) => {
+                    self.check_response(id.0, &result)?;
                     self.answer(id.0, result);
                 }
                 Command::Notice(Notice::Removed { .. }) => self.coverage.removed += 1,
@@ -280,10 +280,10 @@ impl World {
                 Command::Notice(Notice::Unassigned { .. })
                     if self.clients.iter().any(|client| client.reads_max.is_some()) => {}
                 Command::Notice(Notice::Unassigned { partitions, .. }) => {
-                    return Err(format!("{partitions} partitions are nobody's, and everybody can read more"));
+                    return Err(format!("{partitions} partitions are unassigned without a read limit"));
                 }
-                Command::Notice(Notice::Forgotten(forgotten)) => {
-                    return Err(format!("{forgotten:?} in an empty log"));
+                Command::Notice(Notice::Evicted(evicted)) => {
+                    return Err(format!("{evicted:?} in an empty log"));
                 }
             }
         }
@@ -299,62 +299,73 @@ impl World {
 
     // The log.
 
-    fn hand(&mut self, node: usize, leader_epoch: LeaderEpoch, serial: Serial, records: Vec<KeyValue>) {
+    fn send_append(
+        &mut self,
+        node: usize,
+        leader_epoch: LeaderEpoch,
+        serial: Serial,
+        records: Vec<KeyValue>,
+    ) {
         let delay =
             if !self.is_calm() && self.chance(5) { self.millis(200, 3000) } else { self.millis(1, 20) };
         self.numbers += 1;
         let number = self.numbers;
         let at = self.nodes[node].log_at.max(self.now + delay);
         self.nodes[node].log_at = at;
-        self.nodes[node].handed.push_back(Handed { number, leader_epoch: leader_epoch.0, serial, records });
-        self.at(at, Event::Enters { node, handed: number });
+        self.nodes[node].pending.push_back(PendingAppend {
+            number,
+            leader_epoch: leader_epoch.0,
+            serial,
+            records,
+        });
+        self.at(at, Event::Enters { node, pending: number });
     }
 
     fn enter(&mut self, node: usize, number: u64) -> Result<(), String> {
-        if self.nodes[node].handed.front().is_none_or(|handed| handed.number != number) {
+        if self.nodes[node].pending.front().is_none_or(|pending| pending.number != number) {
             return Ok(());
         }
-        let handed = self.nodes[node].handed.pop_front().expect("it is there");
+        let pending = self.nodes[node].pending.pop_front().expect("the member exists");
         if self.nodes[node].is_cut {
             return Ok(());
         }
         if self.is_short {
             self.nodes[node].is_cut = true;
             let delay = self.millis(1, 50);
-            let refused = Report::Appended(handed.serial, Err(ErrorCode::NotEnoughReplicas));
-            self.tell(node, delay, refused);
+            let refused = Report::Appended(pending.serial, Err(ErrorCode::NotEnoughReplicas));
+            self.deliver(node, delay, refused);
             return Ok(());
         }
         let is_lost = !self.is_calm() && self.chance(4);
         let is_unknown = !self.is_calm() && self.chance(3);
-        let is_taken = self.log.is_led_by(node, handed.leader_epoch) && !is_lost;
+        let is_taken = self.log.is_led_by(node, pending.leader_epoch) && !is_lost;
         if is_taken {
-            self.take(&handed)?;
+            self.take(&pending)?;
         }
         if is_taken && !is_unknown {
             let delay = self.millis(1, 15);
-            self.tell(node, delay, Report::Appended(handed.serial, Ok(())));
+            self.deliver(node, delay, Report::Appended(pending.serial, Ok(())));
             return Ok(());
         }
         self.coverage.unknown += 1;
-        self.coverage.not_confirmed += u64::from(handed.records.is_empty());
+        self.coverage.not_confirmed += u64::from(pending.records.is_empty());
         self.nodes[node].is_cut = true;
         let delay = if self.is_calm() { self.millis(1, 50) } else { self.millis(1, 4000) };
-        self.tell(node, delay, Report::Appended(handed.serial, Err(ErrorCode::LeadershipLost)));
+        self.deliver(node, delay, Report::Appended(pending.serial, Err(ErrorCode::LeadershipLost)));
         Ok(())
     }
 
-    fn take(&mut self, handed: &Handed) -> Result<(), String> {
+    fn take(&mut self, pending: &PendingAppend) -> Result<(), String> {
         let bytes = |record: &KeyValue| record.0.iter().map(|byte| u64::from(*byte)).sum::<u64>();
-        self.note(2, handed.records.iter().map(bytes).sum());
-        self.log.append(&handed.records)
+        self.note(2, pending.records.iter().map(bytes).sum());
+        self.log.append(&pending.records)
     }
 
     /// Commits a random prefix of a node's appends in flight, and drops the rest.
     fn cut(&mut self, node: usize) -> Result<(), String> {
-        let handed = std::mem::take(&mut self.nodes[node].handed);
-        let count = self.below(handed.len() as u64 + 1) as usize;
-        for late in handed.into_iter().take(count) {
+        let pending = std::mem::take(&mut self.nodes[node].pending);
+        let count = self.below(pending.len() as u64 + 1) as usize;
+        for late in pending.into_iter().take(count) {
             if self.nodes[node].is_cut || !self.log.is_led_by(node, late.leader_epoch) {
                 break;
             }
@@ -362,7 +373,7 @@ impl World {
             self.coverage.taken_late += 1;
             if self.chance(50) {
                 let delay = self.millis(1, 500);
-                self.tell(node, delay, Report::Appended(late.serial, Ok(())));
+                self.deliver(node, delay, Report::Appended(late.serial, Ok(())));
             }
         }
         Ok(())
@@ -383,30 +394,30 @@ impl World {
         let half = records.len() / 2;
         let delay = self.millis(5, 100);
         for part in [records[..half].to_vec(), records[half..].to_vec()] {
-            self.tell(node, delay, Report::Input(Input::Loaded { load, records: part }));
+            self.deliver(node, delay, Report::Input(Input::Loaded { load, records: part }));
         }
         let delay = delay + self.millis(0, 100);
-        self.tell(node, delay, Report::Input(Input::LoadEnd(load)));
+        self.deliver(node, delay, Report::Input(Input::LoadEnd(load)));
     }
 
-    fn tell(&mut self, node: usize, delay: Duration, report: Report) {
+    fn deliver(&mut self, node: usize, delay: Duration, report: Report) {
         let incarnation = self.nodes[node].incarnation;
-        self.after(delay, Event::Tell { node, incarnation, report });
+        self.after(delay, Event::Deliver { node, incarnation, report });
     }
 
     /// Delivers a change of leadership or topics to a node, in order.
-    fn tell_metadata(&mut self, node: usize, delay: Duration, report: Report) {
+    fn deliver_metadata(&mut self, node: usize, delay: Duration, report: Report) {
         let at = self.nodes[node].metadata_at.max(self.now + delay);
         self.nodes[node].metadata_at = at;
-        self.tell(node, at.since(self.now), report);
+        self.deliver(node, at.since(self.now), report);
     }
 
-    fn tell_topics(&mut self) {
+    fn deliver_topics(&mut self) {
         let counts: Vec<(&str, u32)> = self.partitions.iter().map(|(name, count)| (*name, *count)).collect();
         let known = topics(&counts);
         for node in 0..NODES {
             let delay = self.millis(0, 400);
-            self.tell_metadata(node, delay, Report::Input(Input::Topics(known.clone())));
+            self.deliver_metadata(node, delay, Report::Input(Input::Topics(known.clone())));
         }
     }
 
@@ -414,12 +425,12 @@ impl World {
 
     fn fault(&mut self) -> Result<(), String> {
         if self.is_calm() {
-            return self.calm_down();
+            return self.stop_faults();
         }
         match self.below(11) {
             0..=3 => {
                 let before = self.log.leader;
-                self.cut_for_good(before)?;
+                self.depose(before)?;
                 let to = self.up();
                 self.move_leader(to);
             }
@@ -427,12 +438,12 @@ impl World {
             5 => {
                 let name = ["a", "b", "late"][self.below(3) as usize];
                 *self.partitions.entry(name).or_insert(0) += 1;
-                self.tell_topics();
+                self.deliver_topics();
             }
             6 => {
                 self.coverage.short += u64::from(!self.is_short);
                 self.is_short = true;
-                self.tell_replicas();
+                self.deliver_replicas();
                 let pause = self.millis(100, 8000);
                 self.after(pause, Event::EnoughReplicas);
             }
@@ -445,13 +456,13 @@ impl World {
     }
 
     /// Deposes a leader: its appends in flight either enter the log now, or fail.
-    fn cut_for_good(&mut self, node: usize) -> Result<(), String> {
-        let handed: Vec<Serial> = self.nodes[node].handed.iter().map(|handed| handed.serial).collect();
+    fn depose(&mut self, node: usize) -> Result<(), String> {
+        let pending: Vec<Serial> = self.nodes[node].pending.iter().map(|pending| pending.serial).collect();
         self.cut(node)?;
-        if let Some(last) = handed.last() {
+        if let Some(last) = pending.last() {
             self.nodes[node].is_cut = true;
             let delay = self.millis(1, 4000);
-            self.tell(node, delay, Report::Appended(*last, Err(ErrorCode::LeadershipLost)));
+            self.deliver(node, delay, Report::Appended(*last, Err(ErrorCode::LeadershipLost)));
         }
         Ok(())
     }
@@ -464,17 +475,17 @@ impl World {
         if from != to {
             // The old leader may learn of the change much later.
             let delay = if self.chance(50) { self.millis(1, 200) } else { self.millis(200, 12_000) };
-            self.tell_metadata(from, delay, Report::Partition(None));
+            self.deliver_metadata(from, delay, Report::Partition(None));
         }
         let delay = self.millis(1, 300);
-        self.tell_metadata(to, delay, leads(self.log.leader_epoch, true));
-        self.tell_replicas();
+        self.deliver_metadata(to, delay, leads(self.log.leader_epoch, true));
+        self.deliver_replicas();
     }
 
-    fn tell_replicas(&mut self) {
+    fn deliver_replicas(&mut self) {
         let delay = self.millis(1, 300);
         let are_enough = !self.is_short;
-        self.tell_metadata(self.log.leader, delay, leads(self.log.leader_epoch, are_enough));
+        self.deliver_metadata(self.log.leader, delay, leads(self.log.leader_epoch, are_enough));
     }
 
     fn up(&mut self) -> usize {
@@ -494,7 +505,7 @@ impl World {
             driver: Driver::new(GroupMachine::new(settings)),
             incarnation,
             is_up: false,
-            handed: VecDeque::new(),
+            pending: VecDeque::new(),
             is_cut: false,
             metadata_at: self.now,
             log_at: self.now,
@@ -520,7 +531,7 @@ impl World {
                 let pause = self.millis(100, 6000);
                 let at = self.now + pause;
                 self.clients[client].is_alive = false;
-                self.clients[client].begin_life(at);
+                self.clients[client].restart(at);
             }
             _ => self.leave(client),
         }
@@ -532,26 +543,26 @@ impl World {
         }
         let heartbeat = self.clients[client].heartbeat();
         let is_back = self.clients[client].is_static && self.chance(70);
-        let epoch = if is_back { Generation::PAUSES } else { Generation::LEAVES };
+        let epoch = if is_back { Generation::LEAVES_TEMPORARILY } else { Generation::LEAVES };
         self.send(client, Request::Heartbeat(Heartbeat { epoch, ..heartbeat }));
         let at = self.now + self.millis(100, 3000);
-        self.clients[client].begin_life(at);
+        self.clients[client].restart(at);
     }
 
     /// Ends the faults: starts all nodes, and elects a leader one last time.
-    fn calm_down(&mut self) -> Result<(), String> {
+    fn stop_faults(&mut self) -> Result<(), String> {
         for node in 0..NODES {
             if !self.nodes[node].is_up {
                 self.nodes[node].is_up = true;
             }
         }
         let before = self.log.leader;
-        self.cut_for_good(before)?;
+        self.depose(before)?;
         self.is_short = false;
         let to = self.up();
         self.move_leader(to);
         self.partitions.entry("late").or_insert(2);
-        self.tell_topics();
+        self.deliver_topics();
         self.calm_consumers();
         for client in &mut self.clients {
             client.paused_until = client.paused_until.min(self.now);
@@ -568,9 +579,9 @@ impl World {
         if now < client.starts_at || now < client.paused_until {
             return;
         }
-        client.look_at_clock(now);
+        client.fire_timers(now);
         if client.beating.is_none() && client.beats_at <= now {
-            if client.tells_all {
+            if client.sends_full_state {
                 client.node = if self.random.next_u64() % 100 < 85 {
                     self.log.leader
                 } else {
@@ -603,8 +614,11 @@ impl World {
                 None => unknown.push(*partition),
             }
         }
-        let asker =
-            Some(Asker { member: self.clients[number].member_id(), epoch: member.epoch, ..Asker::default() });
+        let sender = Some(MemberRef {
+            member: self.clients[number].member_id(),
+            epoch: member.epoch,
+            ..MemberRef::default()
+        });
         if !unknown.is_empty() || self.chance(10) {
             let request = FetchOffsets { group: GROUP.into(), partitions: None };
             self.send(number, Request::FetchOffsets(request));
@@ -614,9 +628,9 @@ impl World {
                 number,
                 Request::Commit(Commit {
                     group: GROUP.into(),
-                    asker,
+                    sender,
                     offsets,
-                    may_go_back: false,
+                    may_rewind: false,
                     principal: "".into(),
                 }),
             );
@@ -628,7 +642,7 @@ impl World {
         let id = self.numbers;
         let (life, node) = (self.clients[client].life, self.clients[client].node);
         let (sent, floor) = (self.now, self.floor.clone());
-        self.asked.insert(id, Asked { client, life, sent, request, floor, was_stale: false });
+        self.asked.insert(id, SentRequest { client, life, sent, request, floor, was_stale: false });
         if !self.is_calm() && self.chance(3) {
             return id;
         }
@@ -644,24 +658,24 @@ impl World {
         }
         let asked = self.asked.get_mut(&id).expect("it was sent");
         let request = asked.request.clone();
-        if let Request::Commit(Commit { asker: Some(asker), .. }) = &request {
-            let epoch = self.log.members.get(&asker.member).map(|current| current.epoch);
-            asked.was_stale = epoch != Some(asker.epoch);
+        if let Request::Commit(Commit { sender: Some(sender), .. }) = &request {
+            let epoch = self.log.members.get(&sender.member).map(|current| current.epoch);
+            asked.was_stale = epoch != Some(sender.epoch);
         }
-        self.give(node, Input::Asked { id: RequestId(id), request })
+        self.handle(node, Input::Request { id: RequestId(id), request })
     }
 
-    fn answer(&mut self, id: u64, result: Result<Response, GroupRefusal>) {
+    fn answer(&mut self, id: u64, result: Result<Response, CoordinatorError>) {
         if !self.is_calm() && self.chance(3) {
             return;
         }
         let delay =
             if !self.is_calm() && self.chance(4) { self.millis(100, 5000) } else { self.millis(1, 10) };
-        self.after(delay, Event::Answered { id, result });
+        self.after(delay, Event::Responded { id, result });
     }
 
-    fn answered(&mut self, id: u64, result: Result<Response, GroupRefusal>) -> Result<(), String> {
-        let asked = self.asked.remove(&id).expect("it is answered once");
+    fn answered(&mut self, id: u64, result: Result<Response, CoordinatorError>) -> Result<(), String> {
+        let asked = self.asked.remove(&id).expect("each request gets one response");
         self.note(4, id);
         match (&result, &asked.request) {
             (Ok(Response::Heartbeat(answer)), Request::Heartbeat(heartbeat)) => {
@@ -704,24 +718,24 @@ impl World {
                 Ok(())
             }
             (result, Request::Heartbeat(_)) if client.beating.is_some_and(|(beat, _)| beat == id) => {
-                self.beaten(asked.client, asked.sent, result)
+                self.on_heartbeat_response(asked.client, asked.sent, result)
             }
             _ => Ok(()),
         }
     }
 
-    fn beaten(
+    fn on_heartbeat_response(
         &mut self,
         number: usize,
         sent: Time,
-        result: Result<Response, GroupRefusal>,
+        result: Result<Response, CoordinatorError>,
     ) -> Result<(), String> {
         // A paused process misses the response, and checks its timers first when it resumes.
         let is_paused = self.now < self.clients[number].paused_until;
         if is_paused {
             return Ok(());
         }
-        self.clients[number].look_at_clock(self.now);
+        self.clients[number].fire_timers(self.now);
         if self.clients[number].beating.is_none() {
             return Ok(());
         }
@@ -731,17 +745,17 @@ impl World {
         match result {
             Ok(Response::Heartbeat(answer)) => {
                 let added = self.clients[number].take(self.now, sent, &answer, slowness);
-                self.check_alone(number, &added)
+                self.check_exclusive(number, &added)
             }
-            Ok(other) => Err(format!("a heartbeat was answered with {other:?}")),
+            Ok(other) => Err(format!("unexpected response to a heartbeat: {other:?}")),
             Err(refusal) => {
                 let client = &mut self.clients[number];
-                client.tells_all = true;
+                client.sends_full_state = true;
                 client.beats_at = self.now + Duration::from_millis(150);
                 match refusal.code() {
                     ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember => client.lose_all(),
                     code if code.is_retriable() || code == ErrorCode::InstanceInUse => {}
-                    _ => return Err(format!("a heartbeat was refused: {refusal}")),
+                    _ => return Err(format!("a heartbeat was rejected: {refusal}")),
                 }
                 Ok(())
             }
@@ -750,7 +764,7 @@ impl World {
 
     // Invariants.
 
-    fn check_alone(&mut self, number: usize, added: &Partitions) -> Result<(), String> {
+    fn check_exclusive(&mut self, number: usize, added: &Partitions) -> Result<(), String> {
         if added.is_empty() {
             return Ok(());
         }
@@ -766,20 +780,20 @@ impl World {
 
     fn check_commit(
         &mut self,
-        asked: &Asked,
+        asked: &SentRequest,
         outcomes: &[(TopicPartition, CommitOutcome)],
     ) -> Result<(), String> {
-        let Request::Commit(Commit { asker: Some(asker), offsets, .. }) = &asked.request else {
-            return Err("a commit was answered that nobody made".to_owned());
+        let Request::Commit(Commit { sender: Some(sender), offsets, .. }) = &asked.request else {
+            return Err("a commit response to another kind of request".to_owned());
         };
         for ((partition, outcome), offset) in outcomes.iter().zip(offsets) {
             self.coverage.behind += u64::from(matches!(outcome, CommitOutcome::Behind { .. }));
-            if *outcome != CommitOutcome::Taken {
+            if *outcome != CommitOutcome::Accepted {
                 continue;
             }
             self.coverage.committed += 1;
             if asked.was_stale {
-                return Err(format!("{} committed in epoch {}, which is over", asker.member, asker.epoch));
+                return Err(format!("{} committed in epoch {}, which is over", sender.member, sender.epoch));
             }
             if self.log.offsets.get(partition).is_none_or(|committed| *committed < offset.offset.0) {
                 return Err(format!("{partition}: an acknowledged offset is not in the log"));
@@ -790,7 +804,11 @@ impl World {
         Ok(())
     }
 
-    fn check_read(&mut self, asked: &Asked, read: &BTreeMap<TopicPartition, u64>) -> Result<(), String> {
+    fn check_read(
+        &mut self,
+        asked: &SentRequest,
+        read: &BTreeMap<TopicPartition, u64>,
+    ) -> Result<(), String> {
         self.coverage.read += 1;
         for (partition, floor) in &asked.floor {
             let offset = read.get(partition).copied().unwrap_or_default();
@@ -812,7 +830,7 @@ impl World {
     fn check_healed(&self) -> Result<(), String> {
         let mut free = Partitions::new();
         for (name, count) in &self.partitions {
-            free.extend(crate::groups::desk::partitions(name, 0..*count));
+            free.extend(crate::groups::harness::partitions(name, 0..*count));
         }
         let members: Vec<Arc<str>> = self.clients.iter().map(Client::member_id).collect();
         if !self.log.members.keys().eq(members.iter()) {
@@ -824,14 +842,14 @@ impl World {
             };
             let current = &self.log.members[&client.member_id()];
             if member.owned != current.assigned || !current.revoking.is_empty() {
-                return Err(format!("client {} has not what it is to have", client.number));
+                return Err(format!("client {} has not reached its assignment", client.number));
             }
             if member.owned.iter().any(|partition| !free.remove(partition)) {
-                return Err(format!("client {} has what is another's", client.number));
+                return Err(format!("client {} owns a partition of another client", client.number));
             }
         }
         let leader = self.nodes[self.log.leader].driver.coordinator();
-        if leader.deciding().is_none() || !leader.groups().is_stable(GROUP) {
+        if leader.active_epoch().is_none() || !leader.groups().is_stable(GROUP) {
             return Err("the group is not stable".to_owned());
         }
         if free.is_empty() { Ok(()) } else { Err(format!("{} partitions have no owner", free.len())) }

@@ -9,9 +9,9 @@ use super::records::{DecodeError, Generation};
 use super::request::CommitOutcome;
 use crate::coordination::Rejection;
 
-/// Why a group request failed. Nothing has changed, except possibly after [`GroupRefusal::Unknown`].
+/// Why a group request failed. Nothing has changed, except possibly after [`CoordinatorError::Unknown`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum GroupRefusal {
+pub enum CoordinatorError {
     /// This broker does not coordinate the group.
     #[error("this broker does not coordinate the group")]
     NotCoordinator,
@@ -49,7 +49,7 @@ pub enum GroupRefusal {
     },
     /// A request for a member comes from another principal than the one that it joined as.
     #[error("member \"{member}\" of group \"{group}\" belongs to another principal")]
-    NotItsPrincipal {
+    WrongPrincipal {
         /// The group.
         group: Arc<str>,
         /// The member's id.
@@ -150,44 +150,44 @@ pub enum GroupRefusal {
     },
 }
 
-impl GroupRefusal {
+impl CoordinatorError {
     /// Returns the error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            GroupRefusal::NotCoordinator => ErrorCode::NotCoordinator,
-            GroupRefusal::Loading | GroupRefusal::Busy => ErrorCode::CoordinatorLoading,
-            GroupRefusal::NotAppended { code } => *code,
-            GroupRefusal::Unknown => ErrorCode::TimedOut,
-            GroupRefusal::Unreadable(_) => ErrorCode::CorruptLog,
-            GroupRefusal::UnknownGroup { .. } => ErrorCode::UnknownGroup,
-            GroupRefusal::UnknownMember { .. } => ErrorCode::UnknownMember,
-            GroupRefusal::NotItsPrincipal { .. } => ErrorCode::NotAuthorized,
-            GroupRefusal::FencedMemberEpoch { .. } => ErrorCode::FencedMemberEpoch,
-            GroupRefusal::StaleMemberEpoch { .. } | GroupRefusal::Rebalancing { .. } => {
+            CoordinatorError::NotCoordinator => ErrorCode::NotCoordinator,
+            CoordinatorError::Loading | CoordinatorError::Busy => ErrorCode::CoordinatorLoading,
+            CoordinatorError::NotAppended { code } => *code,
+            CoordinatorError::Unknown => ErrorCode::TimedOut,
+            CoordinatorError::Unreadable(_) => ErrorCode::CorruptLog,
+            CoordinatorError::UnknownGroup { .. } => ErrorCode::UnknownGroup,
+            CoordinatorError::UnknownMember { .. } => ErrorCode::UnknownMember,
+            CoordinatorError::WrongPrincipal { .. } => ErrorCode::NotAuthorized,
+            CoordinatorError::FencedMemberEpoch { .. } => ErrorCode::FencedMemberEpoch,
+            CoordinatorError::StaleMemberEpoch { .. } | CoordinatorError::Rebalancing { .. } => {
                 ErrorCode::StaleMemberEpoch
             }
-            GroupRefusal::MemberIdRequired { .. } => ErrorCode::UnknownMember,
-            GroupRefusal::OtherProtocol { .. } => ErrorCode::NotPossible,
-            GroupRefusal::OlderBrokers => ErrorCode::Unavailable,
-            GroupRefusal::GroupNotEmpty { .. } => ErrorCode::GroupNotEmpty,
-            GroupRefusal::InstanceInUse { .. } => ErrorCode::InstanceInUse,
-            GroupRefusal::Invalid(_)
-            | GroupRefusal::InvalidName(_)
-            | GroupRefusal::ControlCharacter { .. }
-            | GroupRefusal::TooLong { .. } => ErrorCode::InvalidRequest,
-            GroupRefusal::TooMany { .. } => ErrorCode::LimitExceeded,
+            CoordinatorError::MemberIdRequired { .. } => ErrorCode::UnknownMember,
+            CoordinatorError::OtherProtocol { .. } => ErrorCode::NotPossible,
+            CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
+            CoordinatorError::GroupNotEmpty { .. } => ErrorCode::GroupNotEmpty,
+            CoordinatorError::InstanceInUse { .. } => ErrorCode::InstanceInUse,
+            CoordinatorError::Invalid(_)
+            | CoordinatorError::InvalidName(_)
+            | CoordinatorError::ControlCharacter { .. }
+            | CoordinatorError::TooLong { .. } => ErrorCode::InvalidRequest,
+            CoordinatorError::TooMany { .. } => ErrorCode::LimitExceeded,
         }
     }
 }
 
-impl From<Rejection> for GroupRefusal {
-    fn from(rejection: Rejection) -> GroupRefusal {
+impl From<Rejection> for CoordinatorError {
+    fn from(rejection: Rejection) -> CoordinatorError {
         match rejection {
-            Rejection::NotCoordinator => GroupRefusal::NotCoordinator,
-            Rejection::Loading => GroupRefusal::Loading,
-            Rejection::Busy => GroupRefusal::Busy,
-            Rejection::NotAppended { code } => GroupRefusal::NotAppended { code },
-            Rejection::Unknown => GroupRefusal::Unknown,
+            Rejection::NotCoordinator => CoordinatorError::NotCoordinator,
+            Rejection::Loading => CoordinatorError::Loading,
+            Rejection::Busy => CoordinatorError::Busy,
+            Rejection::NotAppended { code } => CoordinatorError::NotAppended { code },
+            Rejection::Unknown => CoordinatorError::Unknown,
         }
     }
 }
@@ -196,11 +196,11 @@ impl CommitOutcome {
     /// Returns the error code; `None` if the offset was committed.
     pub fn code(self) -> Option<ErrorCode> {
         match self {
-            CommitOutcome::Taken | CommitOutcome::Rewound { .. } => None,
+            CommitOutcome::Accepted | CommitOutcome::Rewound { .. } => None,
             CommitOutcome::Behind { .. } => Some(ErrorCode::OffsetGoesBack),
             CommitOutcome::NotOwned => Some(ErrorCode::StaleMemberEpoch),
             CommitOutcome::UnknownPartition => Some(ErrorCode::UnknownPartition),
-            CommitOutcome::BeyondAll | CommitOutcome::MetadataTooLong => Some(ErrorCode::InvalidRequest),
+            CommitOutcome::OffsetTooLarge | CommitOutcome::MetadataTooLong => Some(ErrorCode::InvalidRequest),
             CommitOutcome::TooMany => Some(ErrorCode::LimitExceeded),
         }
     }

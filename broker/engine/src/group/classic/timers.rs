@@ -13,7 +13,7 @@ use quire_protocol::limits;
 
 use crate::Time;
 use crate::coordination::RequestId;
-use crate::group::Overdue;
+use crate::group::RemovalReason;
 use crate::group::records::{ClassicMember, Phase};
 use crate::group::state::ClassicMembers;
 
@@ -26,8 +26,8 @@ pub(super) struct Parked {
 
 /// The timers and parked requests of one member.
 #[derive(Debug)]
-pub(super) struct Presence {
-    pub(super) heard: Time,
+pub(super) struct MemberTimers {
+    pub(super) last_seen: Time,
     join: Option<Parked>,
     sync: Option<Parked>,
     /// Whether the member has never got a response. Its client may have given up without the coordinator
@@ -37,14 +37,14 @@ pub(super) struct Presence {
     syncs_since: Option<Time>,
 }
 
-impl Presence {
+impl MemberTimers {
     /// Returns when the member was last known to be alive.
     pub(super) fn alive_at(&self, now: Time) -> Time {
-        if self.join.is_some() || self.sync.is_some() { now } else { self.heard }
+        if self.join.is_some() || self.sync.is_some() { now } else { self.last_seen }
     }
 
-    fn of(now: Time) -> Presence {
-        Presence { heard: now, join: None, sync: None, is_new: false, syncs_since: None }
+    fn of(now: Time) -> MemberTimers {
+        MemberTimers { last_seen: now, join: None, sync: None, is_new: false, syncs_since: None }
     }
 
     pub(super) fn take_parked(&mut self) -> impl Iterator<Item = Parked> + use<> {
@@ -54,8 +54,8 @@ impl Presence {
 
 /// The timers and parked requests of one group.
 #[derive(Debug, Default)]
-pub(super) struct Round {
-    pub(super) members: BTreeMap<Arc<str>, Presence>,
+pub(super) struct GroupTimers {
+    pub(super) members: BTreeMap<Arc<str>, MemberTimers>,
     /// When the rebalance or the generation started.
     pub(super) since: Time,
     /// When the current wait for joins started. A wait in which no member joins is repeated.
@@ -66,52 +66,56 @@ pub(super) struct Round {
     pub(super) due: Option<Time>,
 }
 
-impl Round {
+impl GroupTimers {
     /// Starts a full session for each member.
-    pub(super) fn of<'a>(now: Time, members: impl Iterator<Item = &'a Arc<str>>, phase: Phase) -> Round {
+    pub(super) fn of<'a>(
+        now: Time,
+        members: impl Iterator<Item = &'a Arc<str>>,
+        phase: Phase,
+    ) -> GroupTimers {
         let syncs_since = (phase == Phase::Syncing).then_some(now);
-        let presence = || Presence { syncs_since, ..Presence::of(now) };
-        let members = members.map(|member| (member.clone(), presence())).collect();
-        Round { members, since: now, joins_since: now, joins_until: now, due: None }
+        let timers = || MemberTimers { syncs_since, ..MemberTimers::of(now) };
+        let members = members.map(|member| (member.clone(), timers())).collect();
+        GroupTimers { members, since: now, joins_since: now, joins_until: now, due: None }
     }
 
-    pub(super) fn hear(&mut self, now: Time, member: &str) {
-        if let Some(presence) = self.members.get_mut(member) {
-            presence.heard = now;
+    pub(super) fn keep_alive(&mut self, now: Time, member: &str) {
+        if let Some(timers) = self.members.get_mut(member) {
+            timers.last_seen = now;
         }
     }
 
     /// Parks a join. Returns the member's earlier one, if it is still parked.
     pub(super) fn park_join(&mut self, now: Time, member: &Arc<str>, id: RequestId) -> Option<RequestId> {
-        let new = Presence { is_new: true, ..Presence::of(now) };
-        let presence = self.members.entry(member.clone()).or_insert(new);
-        presence.heard = now;
+        let new = MemberTimers { is_new: true, ..MemberTimers::of(now) };
+        let timers = self.members.entry(member.clone()).or_insert(new);
+        timers.last_seen = now;
         // Repeating the join does not restart a new member's timeout.
-        let since = presence.join.map_or(now, |parked| parked.since);
-        Some(presence.join.replace(Parked { id, since })?.id)
+        let since = timers.join.map_or(now, |parked| parked.since);
+        Some(timers.join.replace(Parked { id, since })?.id)
     }
 
     /// Parks a sync. Returns the member's earlier one, if it is still parked.
     pub(super) fn park_sync(&mut self, now: Time, member: &str, id: RequestId) -> Option<RequestId> {
-        let presence = self.members.get_mut(member)?;
-        Some(presence.sync.replace(Parked { id, since: now })?.id)
+        let timers = self.members.get_mut(member)?;
+        Some(timers.sync.replace(Parked { id, since: now })?.id)
     }
 
     /// Records that the member's `SyncGroup` has arrived.
-    pub(super) fn note_sync(&mut self, member: &str) {
-        if let Some(presence) = self.members.get_mut(member) {
-            presence.syncs_since = None;
+    pub(super) fn record_sync(&mut self, member: &str) {
+        if let Some(timers) = self.members.get_mut(member) {
+            timers.syncs_since = None;
         }
     }
 
     /// Records that the member has joined a generation, and starts waiting for its `SyncGroup`.
-    pub(super) fn note_joined(&mut self, now: Time, member: &Arc<str>) {
-        let presence = self.members.entry(member.clone()).or_insert_with(|| Presence::of(now));
-        (presence.heard, presence.is_new, presence.syncs_since) = (now, false, Some(now));
+    pub(super) fn record_join(&mut self, now: Time, member: &Arc<str>) {
+        let timers = self.members.entry(member.clone()).or_insert_with(|| MemberTimers::of(now));
+        (timers.last_seen, timers.is_new, timers.syncs_since) = (now, false, Some(now));
     }
 
     pub(super) fn has_joined(&self, member: &str) -> bool {
-        self.members.get(member).is_some_and(|presence| presence.join.is_some())
+        self.members.get(member).is_some_and(|timers| timers.join.is_some())
     }
 
     /// Returns when the next generation starts at the latest, provided that any member has joined.
@@ -121,20 +125,20 @@ impl Round {
 
     /// Takes the parked joins for a new generation. Members without one are not expected to sync.
     pub(super) fn take_joins(&mut self) -> Vec<(Arc<str>, RequestId)> {
-        self.members.values_mut().for_each(|presence| presence.syncs_since = None);
+        self.members.values_mut().for_each(|timers| timers.syncs_since = None);
         let take =
-            |(member, presence): (&Arc<str>, &mut Presence)| Some((member.clone(), presence.join.take()?.id));
+            |(member, timers): (&Arc<str>, &mut MemberTimers)| Some((member.clone(), timers.join.take()?.id));
         self.members.iter_mut().filter_map(take).collect()
     }
 
     pub(super) fn take_syncs(&mut self) -> Vec<(Arc<str>, RequestId)> {
         let take =
-            |(member, presence): (&Arc<str>, &mut Presence)| Some((member.clone(), presence.sync.take()?.id));
+            |(member, timers): (&Arc<str>, &mut MemberTimers)| Some((member.clone(), timers.sync.take()?.id));
         self.members.iter_mut().filter_map(take).collect()
     }
 
     pub(super) fn take_parked(&mut self) -> Vec<RequestId> {
-        self.members.values_mut().flat_map(Presence::take_parked).map(|parked| parked.id).collect()
+        self.members.values_mut().flat_map(MemberTimers::take_parked).map(|parked| parked.id).collect()
     }
 
     /// Returns the members that have missed a deadline.
@@ -143,10 +147,10 @@ impl Round {
         now: Time,
         members: &ClassicMembers,
         phase: Phase,
-    ) -> BTreeMap<Arc<str>, Overdue> {
+    ) -> BTreeMap<Arc<str>, RemovalReason> {
         let longest = longest(members);
-        let overdue = |(member, presence): (&Arc<str>, &Presence)| {
-            let (due, why) = presence.due(members.get(member)?, phase, self.joins_since, longest)?;
+        let overdue = |(member, timers): (&Arc<str>, &MemberTimers)| {
+            let (due, why) = timers.due(members.get(member)?, phase, self.joins_since, longest)?;
             (due <= now).then(|| (member.clone(), why))
         };
         self.members.iter().filter_map(overdue).collect()
@@ -155,8 +159,8 @@ impl Round {
     /// Returns the group's next deadline.
     pub(super) fn next_due(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
         let longest = longest(members);
-        let of_members = self.members.iter().filter_map(|(member, presence)| {
-            presence.due(members.get(member)?, phase, self.joins_since, longest).map(|(due, _)| due)
+        let of_members = self.members.iter().filter_map(|(member, timers)| {
+            timers.due(members.get(member)?, phase, self.joins_since, longest).map(|(due, _)| due)
         });
         let begins = (phase == Phase::Joining)
             .then(|| if now < self.joins_until { self.joins_until } else { self.joins_deadline(members) });
@@ -164,7 +168,7 @@ impl Round {
     }
 }
 
-impl Presence {
+impl MemberTimers {
     /// Returns when the member is removed if it sends nothing, and why. The rebalance started at `since`, and
     /// times out after `longest`.
     fn due(
@@ -173,19 +177,21 @@ impl Presence {
         phase: Phase,
         since: Time,
         longest: Duration,
-    ) -> Option<(Time, Overdue)> {
+    ) -> Option<(Time, RemovalReason)> {
         if let Some(join) = self.join {
-            return self.is_new.then(|| (join.since + limits::GROUP_NEW_MEMBER_TIME_MAX, Overdue::Late));
+            return self
+                .is_new
+                .then(|| (join.since + limits::GROUP_NEW_MEMBER_TIME_MAX, RemovalReason::Late));
         }
         if self.sync.is_some() {
             return None;
         }
-        let silent = (self.heard + member.session, Overdue::Silent);
+        let silent = (self.last_seen + member.session, RemovalReason::Silent);
         let awaited_since = match phase {
             Phase::Joining => member.instance.is_none().then_some(since),
             Phase::Syncing | Phase::Stable => self.syncs_since,
         };
-        Some(awaited_since.map_or(silent, |since| silent.min((since + longest, Overdue::Late))))
+        Some(awaited_since.map_or(silent, |since| silent.min((since + longest, RemovalReason::Late))))
     }
 }
 

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::group::classic::request::{
-    ClassicBeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, Leaver, SyncGroup,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    SyncGroup,
 };
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::records::MemberProtocol;
-use quire_engine::group::request::{Asker, Commit, OffsetToCommit};
-use quire_engine::group::{Generation, GroupRefusal, GroupSettings, Request, Response, Topics};
+use quire_engine::group::request::{Commit, MemberRef, OffsetToCommit};
+use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response, Topics};
 
-use crate::groups::desk::{Answered, Desk, GROUP};
+use crate::groups::harness::{GROUP, Harness, Responded};
 
-pub type Answer = Result<ClassicResponse, GroupRefusal>;
+pub type ClassicResult = Result<ClassicResponse, CoordinatorError>;
 
 pub const SESSION: Duration = Duration::from_secs(10);
 pub const REBALANCE: Duration = Duration::from_secs(60);
@@ -76,74 +77,74 @@ pub fn static_consumer(instance: &str) -> JoinGroup {
     JoinGroup { instance: Some(instance.into()), can_skip_assignment: true, ..consumer("static") }
 }
 
-pub fn asker(member: &str, generation: i32) -> Asker {
-    Asker { member: member.into(), epoch: Generation(generation), ..Asker::default() }
+pub fn sender(member: &str, generation: i32) -> MemberRef {
+    MemberRef { member: member.into(), epoch: Generation(generation), ..MemberRef::default() }
 }
 
-pub fn leaver(member: &str) -> Leaver {
-    Leaver { member: member.into(), instance: None }
+pub fn leaver(member: &str) -> LeavingMember {
+    LeavingMember { member: member.into(), instance: None }
 }
 
 /// An active coordinator, and the responses that it has sent so far.
-pub struct Office {
-    pub desk: Desk,
-    pub answers: BTreeMap<u64, Answer>,
+pub struct ClassicHarness {
+    pub harness: Harness,
+    pub answers: BTreeMap<u64, ClassicResult>,
 }
 
-impl Office {
+impl ClassicHarness {
     /// Without a delay for the first rebalance.
-    pub fn with(topics: Arc<Topics>) -> Office {
-        Office::of(
+    pub fn with(topics: Arc<Topics>) -> ClassicHarness {
+        ClassicHarness::of(
             GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() },
             topics,
         )
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Office {
-        Office { desk: Desk::of(settings, topics), answers: BTreeMap::new() }
+    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicHarness {
+        ClassicHarness { harness: Harness::of(settings, topics), answers: BTreeMap::new() }
     }
 
-    fn keep(&mut self, answers: Vec<Answered>) {
+    fn keep(&mut self, answers: Vec<Responded>) {
         for (id, answer) in answers {
             let answer = answer.map(|response| match response {
                 Response::Classic(response) => response,
                 other => panic!("{other:?}"),
             });
-            assert!(self.answers.insert(id, answer).is_none(), "a request is answered once");
+            assert!(self.answers.insert(id, answer).is_none(), "each request gets one response");
         }
     }
 
     /// Sends a request whose response may come later, and returns its id.
-    pub fn put(&mut self, request: ClassicRequest) -> u64 {
-        let (id, answers) = self.desk.put(Request::Classic(request));
+    pub fn send(&mut self, request: ClassicRequest) -> u64 {
+        let (id, answers) = self.harness.send(Request::Classic(request));
         self.keep(answers);
         id
     }
 
-    pub fn give(&mut self, input: Input) {
-        let answers = self.desk.give(input);
+    pub fn handle(&mut self, input: Input) {
+        let answers = self.harness.handle(input);
         self.keep(answers);
     }
 
     pub fn wait(&mut self, duration: Duration) {
-        self.desk.now.time = self.desk.now.time + duration;
-        self.desk.now.wall.0 += duration.as_millis() as i64;
-        self.give(Input::TimePassed);
+        self.harness.now.time = self.harness.now.time + duration;
+        self.harness.now.wall.0 += duration.as_millis() as i64;
+        self.handle(Input::TimePassed);
     }
 
     /// Takes the response to a request, if there is one yet.
-    pub fn answer(&mut self, id: u64) -> Option<Answer> {
+    pub fn answer(&mut self, id: u64) -> Option<ClassicResult> {
         self.answers.remove(&id)
     }
 
     /// Sends a request that gets a response at once.
-    pub fn ask(&mut self, request: ClassicRequest) -> Answer {
-        let id = self.put(request);
-        self.answer(id).expect("it is answered at once")
+    pub fn request(&mut self, request: ClassicRequest) -> ClassicResult {
+        let id = self.send(request);
+        self.answer(id).expect("the response is immediate")
     }
 
     pub fn join(&mut self, request: JoinGroup) -> u64 {
-        self.put(ClassicRequest::Join(request))
+        self.send(ClassicRequest::Join(request))
     }
 
     /// Takes the successful response to a join.
@@ -159,7 +160,7 @@ impl Office {
             |(member, bytes): &(&str, &str)| ((*member).into(), Bytes::copy_from_slice(bytes.as_bytes()));
         ClassicRequest::Sync(SyncGroup {
             group: GROUP.into(),
-            asker: asker(member, generation),
+            sender: sender(member, generation),
             protocol_type: None,
             protocol: None,
             assignments: assignments.iter().map(own).collect(),
@@ -167,7 +168,7 @@ impl Office {
     }
 
     pub fn sync(&mut self, member: &str, generation: i32, assignments: &[(&str, &str)]) -> u64 {
-        self.put(Office::sync_request(member, generation, assignments))
+        self.send(ClassicHarness::sync_request(member, generation, assignments))
     }
 
     /// Takes the assignment from the response to a sync.
@@ -180,13 +181,13 @@ impl Office {
         }
     }
 
-    pub fn beat(&mut self, member: &str, generation: i32) -> Answer {
-        let asker = asker(member, generation);
-        self.ask(ClassicRequest::Beat(ClassicBeat { group: GROUP.into(), asker }))
+    pub fn beat(&mut self, member: &str, generation: i32) -> ClassicResult {
+        let sender = sender(member, generation);
+        self.request(ClassicRequest::Heartbeat(ClassicHeartbeat { group: GROUP.into(), sender }))
     }
 
-    pub fn leave(&mut self, members: Vec<Leaver>) -> Vec<Result<(), GroupRefusal>> {
-        match self.ask(ClassicRequest::Leave(LeaveGroup { group: GROUP.into(), members })) {
+    pub fn leave(&mut self, members: Vec<LeavingMember>) -> Vec<Result<(), CoordinatorError>> {
+        match self.request(ClassicRequest::Leave(LeaveGroup { group: GROUP.into(), members })) {
             Ok(ClassicResponse::Left(outcomes)) => outcomes,
             other => panic!("{other:?}"),
         }
@@ -194,14 +195,14 @@ impl Office {
 
     pub fn commit(
         &mut self,
-        asker: Option<Asker>,
+        sender: Option<MemberRef>,
         offsets: Vec<OffsetToCommit>,
-    ) -> Result<Response, GroupRefusal> {
-        self.desk.ask(Request::Commit(Commit {
+    ) -> Result<Response, CoordinatorError> {
+        self.harness.request(Request::Commit(Commit {
             group: GROUP.into(),
-            asker,
+            sender,
             offsets,
-            may_go_back: true,
+            may_rewind: true,
             principal: "".into(),
         }))
     }
@@ -219,7 +220,7 @@ impl Office {
             let joined: Vec<Joined> = joins.into_iter().map(|id| self.joined(id)).collect();
             members.push(joined[0].member.clone());
         }
-        let generation = self.desk_generation();
+        let generation = self.current_generation();
         let own: Vec<(&str, &str)> = members.iter().map(|member| (&**member, &**member)).collect();
         for member in &members {
             let id = self.sync(member, generation, &own);
@@ -229,18 +230,18 @@ impl Office {
     }
 
     pub fn describe(&mut self) -> quire_engine::group::description::GroupDescription {
-        match self.desk.ask(Request::Describe { group: GROUP.into() }) {
+        match self.harness.request(Request::Describe { group: GROUP.into() }) {
             Ok(Response::Description(description)) => *description,
             other => panic!("{other:?}"),
         }
     }
 
-    fn desk_generation(&mut self) -> i32 {
+    fn current_generation(&mut self) -> i32 {
         self.describe().summary.generation.0
     }
 }
 
 /// Returns the error for a group that is rebalancing.
-pub fn rebalancing() -> Answer {
-    Err(GroupRefusal::Rebalancing { group: GROUP.into() })
+pub fn rebalancing() -> ClassicResult {
+    Err(CoordinatorError::Rebalancing { group: GROUP.into() })
 }

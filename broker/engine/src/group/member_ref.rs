@@ -6,7 +6,7 @@ use super::records::Generation;
 
 /// The member that sends a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Asker {
+pub struct MemberRef {
     /// The member id.
     pub member: Arc<str>,
     /// The member epoch, or a classic member's generation.

@@ -7,13 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, RequestId, Serial};
 use quire_engine::group::coordinator::{Coordinator, GroupMachine, Input, Notice};
-use quire_engine::group::records::{KeyValue, MARK_KEY};
+use quire_engine::group::records::{KeyValue, NO_OP_KEY};
 use quire_engine::group::request::{
-    Asker, Commit, CommitOutcome, FetchOffsets, HeartbeatAnswer, OffsetChange, OffsetToCommit,
+    Commit, CommitOutcome, FetchOffsets, HeartbeatResponse, MemberRef, OffsetChange, OffsetToCommit,
 };
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{
-    Generation, GroupRefusal, GroupSettings, Groups, Heartbeat, Partitions, Record, Request, Response, Topics,
+    CoordinatorError, Generation, GroupSettings, Groups, Heartbeat, Partitions, Record, Request, Response,
+    Topics,
 };
 use quire_engine::machine::Replicated;
 use quire_engine::{SplitMix64, Time};
@@ -84,75 +85,75 @@ pub fn owns(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
 }
 
 pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request {
-    let asker = Some(Asker { member: member.into(), epoch: Generation(epoch), ..Asker::default() });
-    Request::Commit(Commit { group: GROUP.into(), asker, offsets, may_go_back: false, principal: "".into() })
+    let sender = Some(MemberRef { member: member.into(), epoch: Generation(epoch), ..MemberRef::default() });
+    Request::Commit(Commit { group: GROUP.into(), sender, offsets, may_rewind: false, principal: "".into() })
 }
 
 /// A request id and its response.
-pub type Answered = (u64, Result<Response, GroupRefusal>);
+pub type Responded = (u64, Result<Response, CoordinatorError>);
 
 /// An active coordinator with its log and clocks.
-pub struct Desk {
+pub struct Harness {
     driver: Driver<GroupMachine>,
     pub log: Vec<KeyValue>,
     pub now: Now,
     pub random: SplitMix64,
     asked: u64,
-    /// Uncommitted appends, while `holds` is set.
+    /// Uncommitted appends, while `holds_appends` is set.
     pub held: Vec<(Serial, Vec<KeyValue>)>,
-    pub holds: bool,
+    pub holds_appends: bool,
     pub epoch: u32,
     pub removed: Vec<String>,
     /// The partition counts of `Unassigned` notices.
     pub unassigned: Vec<usize>,
     /// The evicted groups.
-    pub forgotten: Vec<Arc<str>>,
+    pub evicted: Vec<Arc<str>>,
 }
 
-impl Desk {
+impl Harness {
     /// Creates an active coordinator with these topics and no groups.
-    pub fn with(topics: Arc<Topics>) -> Desk {
-        Desk::of(GroupSettings::default(), topics)
+    pub fn with(topics: Arc<Topics>) -> Harness {
+        Harness::of(GroupSettings::default(), topics)
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Desk {
+    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Harness {
         let now = Now {
             time: Time::after_origin(Duration::from_secs(1000)),
             wall: Timestamp(1_700_000_000_000),
             is_trusted: true,
             has_older_brokers: false,
         };
-        let mut desk = Desk {
+        let mut harness = Harness {
             driver: Driver::new(GroupMachine::new(settings)),
             log: Vec::new(),
             now,
             random: SplitMix64::new(1),
             asked: 0,
             held: Vec::new(),
-            holds: false,
+            holds_appends: false,
             epoch: 0,
             removed: Vec::new(),
             unassigned: Vec::new(),
-            forgotten: Vec::new(),
+            evicted: Vec::new(),
         };
-        desk.give(Input::Topics(topics));
-        desk.lead();
-        desk
+        harness.handle(Input::Topics(topics));
+        harness.lead();
+        harness
     }
 
     /// Leads in a new leader epoch, and loads.
     pub fn lead(&mut self) {
         self.epoch += 1;
         self.report(leads(self.epoch, true));
-        assert_eq!(self.coordinator().deciding(), Some(LeaderEpoch(self.epoch)));
+        assert_eq!(self.coordinator().active_epoch(), Some(LeaderEpoch(self.epoch)));
     }
 
     /// Handles an input, executes the commands, and returns the responses.
-    pub fn give(&mut self, input: Input) -> Vec<Answered> {
+    pub fn handle(&mut self, input: Input) -> Vec<Responded> {
         self.report(Event::Input(input))
     }
 
-    fn report(&mut self, event: Event<GroupMachine>) -> Vec<Answered> {
+    fn report(&mut self, event: Event<GroupMachine>) -> Vec<Responded> {
         let mut answers = Vec::new();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -168,18 +169,18 @@ impl Desk {
                     }
                     Command::Append { leader_epoch, serial, records } => {
                         assert_eq!(leader_epoch, LeaderEpoch(self.epoch));
-                        if self.holds {
-                            self.held.push((serial, unmarked(records)));
+                        if self.holds_appends {
+                            self.held.push((serial, without_no_ops(records)));
                         } else {
-                            self.log.extend(unmarked(records));
+                            self.log.extend(without_no_ops(records));
                             events.push_back(Event::Appended(serial, Ok(())));
                         }
                     }
-                    Command::Answer(id, result) => answers.push((id.0, result)),
+                    Command::Respond(id, result) => answers.push((id.0, result)),
                     Command::Notice(Notice::Unassigned { partitions, .. }) => {
                         self.unassigned.push(partitions)
                     }
-                    Command::Notice(Notice::Forgotten(forgotten)) => self.forgotten.push(forgotten.group),
+                    Command::Notice(Notice::Evicted(evicted)) => self.evicted.push(evicted.group),
                     Command::Notice(Notice::Removed { member, why, .. }) => {
                         self.removed.push(format!("{member} {why:?}"))
                     }
@@ -194,50 +195,50 @@ impl Desk {
     }
 
     /// Commits the oldest held append.
-    pub fn commit_one(&mut self) -> Vec<Answered> {
+    pub fn commit_one(&mut self) -> Vec<Responded> {
         let (serial, records) = self.held.remove(0);
         self.log.extend(records);
         self.report(Event::Appended(serial, Ok(())))
     }
 
     /// Sends a request, and returns its id and the immediate responses.
-    pub fn put(&mut self, request: Request) -> (u64, Vec<Answered>) {
+    pub fn send(&mut self, request: Request) -> (u64, Vec<Responded>) {
         self.asked += 1;
-        (self.asked, self.give(Input::Asked { id: RequestId(self.asked), request }))
+        (self.asked, self.handle(Input::Request { id: RequestId(self.asked), request }))
     }
 
     /// Sends a request that gets a response at once.
-    pub fn ask(&mut self, request: Request) -> Result<Response, GroupRefusal> {
-        let (id, mut answers) = self.put(request);
+    pub fn request(&mut self, request: Request) -> Result<Response, CoordinatorError> {
+        let (id, mut answers) = self.send(request);
         assert_eq!(answers.len(), 1, "{answers:?}");
         let (answered, result) = answers.remove(0);
         assert_eq!(answered, id);
         result
     }
 
-    pub fn beats(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, GroupRefusal> {
-        match self.ask(Request::Heartbeat(heartbeat))? {
+    pub fn heartbeat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatResponse, CoordinatorError> {
+        match self.request(Request::Heartbeat(heartbeat))? {
             Response::Heartbeat(answer) => Ok(answer),
             other => panic!("{other:?}"),
         }
     }
 
     /// Sends a heartbeat; `None` if the member left or was rejected.
-    pub fn beats_or_leaves(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatAnswer> {
-        match self.ask(Request::Heartbeat(heartbeat)) {
+    pub fn try_heartbeat(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatResponse> {
+        match self.request(Request::Heartbeat(heartbeat)) {
             Ok(Response::Heartbeat(answer)) => Some(answer),
             _ => None,
         }
     }
 
-    pub fn leaves(&mut self, member: &str, epoch: Generation) -> Result<Response, GroupRefusal> {
-        self.ask(Request::Heartbeat(beat(member, epoch.0)))
+    pub fn leaves(&mut self, member: &str, epoch: Generation) -> Result<Response, CoordinatorError> {
+        self.request(Request::Heartbeat(beat(member, epoch.0)))
     }
 
     /// Joins, and returns epoch and assignment.
     pub fn joins(&mut self, heartbeat: Heartbeat) -> (i32, Partitions) {
-        let answer = self.beats(heartbeat).expect("it joins");
-        (answer.epoch.0, answer.assignment.expect("whoever joins is told what it has"))
+        let answer = self.heartbeat(heartbeat).expect("it joins");
+        (answer.epoch.0, answer.assignment.expect("a join returns the assignment"))
     }
 
     pub fn commits(
@@ -245,8 +246,8 @@ impl Desk {
         member: &str,
         epoch: i32,
         offsets: Vec<OffsetToCommit>,
-    ) -> Result<Vec<CommitOutcome>, GroupRefusal> {
-        match self.ask(commit(member, epoch, offsets))? {
+    ) -> Result<Vec<CommitOutcome>, CoordinatorError> {
+        match self.request(commit(member, epoch, offsets))? {
             Response::Commit(outcomes) => Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect()),
             other => panic!("{other:?}"),
         }
@@ -255,7 +256,7 @@ impl Desk {
     /// Fetches the committed offsets.
     pub fn offsets(&mut self) -> BTreeMap<TopicPartition, u64> {
         let request = FetchOffsets { group: GROUP.into(), partitions: None };
-        match self.ask(Request::FetchOffsets(request)) {
+        match self.request(Request::FetchOffsets(request)) {
             Ok(Response::Offsets(offsets)) => {
                 offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect()
             }
@@ -267,7 +268,7 @@ impl Desk {
     pub fn wait(&mut self, duration: Duration) {
         self.now.time = self.now.time + duration;
         self.now.wall.0 += duration.as_millis() as i64;
-        self.give(Input::TimePassed);
+        self.handle(Input::TimePassed);
     }
 
     /// Returns the state that a new coordinator would load from the log.
@@ -286,8 +287,8 @@ pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
 }
 
 /// Removes the no-op records.
-pub fn unmarked(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
-    records.retain(|(key, _)| key != MARK_KEY);
+pub fn without_no_ops(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
+    records.retain(|(key, _)| key != NO_OP_KEY);
     records
 }
 
@@ -300,7 +301,7 @@ pub fn rebuild(log: &[KeyValue], topics: Arc<Topics>) -> Groups {
 
 pub fn apply(groups: &mut Groups, log: &[KeyValue]) {
     for (key, value) in log {
-        let record = Record::decode(key, value.as_deref()).expect("what was written can be read");
+        let record = Record::decode(key, value.as_deref()).expect("written records decode");
         let Ok(()) = groups.apply(&record);
     }
 }

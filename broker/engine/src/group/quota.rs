@@ -15,7 +15,7 @@ use quire_protocol::{Timestamp, limits};
 
 use super::records::{GroupRecord, Record};
 use super::state::Group;
-use super::{Change, GroupRefusal, Groups};
+use super::{CoordinatorError, GroupUpdate, Groups};
 
 /// The placeholder owner of groups without one.
 const NO_OWNER: &str = "";
@@ -24,7 +24,7 @@ static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), u
 
 /// A group that was evicted because its owner exceeded its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forgotten {
+pub struct Evicted {
     /// The group id.
     pub group: Arc<str>,
     /// The user that owned it.
@@ -37,7 +37,7 @@ pub struct Forgotten {
 
 /// The quota usage of all users.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct Quotas {
     users: BTreeMap<Arc<str>, Usage>,
     /// Bytes of all groups.
     bytes: usize,
@@ -53,7 +53,7 @@ struct Usage {
     unused_bytes: usize,
 }
 
-impl Room {
+impl Quotas {
     /// Adds a group's usage, after a change.
     pub(super) fn add(&mut self, id: &Arc<str>, group: &Group) {
         if group.is_gone() {
@@ -96,7 +96,7 @@ impl Room {
 impl Groups {
     /// Makes this principal the owner of a group that has none.
     pub(super) fn claim(&mut self, now: Timestamp, group: &Arc<str>, principal: &Arc<str>) -> Vec<Record> {
-        let mut change = Change::of(self, group, now);
+        let mut change = GroupUpdate::of(self, group, now);
         let unowned = change.state().record.as_ref().filter(|record| record.owner.is_none());
         if let Some(record) = unowned.filter(|_| **principal != *NO_OWNER) {
             let value = Some(GroupRecord { owner: Some(principal.clone()), ..record.clone() });
@@ -107,31 +107,36 @@ impl Groups {
 
     /// Evicts the principal's least recently used group if the principal exceeds its quota. Never evicts a
     /// group with members, or the group `used`.
-    pub(super) fn make_room(
+    pub(super) fn evict_if_over_quota(
         &mut self,
         now: Timestamp,
         used: &Arc<str>,
         principal: &Arc<str>,
-    ) -> Option<(Forgotten, Vec<Record>)> {
-        let usage = self.room.of(principal);
+    ) -> Option<(Evicted, Vec<Record>)> {
+        let usage = self.quotas.of(principal);
         if usage.groups <= limits::GROUPS_MAX && usage.bytes <= self.settings.bytes_max {
             return None;
         }
         let (unused_since, group) = usage.unused.iter().find(|(_, group)| group != used)?.clone();
         let offsets = self.groups[&group].offsets.len();
         let records = self.forget(now, &group);
-        Some((Forgotten { group, owner: principal.clone(), unused_since, offsets }, records))
+        Some((Evicted { group, owner: principal.clone(), unused_since, offsets }, records))
     }
 
     /// Checks that a request of this principal may add `more` bytes to a group. A request that adds none
     /// always passes.
-    pub(super) fn check_room(&self, group: &str, principal: &str, more: usize) -> Result<(), GroupRefusal> {
+    pub(super) fn check_quota(
+        &self,
+        group: &str,
+        principal: &str,
+        more: usize,
+    ) -> Result<(), CoordinatorError> {
         if more == 0 {
             return Ok(());
         }
         let group = self.groups.get(group);
         let owner = group.and_then(Group::owner).map_or(principal, |owner| owner);
-        let (usage, max) = (self.room.of(owner), self.settings.bytes_max);
+        let (usage, max) = (self.quotas.of(owner), self.settings.bytes_max);
         let (more, removable) = match group {
             // The request makes the principal the group's owner.
             Some(group) if owner_name(group) != owner => (more + group.bytes, usage.unused_bytes),
@@ -142,29 +147,33 @@ impl Groups {
         let given = (usage.bytes - removable).saturating_add(more);
         if given > max {
             let what = "bytes of one user's groups on one partition of the internal topic";
-            return Err(GroupRefusal::TooMany { what, given, max });
+            return Err(CoordinatorError::TooMany { what, given, max });
         }
         let what = "bytes of all users' groups on one partition of the internal topic";
-        check_all_users(what, self.room.bytes - self.room.of(NO_OWNER).bytes, usage.bytes, more, max)
+        check_all_users(what, self.quotas.bytes - self.quotas.of(NO_OWNER).bytes, usage.bytes, more, max)
     }
 
     /// Checks that this principal may create a group, if necessary by evicting an unused one.
-    pub(super) fn check_is_room_for_a_group(&self, principal: &str) -> Result<(), GroupRefusal> {
-        let (usage, max) = (self.room.of(principal), limits::GROUPS_MAX);
+    pub(super) fn check_can_create_group(&self, principal: &str) -> Result<(), CoordinatorError> {
+        let (usage, max) = (self.quotas.of(principal), limits::GROUPS_MAX);
         if usage.groups >= max && usage.unused.is_empty() {
-            return Err(GroupRefusal::TooMany { what: "groups of one user", given: usage.groups + 1, max });
+            return Err(CoordinatorError::TooMany {
+                what: "groups of one user",
+                given: usage.groups + 1,
+                max,
+            });
         }
-        let all = self.groups.len() - self.room.of(NO_OWNER).groups;
+        let all = self.groups.len() - self.quotas.of(NO_OWNER).groups;
         check_all_users("groups of all users", all, usage.groups, 1, max)
     }
 
     /// Returns whether the offsets of added partitions fit without an eviction. A group with members may
     /// exceed the quota by as much as its owner's next request can evict.
-    pub(super) fn has_room_for_additions(&self, id: &str, more: usize) -> bool {
+    pub(super) fn additions_fit_quota(&self, id: &str, more: usize) -> bool {
         let Some(group) = self.groups.get(id) else { return false };
         let owner = owner_name(group);
-        let fits = group.member_count() > 0 || self.room.of(owner).bytes + more <= self.settings.bytes_max;
-        fits && self.check_room(id, owner, more).is_ok()
+        let fits = group.member_count() > 0 || self.quotas.of(owner).bytes + more <= self.settings.bytes_max;
+        fits && self.check_quota(id, owner, more).is_ok()
     }
 }
 
@@ -179,14 +188,14 @@ fn check_all_users(
     own: usize,
     more: usize,
     user_max: usize,
-) -> Result<(), GroupRefusal> {
+) -> Result<(), CoordinatorError> {
     // Beyond its quota a user's groups evict each other, so the total does not grow.
     let after = (own + more).min(user_max);
     let is_small = after <= user_max / limits::GROUP_SMALL_USER_DIVISOR;
     let max = user_max.saturating_mul(limits::GROUP_FULL_USERS + usize::from(is_small));
     let given = all + after.saturating_sub(own);
     if after > own && given > max {
-        return Err(GroupRefusal::TooMany { what, given, max });
+        return Err(CoordinatorError::TooMany { what, given, max });
     }
     Ok(())
 }

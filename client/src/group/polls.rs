@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 /// The time of the application's last poll. An application that waits for a record is woken regularly, so
 /// that it polls again.
 #[derive(Debug)]
-pub(super) struct Busy {
+pub(super) struct PollTracker {
     origin: Instant,
     /// Milliseconds since the origin.
     polled_at: AtomicU64,
@@ -17,11 +17,11 @@ pub(super) struct Busy {
     is_awaited: AtomicBool,
 }
 
-impl Busy {
+impl PollTracker {
     /// Starts as if the application had polled at `now`.
-    pub(super) fn new(now: Instant) -> Busy {
+    pub(super) fn new(now: Instant) -> PollTracker {
         let (polled_at, polled) = (AtomicU64::new(0), Notify::new());
-        Busy { origin: now, polled_at, polled, is_awaited: AtomicBool::new(false) }
+        PollTracker { origin: now, polled_at, polled, is_awaited: AtomicBool::new(false) }
     }
 
     /// Records a poll.
@@ -54,19 +54,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_poll_is_heard_of_by_who_waits_for_it() {
-        let begun = Instant::now();
-        let busy = Busy::new(begun);
+    async fn poll_wakes_the_waiting_task() {
+        let started = Instant::now();
+        let polls = PollTracker::new(started);
         let second = Duration::from_secs(1);
-        assert_eq!(busy.polled_at(), begun);
-        assert!(busy.polled_after(begun).now_or_never().is_none());
-        busy.polled(begun + second);
-        assert_eq!(busy.polled_at(), begun + second);
-        busy.polled_after(begun).await;
-        let wait = busy.polled_after(begun + second);
+        assert_eq!(polls.polled_at(), started);
+        assert!(polls.polled_after(started).now_or_never().is_none());
+        polls.polled(started + second);
+        assert_eq!(polls.polled_at(), started + second);
+        polls.polled_after(started).await;
+        let wait = polls.polled_after(started + second);
         tokio::pin!(wait);
         assert!(wait.as_mut().now_or_never().is_none());
-        busy.polled(begun + 2 * second);
+        polls.polled(started + 2 * second);
         wait.await;
     }
 }
