@@ -80,7 +80,7 @@ impl Certificates {
         }
     }
 
-    /// What clients must trust: the cluster's authorities, and the issuers of an external certificate.
+    /// Returns the roots for clients: the cluster's authorities, and the issuers of an external certificate.
     pub(crate) fn with_external(&self, authority_pem: &str) -> String {
         [authority_pem, &self.tls.trust.external.load().issuers_pem].concat()
     }
@@ -90,7 +90,7 @@ impl Certificates {
         let authority_pem = self.with_external(&authorities.broker_issuers_pem);
         let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
         let certificate =
-            Parsed::from_pem(&certificate_pem).expect("what the authority signs is a certificate");
+            Parsed::from_pem(&certificate_pem).expect("the authority returns a valid certificate");
         Ok(Signed { certificate_pem, certificate, authority_pem })
     }
 

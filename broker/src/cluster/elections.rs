@@ -21,7 +21,7 @@ use crate::shard::Partitions;
 
 /// A broker that has not read its log within this time responds that the survey is pending.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
 const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
 const AUTOMATIC_INTERVAL: Duration = Duration::from_millis(500);
@@ -94,13 +94,13 @@ impl ClusterView {
     }
 
     async fn ask_replica(&self, broker: BrokerId, id: TopicPartition, epoch: LeaderEpoch) -> ReplicaSurvey {
-        let asked = SurveyRequest {
+        let request = SurveyRequest {
             topic_id: id.topic.0.to_vec().into(),
             partition: id.partition.0,
             leader_epoch: epoch.0,
         };
-        match self.peers.call(broker, request::Body::Survey(asked), ANSWER_TIME_MAX).await {
-            Ok(response::Body::Survey(answer)) => match (answer.contents, answer.error) {
+        match self.peers.call(broker, request::Body::Survey(request), RESPONSE_TIME_MAX).await {
+            Ok(response::Body::Survey(reply)) => match (reply.contents, reply.error) {
                 (Some(contents), _) => ReplicaSurvey::Read(contents.into()),
                 (None, error) if error.is_empty() => ReplicaSurvey::Pending,
                 (None, error) => ReplicaSurvey::Unknown(error),
@@ -117,31 +117,31 @@ impl LocalSurveys {
     }
 
     /// Handles another broker's survey request. The first request starts the survey.
-    pub(super) async fn answer(
+    pub(super) async fn respond(
         &self,
         image: &Image,
         partitions: Option<Partitions>,
-        asked: SurveyRequest,
+        request: SurveyRequest,
     ) -> response::Body {
-        let Some(topic) = TopicId::from_slice(&asked.topic_id) else {
+        let Some(topic) = TopicId::from_slice(&request.topic_id) else {
             return response::Body::Failure(Failure::new(
                 ErrorCode::InvalidRequest,
                 "a topic id has 16 bytes",
             ));
         };
         let key = (
-            TopicPartition { topic, partition: PartitionIndex(asked.partition) },
-            LeaderEpoch(asked.leader_epoch),
+            TopicPartition { topic, partition: PartitionIndex(request.partition) },
+            LeaderEpoch(request.leader_epoch),
         );
-        let mut answer = SurveyResponse::default();
+        let mut reply = SurveyResponse::default();
         if let Some(survey) = partitions.and_then(|partitions| self.find_or_start(image, partitions, key)) {
             match timeout(SURVEY_WAIT, survey).await {
-                Ok(Ok(contents)) => answer.contents = Some(contents.into()),
-                Ok(Err(error)) if error.code != ErrorCode::Unavailable => answer.error = error.message,
+                Ok(Ok(contents)) => reply.contents = Some(contents.into()),
+                Ok(Err(error)) if error.code != ErrorCode::Unavailable => reply.error = error.message,
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        response::Body::Survey(answer)
+        response::Body::Survey(reply)
     }
 
     /// `None` while this broker's metadata has another leader epoch than the request.
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
         let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));
-        assert!(is_usable(Some(&read), ANSWER_TIME_MAX) && !is_usable(Some(&read), SURVEY_IDLE_MAX));
+        assert!(is_usable(Some(&read), RESPONSE_TIME_MAX) && !is_usable(Some(&read), SURVEY_IDLE_MAX));
         assert!(is_usable(None, SURVEY_IDLE_MAX) && !is_usable(Some(&failed), Duration::ZERO));
     }
 

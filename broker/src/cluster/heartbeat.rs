@@ -203,16 +203,16 @@ fn log_trouble(trouble: Option<Trouble>) {
 impl Heartbeats {
     /// Applies the controller's verdict on this broker's wall clock, and the feature level that comes with
     /// it.
-    fn on_clock_verdict(&self, shown: Now, answer: Option<&peer::ClockVerdict>) {
+    fn on_clock_verdict(&self, shown: Now, reply: Option<&peer::ClockVerdict>) {
         // An older controller compares no clocks.
-        let verdict = answer.map_or(ClockVerdict::Alone, |answer| match answer.state() {
+        let verdict = reply.map_or(ClockVerdict::Alone, |reply| match reply.state() {
             ClockState::Pending => ClockVerdict::Pending,
             ClockState::Uncompared => ClockVerdict::Uncompared,
             ClockState::Alone => ClockVerdict::Alone,
             ClockState::Right => ClockVerdict::Right,
-            ClockState::Wrong => ClockVerdict::Wrong { ahead_ms: answer.ahead_ms },
+            ClockState::Wrong => ClockVerdict::Wrong { ahead_ms: reply.ahead_ms },
         });
-        self.metadata.set_reported_level(Level(answer.is_some_and(|answer| answer.is_sent_by_all).into()));
+        self.metadata.set_reported_level(Level(reply.is_some_and(|reply| reply.is_sent_by_all).into()));
         self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));
         let was_wrong = self.clock.wrong_by_ms().is_some();
         self.clock.on_verdict(shown, verdict);
@@ -243,25 +243,25 @@ impl Heartbeats {
             starting: None,
         };
         let body = request::Body::Heartbeat(beat);
-        let answer = match self.peers.call(controller, body, response_timeout).await {
-            Ok(response::Body::Heartbeat(answer)) => answer,
+        let reply = match self.peers.call(controller, body, response_timeout).await {
+            Ok(response::Body::Heartbeat(reply)) => reply,
             Ok(_) => return Outcome::Lost,
             Err(error) => {
                 tracing::debug!(%error, "a heartbeat was lost");
                 return Outcome::Lost;
             }
         };
-        if answer.is_elsewhere {
+        if reply.is_elsewhere {
             return Outcome::NotController;
         }
-        if answer.is_removed {
+        if reply.is_removed {
             handle.note_removal();
         }
-        if answer.is_stale {
+        if reply.is_stale {
             handle.is_stale(epoch);
             return Outcome::Lost;
         }
-        self.on_clock_verdict(shown, answer.clock.as_ref());
-        Outcome::Accepted(SessionStatus { is_fenced: answer.is_fenced, may_stop: answer.may_stop })
+        self.on_clock_verdict(shown, reply.clock.as_ref());
+        Outcome::Accepted(SessionStatus { is_fenced: reply.is_fenced, may_stop: reply.may_stop })
     }
 }

@@ -22,7 +22,7 @@ use crate::metadata_log::Metadata;
 /// The interval between rounds of status requests, and the timeout of a port probe.
 const ROUND_TIME: Duration = Duration::from_millis(500);
 /// How long a response stays valid, so that one lost response changes nothing.
-const ANSWER_VALID_FOR: Duration = Duration::from_secs(3);
+const RESPONSE_VALID_FOR: Duration = Duration::from_secs(3);
 /// How long a closed port stays valid as evidence. Hosts limit these ICMP errors to about one per second, and
 /// other packets use them up.
 const CLOSED_PORT_VALID_FOR: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ async fn survey(view: &ClusterView) {
 /// Returns for how long a broker counts as having no controller; `None` if it does not respond.
 async fn evidence(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
     match tokio::join!(status::ask(view, broker), view.peers.is_port_closed(broker, ROUND_TIME)) {
-        (PeerStatus::Reported(status), _) if !status.has_controller => Some(ANSWER_VALID_FOR),
+        (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
         (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
         (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),
     }

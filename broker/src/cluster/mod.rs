@@ -601,6 +601,6 @@ pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
 async fn await_task<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
-        Err(_) => panic!("nobody ends the control runtime while something is waited for"),
+        Err(_) => panic!("the control runtime outlives the tasks that are awaited"),
     })
 }

@@ -32,17 +32,17 @@ impl Transport for PeerTransport {
         let (peers, to) = (self.peers.clone(), to.clone());
         Box::pin(async move {
             let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
-            let answer = match call(request.clone()).await {
+            let reply = match call(request.clone()).await {
                 // The image may not have this broker's address yet, because its registration arrives through
                 // this log.
                 Err(PeerError::Unknown(_)) => {
                     peers.set_address(to.broker, HostPort { host: to.host.clone(), port: to.port });
                     call(request).await
                 }
-                answer => answer,
+                reply => reply,
             };
-            match answer {
-                Ok(response::Body::Raft(answer)) => Ok(answer),
+            match reply {
+                Ok(response::Body::Raft(reply)) => Ok(reply),
                 Ok(_) => Err(TransportError::Unanswered("an unexpected response".to_owned())),
                 Err(error) if error.is_outcome_unknown() => {
                     Err(TransportError::Unanswered(error.to_string()))

@@ -27,9 +27,9 @@ pub(super) async fn reported(view: &ClusterView) {
     while !view.is_removed() {
         let image = view.metadata.image();
         for other in image.brokers().filter(|other| other.id != view.broker && other.peer_port != 0) {
-            let asked = request::Body::Heartbeat(HeartbeatRequest::default());
-            let answer = view.peers.call(other.id, asked, ASK_INTERVAL).await;
-            if matches!(answer, Ok(response::Body::Heartbeat(answer)) if answer.is_removed) {
+            let request = request::Body::Heartbeat(HeartbeatRequest::default());
+            let reply = view.peers.call(other.id, request, ASK_INTERVAL).await;
+            if matches!(reply, Ok(response::Body::Heartbeat(reply)) if reply.is_removed) {
                 return;
             }
         }

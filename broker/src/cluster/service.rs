@@ -96,7 +96,7 @@ impl PeerService for Service {
             request::Body::Survey(asked) => {
                 let (surveys, image) = (Arc::clone(&self.surveys), self.metadata.image());
                 let partitions = self.partitions.get().cloned();
-                async move { surveys.answer(&image, partitions, asked).await }.boxed()
+                async move { surveys.respond(&image, partitions, asked).await }.boxed()
             }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");

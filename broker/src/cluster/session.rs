@@ -135,7 +135,7 @@ mod tests {
         schedule.send_now(at(10));
         assert!(schedule.try_start(at(10)));
         schedule.complete(at(11), at(10), Outcome::Lost);
-        assert_eq!(schedule.deadline(), Some(at(210)), "what gives no answer is not pressed");
+        assert_eq!(schedule.deadline(), Some(at(210)), "a lost heartbeat is not retried early");
     }
 
     #[test]

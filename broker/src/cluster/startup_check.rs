@@ -84,7 +84,7 @@ enum QueryResult {
 async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> QueryResult {
     let starting = StartingBroker { host: address.host.clone(), port: address.port.into() };
     let question = HeartbeatRequest { starting: Some(starting), ..HeartbeatRequest::default() };
-    let mut answers: FuturesUnordered<_> = others
+    let mut replies: FuturesUnordered<_> = others
         .iter()
         .map(|member| {
             let question = request::Body::Heartbeat(question.clone());
@@ -94,12 +94,12 @@ async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Dur
         .collect();
     let mut best = QueryResult::None;
     // The active controller's response is enough, so do not wait for brokers that are down.
-    while let Some(answer) = answers.next().await {
-        let Ok(response::Body::Heartbeat(answer)) = answer else { continue };
-        match answer.known {
+    while let Some(reply) = replies.next().await {
+        let Ok(response::Body::Heartbeat(reply)) = reply else { continue };
+        match reply.known {
             Some(known) => return QueryResult::Known(known),
-            None if !answer.is_elsewhere => return QueryResult::Unsupported,
-            None if answer.controller_id != 0 => best = QueryResult::Elsewhere,
+            None if !reply.is_elsewhere => return QueryResult::Unsupported,
+            None if reply.controller_id != 0 => best = QueryResult::Elsewhere,
             None => {}
         }
     }

@@ -41,13 +41,13 @@ impl ClusterView {
         let image = self.image_without_obstacle()?;
         let active: Vec<_> =
             image.brokers().filter(|it| it.is_active()).map(|it| (it.id, it.epoch)).collect();
-        let answers = join_all(active.iter().map(|(broker, _)| ask(self, *broker))).await;
+        let replies = join_all(active.iter().map(|(broker, _)| ask(self, *broker))).await;
         let mut newest = applied;
-        for ((broker, epoch), answer) in active.into_iter().zip(answers) {
-            if let Some(why) = fault(&answer, epoch, applied) {
+        for ((broker, epoch), reply) in active.into_iter().zip(replies) {
+            if let Some(why) = fault(&reply, epoch, applied) {
                 return Err(format!("broker {broker} {why}"));
             }
-            if let PeerStatus::Reported(status) = answer {
+            if let PeerStatus::Reported(status) = reply {
                 newest = newest.max(status.applied);
             }
         }
@@ -73,8 +73,8 @@ impl ClusterView {
 }
 
 /// Why a broker cannot be relied on, although the metadata show it as active in `epoch`.
-fn fault(answer: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
-    match answer {
+fn fault(reply: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
+    match reply {
         PeerStatus::Silent => Some("does not answer"),
         PeerStatus::Older => None,
         PeerStatus::Reported(status) if status.is_stopping => Some("is stopping"),

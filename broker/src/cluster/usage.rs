@@ -15,7 +15,7 @@ use crate::process;
 use crate::shard::Partitions;
 use crate::threads::blocking;
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// An upper bound on a log's size, so that sums of reported sizes cannot overflow.
 const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
 
@@ -25,17 +25,17 @@ pub(super) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 /// Queries all unfenced brokers. Omits those that do not respond or run an older version.
 pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
-        (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), ANSWER_TIME_MAX).await)
+        (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), RESPONSE_TIME_MAX).await)
     };
     let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
     let (mut usage, mut sizes) = (Usage::default(), ReplicaSizes::new());
-    for (broker, answer) in join_all(brokers.into_iter().map(ask)).await {
-        let Ok(response::Body::Usage(answer)) = answer else { continue };
+    for (broker, reply) in join_all(brokers.into_iter().map(ask)).await {
+        let Ok(response::Body::Usage(reply)) = reply else { continue };
         usage.disks.insert(
             broker,
-            DiskSpace { size_bytes: answer.disk_size_bytes, free_bytes: answer.disk_free_bytes },
+            DiskSpace { size_bytes: reply.disk_size_bytes, free_bytes: reply.disk_free_bytes },
         );
-        for replica in answer.replicas {
+        for replica in reply.replicas {
             let Some(topic) = TopicId::from_slice(&replica.topic_id) else { continue };
             let id = TopicPartition { topic, partition: PartitionIndex(replica.partition) };
             sizes.insert((id, broker), replica.bytes);

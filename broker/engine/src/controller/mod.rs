@@ -263,7 +263,7 @@ impl Replicated for Controller {
         if let Some(pending) = &mut self.pending {
             pending.records -= 1;
             if pending.records == 0 {
-                assert!(pending.image == *self.applied, "what was applied is what was decided");
+                assert!(pending.image == *self.applied, "the applied image equals the decided one");
                 self.pending = None;
             }
         }

@@ -111,7 +111,7 @@ pub enum Action {
     },
 }
 
-/// Why a change was not made, or may not have been.
+/// Why a proposal failed, or may have failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalError {
     /// The controller rejected the request.

@@ -115,7 +115,7 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
     (topic, report)
 }
 
-/// Whether the metadata says that a broker's replica has every acknowledged record.
+/// Whether, by the metadata, a broker's replica has every acknowledged record.
 fn is_complete(partition: &Partition, broker: BrokerId) -> bool {
     partition.in_sync.contains(&broker) || partition.eligible.contains(&broker)
 }

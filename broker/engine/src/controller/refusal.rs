@@ -45,7 +45,7 @@ pub enum Refusal {
     /// A broker would exceed its partition limit.
     #[error("a broker would hold {given} partitions, at most {max} are allowed")]
     BrokerPartitions {
-        /// What the fullest broker would hold.
+        /// The partition count of the fullest broker.
         given: u32,
         /// The limit.
         max: u32,

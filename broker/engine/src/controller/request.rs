@@ -293,7 +293,7 @@ pub struct AlterTopic {
 /// The controller's response, sent once the change is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// The change is made, or was not needed.
+    /// The change is applied, or was not needed.
     Done,
     /// The broker is registered.
     BrokerRegistered {

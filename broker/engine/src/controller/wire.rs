@@ -3,7 +3,7 @@
 //! A rejection is reduced to its error code and message.
 
 use prost::Message;
-use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as Answer};
+use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
 use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicPartition, limits};
@@ -337,22 +337,22 @@ impl Response {
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         let body = match self {
-            Response::Done => Answer::Done(sent::Done {}),
-            Response::BrokerRegistered { epoch } => Answer::BrokerRegistered(*epoch),
-            Response::Draining { leaderships } => Answer::Draining(*leaderships),
-            Response::Partition { id, state } => Answer::Partition(sent::PartitionState {
+            Response::Done => SentResponse::Done(sent::Done {}),
+            Response::BrokerRegistered { epoch } => SentResponse::BrokerRegistered(*epoch),
+            Response::Draining { leaderships } => SentResponse::Draining(*leaderships),
+            Response::Partition { id, state } => SentResponse::Partition(sent::PartitionState {
                 topic_id: id.topic.0.to_vec(),
                 state: Some(state.to_stored()),
             }),
-            Response::Elected { partitions } => Answer::Elected(*partitions),
+            Response::Elected { partitions } => SentResponse::Elected(*partitions),
             Response::ProducerIds { first, count } => {
-                Answer::ProducerIds(sent::ProducerIds { first: *first, count: *count })
+                SentResponse::ProducerIds(sent::ProducerIds { first: *first, count: *count })
             }
-            Response::TokenRedeemed { broker } => Answer::TokenRedeemed(broker.0),
-            Response::Topic(topic) => Answer::Topic(topic.to_stored()),
-            Response::TopicDeleted { id } => Answer::TopicDeleted(id.0.to_vec()),
-            Response::DeletionConfirmed => Answer::DeletionConfirmed(sent::Done {}),
-            Response::TopicHeld => Answer::TopicHeld(sent::Done {}),
+            Response::TokenRedeemed { broker } => SentResponse::TokenRedeemed(broker.0),
+            Response::Topic(topic) => SentResponse::Topic(topic.to_stored()),
+            Response::TopicDeleted { id } => SentResponse::TopicDeleted(id.0.to_vec()),
+            Response::DeletionConfirmed => SentResponse::DeletionConfirmed(sent::Done {}),
+            Response::TopicHeld => SentResponse::TopicHeld(sent::Done {}),
         };
         sent::Response { body: Some(body) }.encode_to_vec()
     }
@@ -365,21 +365,21 @@ impl Response {
         check_length(bytes)?;
         let body = sent::Response::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
         Ok(match body {
-            Answer::Done(_) => Response::Done,
-            Answer::BrokerRegistered(epoch) => Response::BrokerRegistered { epoch },
-            Answer::Draining(leaderships) => Response::Draining { leaderships },
-            Answer::Partition(sent) => {
+            SentResponse::Done(_) => Response::Done,
+            SentResponse::BrokerRegistered(epoch) => Response::BrokerRegistered { epoch },
+            SentResponse::Draining(leaderships) => Response::Draining { leaderships },
+            SentResponse::Partition(sent) => {
                 let state = Partition::from_stored(sent.state.ok_or(DecodeError::Field("partition"))?);
                 let id = TopicPartition { topic: topic_id(&sent.topic_id)?, partition: state.index };
                 Response::Partition { id, state: Arc::new(state) }
             }
-            Answer::Elected(partitions) => Response::Elected { partitions },
-            Answer::ProducerIds(sent) => Response::ProducerIds { first: sent.first, count: sent.count },
-            Answer::TokenRedeemed(broker) => Response::TokenRedeemed { broker: BrokerId(broker) },
-            Answer::Topic(topic) => Response::Topic(Arc::new(Topic::from_stored(topic)?)),
-            Answer::TopicDeleted(id) => Response::TopicDeleted { id: topic_id(&id)? },
-            Answer::DeletionConfirmed(_) => Response::DeletionConfirmed,
-            Answer::TopicHeld(_) => Response::TopicHeld,
+            SentResponse::Elected(partitions) => Response::Elected { partitions },
+            SentResponse::ProducerIds(sent) => Response::ProducerIds { first: sent.first, count: sent.count },
+            SentResponse::TokenRedeemed(broker) => Response::TokenRedeemed { broker: BrokerId(broker) },
+            SentResponse::Topic(topic) => Response::Topic(Arc::new(Topic::from_stored(topic)?)),
+            SentResponse::TopicDeleted(id) => Response::TopicDeleted { id: topic_id(&id)? },
+            SentResponse::DeletionConfirmed(_) => Response::DeletionConfirmed,
+            SentResponse::TopicHeld(_) => Response::TopicHeld,
         })
     }
 }

@@ -145,7 +145,7 @@ fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
     assert!(!clock.is_trusted(at(1000)));
     assert_eq!(clock.sample(at(2000), Timestamp(NOON + 2000)), Some(-DAY_MS));
     clock.on_verdict(at(1500), ClockVerdict::Right);
-    assert!(!clock.is_trusted(at(2000)), "that was said of what it showed before");
+    assert!(!clock.is_trusted(at(2000)), "the verdict is about an earlier sample");
     clock.on_verdict(at(2000), ClockVerdict::Right);
     assert!(clock.is_trusted(at(2001)));
     clock.on_verdict(at(3000), ClockVerdict::Wrong { ahead_ms: DAY_MS });
@@ -190,7 +190,7 @@ fn timestamps_do_not_follow_a_backward_jump_before_the_first_verdict() {
     assert_eq!(stamp(3000, -2 * DAY_MS, Some(ClockVerdict::Wrong { ahead_ms: -2 * DAY_MS })), 0);
     assert_eq!(stamp(4000, -DAY_MS, Some(ClockVerdict::Right)), 0);
     assert_eq!(stamp(5000, -DAY_MS, None), -DAY_MS, "the others confirm it");
-    assert_eq!(stamp(6000, -2 * DAY_MS, None), -DAY_MS, "what it showed before that counts no more");
+    assert_eq!(stamp(6000, -2 * DAY_MS, None), -DAY_MS, "earlier samples no longer count");
 }
 
 #[test]

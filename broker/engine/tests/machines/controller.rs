@@ -192,7 +192,7 @@ fn discarded_decisions_leave_no_trace() {
         level: Default::default(),
         kafka: Vec::new(),
     });
-    controller.apply(&other).expect("what another leader decided");
+    controller.apply(&other).expect("another leader's record applies");
     decide(&mut controller, &mut random, Request::CreateTopic(create("flights", 1)))
         .expect("the name is free again");
 }
@@ -308,13 +308,13 @@ fn logs_on_disk_are_tracked_per_broker_and_partition() {
     commit(&mut controller, &mut random, hold_but(3, &[0, 2])).expect("never refused");
     let image = Image::decode_snapshot(&controller.image().encode_snapshot()).expect("a snapshot");
     let held = image.topic(topic.id).expect("it exists");
-    assert!(held.is_held(PartitionIndex(0), BrokerId(0)), "what was there once is to be there");
+    assert!(held.is_held(PartitionIndex(0), BrokerId(0)), "a log that was reported once stays recorded");
     assert!(!held.is_held(PartitionIndex(2), BrokerId(0)) && !held.is_all_held(BrokerId(0)));
 
     let name = "flights".to_owned();
     commit(&mut controller, &mut random, Request::DeleteTopic { name }).expect("it exists");
     let late = decide(&mut controller, &mut random, hold(3)).expect("never refused");
-    assert_eq!(late.records, [], "a topic that is gone is held by nobody");
+    assert_eq!(late.records, [], "a deleted topic records no logs");
 }
 
 #[test]

@@ -204,7 +204,7 @@ proptest! {
                         published = to.0;
                     }
                     Action::Resign { .. } => resignations += 1,
-                    other => prop_assert!(false, "nobody follows, and yet {other:?}"),
+                    other => prop_assert!(false, "unexpected without followers: {other:?}"),
                 }
             }
             prop_assert_eq!(published, model.committed, "after {:?}", step);

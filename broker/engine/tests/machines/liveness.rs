@@ -120,7 +120,7 @@ fn seconds(seconds: u64) -> Duration {
 #[test]
 fn heartbeat_unfences_once_and_session_expiry_fences_once() {
     let mut harness = Harness::new();
-    assert_eq!(harness.deadline(), None, "nobody who is fenced can be fenced");
+    assert_eq!(harness.deadline(), None, "fenced brokers have no deadline");
     harness.unfence_all();
     assert_eq!(harness.beat(seconds(5), ONE), []);
     assert_eq!(harness.deadline(), Some(seconds(8)));

@@ -130,7 +130,7 @@ fn preferred_leader_returns_after_its_delay_in_small_batches() {
     let of_one = cluster.of_one();
     assert_eq!(of_one.len(), 3, "brokers are preferred equally often");
     assert_eq!(cluster.handle(seconds(1), Input::TimePassed), []);
-    assert_eq!(cluster.deadline(), None, "nothing is to be given back, so nothing is looked for");
+    assert_eq!(cluster.deadline(), None, "no leadership must move, so there is no deadline");
 
     cluster.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(100));
@@ -192,7 +192,7 @@ fn preferred_election_skips_draining_and_fenced_brokers_and_reassignments() {
     assert_eq!(cluster.handle(seconds(200), Input::TimePassed), []);
     cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(201));
-    assert_eq!(cluster.handle(seconds(260), Input::TimePassed), [], "whoever drained has just come");
+    assert_eq!(cluster.handle(seconds(260), Input::TimePassed), [], "the delay restarts after a drain");
     assert_eq!(cluster.handle(seconds(261), Input::TimePassed), elect(&others));
 }
 

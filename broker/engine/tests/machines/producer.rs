@@ -141,7 +141,7 @@ fn new_producer_epoch_restarts_at_zero_and_fences_the_old_one() {
     let fenced =
         Err(Refusal::Fenced { producer: ProducerId(1), current: ProducerEpoch(1), found: ProducerEpoch(0) });
     assert_eq!(partition.produce(batch(1, 0, 5, 1)), fenced);
-    assert_eq!(partition.produce(batch(1, 0, 0, 5)), fenced, "also what is in the log");
+    assert_eq!(partition.produce(batch(1, 0, 0, 5)), fenced, "even a duplicate is fenced");
 }
 
 #[test]
@@ -312,7 +312,11 @@ fn batches_after_a_rejected_one_are_postponed() {
     }
     let mut partition = Partition::new();
     partition.states.postpone(&batch(1, 0, 0, 5), why);
-    assert_eq!(produce(&mut partition, batch(1, 1, 0, 5)), Ok(Verdict::Append), "a later epoch begins anew");
+    assert_eq!(
+        produce(&mut partition, batch(1, 1, 0, 5)),
+        Ok(Verdict::Append),
+        "a later epoch restarts at zero"
+    );
 }
 
 /// Regression: the 1,025th short-lived client blocked a partition for ten minutes.

@@ -133,7 +133,7 @@ fn requests_see_pending_records_and_respond_after_their_commit() {
 fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
     let mut single = Single::active();
     let (flights, orders) = (single.append(create("flights")), single.append(create("orders")));
-    assert_eq!(single.give(Input::Follows), [], "nobody knows yet");
+    assert_eq!(single.give(Input::Follows), [], "the outcome is not known yet");
     assert_eq!(single.propose(create("late")), [fails(4, ProposalError::NotActive)]);
     assert!(matches!(answers(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
     assert_eq!(single.commit(2, None), [fails(3, ProposalError::NotApplied)], "the log went on without it");
@@ -174,7 +174,7 @@ fn rejected_append_fails_later_entries_but_not_earlier_ones() {
     let next = single.append(create("b"));
     assert_eq!((next.serial, next.after), (entries[2].serial + 1, entries[0].serial));
     single.commit(1, Some(next.clone()));
-    assert_eq!(single.commit(1, Some(next)), [], "what is repeated is ignored");
+    assert_eq!(single.commit(1, Some(next)), [], "a repeated entry is ignored");
     assert_eq!(single.names(), ["a", "b"]);
 }
 
@@ -323,7 +323,7 @@ impl World {
         for action in actions {
             match action {
                 Action::Append(entry) => {
-                    let proposal = asked.ok_or("an append that nobody asked for")?;
+                    let proposal = asked.ok_or("an append without a request")?;
                     let decision = Position { leadership: entry.leadership, serial: entry.serial };
                     self.decided.insert(proposal, decision);
                     self.append(node, entry);

@@ -109,7 +109,7 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
     assert!(!leader.is_settled(), "the last leader may have shown more");
     joins(&mut leader, 1, 1, 8);
     joins(&mut leader, 1, 2, 8);
-    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [], "one was not heard yet");
+    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [], "one clock is still missing");
     let behind = LeaderInput::Progress { follower: BrokerId(2), broker_epoch: 12, ends: ends(8, 6) };
     assert_eq!(leader_input(&mut leader, 3, behind), [advance(6)]);
     assert!(!leader.is_settled());
@@ -151,7 +151,11 @@ fn leader_responds_with_the_diverging_epoch_and_offset() {
     assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(0), "it has nothing");
     leader_input(&mut leader, 2, LeaderInput::Trimmed { start: Offset(3) });
-    assert_eq!(answer(&mut leader, follow(1, Some(1), 2, None)), accepted(3), "gone: it begins anew");
+    assert_eq!(
+        answer(&mut leader, follow(1, Some(1), 2, None)),
+        accepted(3),
+        "behind the log start: it resets"
+    );
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(3));
 }
 
@@ -194,11 +198,7 @@ fn follower_that_must_reset_has_no_progress_until_it_does() {
         "nothing is proposed"
     );
     assert_eq!(leader.progress_of(BrokerId(2)), Some(Progress::default()));
-    assert_eq!(
-        leader_input(&mut leader, 3, follow(2, Some(1), 8, None)),
-        [accepted(8)],
-        "what it has there is its own"
-    );
+    assert_eq!(leader_input(&mut leader, 3, follow(2, Some(1), 8, None)), [accepted(8)], "it needs no reset");
     assert_eq!(leader_input(&mut leader, 4, follow(2, None, 8, None)), [accepted(8)]);
     assert_eq!(leader_input(&mut leader, 5, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
@@ -260,7 +260,7 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
         joins(&mut leader, 1, follower, 8);
         leader_input(&mut leader, 2, progress(follower, 8));
     }
-    assert_eq!(leader.deadline(), None, "whoever has everything does not lag");
+    assert_eq!(leader.deadline(), None, "a caught-up follower does not lag");
     leader_input(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
     leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
     leader_input(&mut leader, 101, progress(1, 9));
@@ -348,7 +348,7 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
     let mut follower = follower(10, 4, true);
     let watermarks = FollowerInput::Watermarks { high_watermark: Offset(9), log_start: Offset::ZERO };
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(4), 10)]);
-    assert_eq!(follower_input(&mut follower, watermarks), [], "it does not know yet what it has in common");
+    assert_eq!(follower_input(&mut follower, watermarks), [], "the divergence point is not known yet");
     let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
     let diverging = FollowerInput::Diverging { leader: end(3, 7), own: Some(end(3, 6)) };
     let cut = FollowerAction::Truncate { to: Offset(6), is_committed: false };
@@ -489,7 +489,7 @@ fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
     assert_eq!(
         follower_input(&mut follower, diverging(7)),
         lacks(7),
-        "what it knows is of that leadership, or later"
+        "its commits are from that epoch or a later one"
     );
     follower_input(&mut follower, reconfigured(5));
     assert_eq!(again(&mut follower, 4000), [follow_request(Some(4), 10)]);

@@ -117,7 +117,7 @@ impl JoinServer {
 
     /// Serves a connection of a broker that wants to join.
     pub(crate) async fn serve(&self, connection: Connection) {
-        let served = timeout(limits::JOIN_TIME_MAX, self.answer(&connection)).await;
+        let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection)).await;
         if served.is_err() {
             connection.close(close_code(ErrorCode::TimedOut), b"it took too long");
         }
@@ -126,7 +126,7 @@ impl JoinServer {
         connection.close(close_code(ErrorCode::TimedOut), b"answered");
     }
 
-    async fn answer(&self, connection: &Connection) {
+    async fn respond(&self, connection: &Connection) {
         let address = connection.remote_address();
         let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
         let mut proof = Vec::new();

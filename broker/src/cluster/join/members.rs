@@ -80,7 +80,7 @@ pub(crate) async fn wait(
     let asking = MemberClient { members, keys, names, sockets };
     let entry = tokio::select! {
         entry = asking.run() => entry,
-        never = answer_all(&listening, &server, members) => match never {},
+        never = respond_to_all(&listening, &server, members) => match never {},
     };
     listening.close(VarInt::from_u32(0), b"the broker starts");
     drop(listening);
@@ -90,13 +90,13 @@ pub(crate) async fn wait(
 }
 
 /// Decides from the responses of the round so far. The error is the reason to keep waiting.
-fn decide(members: &Members, answers: &[(&HostPort, MemberResponse)]) -> Result<JoinDecision, String> {
-    for (_, answer) in answers {
-        if let MemberResponse::Admitted(admission) = answer {
+fn decide(members: &Members, replies: &[(&HostPort, MemberResponse)]) -> Result<JoinDecision, String> {
+    for (_, reply) in replies {
+        if let MemberResponse::Admitted(admission) = reply {
             return Ok(JoinDecision::Join(admission.clone()));
         }
     }
-    let obstacle = |member: &HostPort| match answers.iter().find(|(asked, _)| *asked == member) {
+    let obstacle = |member: &HostPort| match replies.iter().find(|(asked, _)| *asked == member) {
         // A stale DNS record can lead to another member that has the address now.
         Some((_, MemberResponse::Empty(Empty { address, .. }))) if *address != member.to_string() => {
             Some(format!("{address} answers in place of {member}"))
@@ -140,13 +140,13 @@ impl MemberClient<'_> {
         let nonce = &random::<16>();
         let ask = |member| async move { (member, self.ask(member, nonce).await) };
         let mut pending: FuturesUnordered<_> = self.members.others.iter().map(ask).collect();
-        let mut answers = Vec::new();
-        let mut decided = decide(self.members, &answers);
+        let mut replies = Vec::new();
+        let mut decided = decide(self.members, &replies);
         while decided.is_err()
-            && let Some(answer) = pending.next().await
+            && let Some(reply) = pending.next().await
         {
-            answers.push(answer);
-            decided = decide(self.members, &answers);
+            replies.push(reply);
+            decided = decide(self.members, &replies);
         }
         decided
     }
@@ -159,7 +159,7 @@ impl MemberClient<'_> {
         let mut last = MemberResponse::Failed(format!("{member} has no address"));
         for address in addresses {
             match self.ask_at(member, address, nonce).await {
-                Ok(answer) => return answer,
+                Ok(reply) => return reply,
                 Err(error) => last = failed(member, error),
             }
         }
@@ -224,7 +224,7 @@ fn server_config() -> Result<ServerConfig, BootstrapError> {
     Ok(endpoint::server_config(tls))
 }
 
-async fn answer_all(
+async fn respond_to_all(
     listening: &Endpoint,
     server: &ServerConfig,
     members: &Members,
@@ -233,7 +233,7 @@ async fn answer_all(
     loop {
         tokio::select! {
             Some(incoming) = listening.accept(), if answering.len() < REQUESTS_MAX => {
-                answering.push(timeout(limits::JOIN_TIME_MAX, answer(incoming, server, members)));
+                answering.push(timeout(limits::JOIN_TIME_MAX, respond_empty(incoming, server, members)));
             }
             Some(_) = answering.next() => {}
             else => return std::future::pending().await,
@@ -242,7 +242,7 @@ async fn answer_all(
 }
 
 /// Responds that this broker's directory is empty. `None` if the connection fails; the other member retries.
-async fn answer(incoming: Incoming, server: &ServerConfig, members: &Members) -> Option<()> {
+async fn respond_empty(incoming: Incoming, server: &ServerConfig, members: &Members) -> Option<()> {
     let transport = endpoint::transport(incoming.remote_address());
     let connection = endpoint::accept(incoming, server, transport)?.await.ok().filter(clients::is_joining)?;
     let (mut send, mut recv) = connection.accept_bi().await.ok()?;
@@ -286,8 +286,8 @@ mod tests {
     #[test]
     fn lists_with_different_first_entries_found_no_cluster() {
         let (b, c) = (at("b:1"), at("c:1"));
-        let answers = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("a:1", "c:1"))];
-        let why = decide(&members(true, 's'), &answers).expect_err("b would found another");
+        let replies = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("a:1", "c:1"))];
+        let why = decide(&members(true, 's'), &replies).expect_err("b would found another");
         assert!(why.starts_with("the list of b:1 starts with b:1"), "{why}");
     }
 
@@ -300,12 +300,12 @@ mod tests {
         let led_by_b = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("b:1", "c:1"))];
         assert!(decide(&members(false, 's'), &led_by_b).is_err());
         assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
-        for (answer, why) in [
+        for (reply, why) in [
             (MemberResponse::Failed("silent".to_owned()), "silent"),
             (empty("b:1"), "b:1 answers in place of c:1"),
         ] {
-            let answers = [(&b, empty("b:1")), (&c, answer)];
-            assert_eq!(decide(&members(true, 's'), &answers), Err(why.to_owned()));
+            let replies = [(&b, empty("b:1")), (&c, reply)];
+            assert_eq!(decide(&members(true, 's'), &replies), Err(why.to_owned()));
         }
     }
 
@@ -335,7 +335,7 @@ mod tests {
     async fn a_waiting_member_answers_only_those_with_its_secret() {
         let ask_member = async |secret| {
             ask(async |listening, server| {
-                answer(listening.accept().await.expect("open"), server, &members(false, secret)).await;
+                respond_empty(listening.accept().await.expect("open"), server, &members(false, secret)).await;
             })
             .await
         };
@@ -349,7 +349,7 @@ mod tests {
 
     #[tokio::test]
     async fn response_that_echoes_the_clients_proof_is_rejected() {
-        let answer = ask(async |listening, _| {
+        let reply = ask(async |listening, _| {
             let connection = listening.accept().await.expect("open").await.expect("connected");
             let (mut send, mut recv) = connection.accept_bi().await.expect("a stream");
             let request = JoinRequest::decode(&read_frame(&mut recv).await.expect("sent")[..]);
@@ -359,9 +359,6 @@ mod tests {
             connection.closed().await;
         })
         .await;
-        assert!(
-            matches!(&answer, MemberResponse::Failed(why) if why.contains("does not prove")),
-            "{answer:?}"
-        );
+        assert!(matches!(&reply, MemberResponse::Failed(why) if why.contains("does not prove")), "{reply:?}");
     }
 }

@@ -47,7 +47,7 @@ impl JoinStore for MemoryJoinStore {
     ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
         let mut redeemed = self.redeemed.lock().expect("the lock is not poisoned");
         let next = 2 + redeemed.values().flatten().count() as u32;
-        let answer = match redeemed.get_mut(&hash) {
+        let reply = match redeemed.get_mut(&hash) {
             None => Err(RedeemError::Unknown),
             Some(Some((by, id))) if *by == redeemer => Ok(BrokerId(*id)),
             Some(Some(_)) => Err(RedeemError::Used),
@@ -56,7 +56,7 @@ impl JoinStore for MemoryJoinStore {
                 Ok(BrokerId(next))
             }
         };
-        std::future::ready(answer).boxed()
+        std::future::ready(reply).boxed()
     }
 
     fn enroll(
@@ -112,7 +112,7 @@ impl Cluster {
                     let gate = Arc::clone(&gate);
                     tokio::spawn(async move {
                         let Ok(connection) = incoming.await else { return };
-                        assert!(clients::is_joining(&connection), "nobody else comes");
+                        assert!(clients::is_joining(&connection), "no other broker returns");
                         gate.serve(connection).await;
                     });
                 }

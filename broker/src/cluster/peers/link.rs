@@ -166,22 +166,22 @@ impl Link {
         let hello = hello.map_err(|error| error.to_string())?;
         let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
         match message::exchange(&mut send, &mut recv, hello).await? {
-            response::Body::Hello(answer) => self.check(shared, &answer),
+            response::Body::Hello(reply) => self.check(shared, &reply),
             response::Body::Failure(failure) => Err(format!("{}: {}", failure.error_code(), failure.message)),
             _ => Err("it did not answer hello".to_owned()),
         }
     }
 
-    fn check(&self, shared: &PeersInner, answer: &HelloResponse) -> Result<(), String> {
-        if answer.cluster_id != *shared.cluster_id {
-            return Err(format!("it belongs to cluster {}", answer.cluster_id));
+    fn check(&self, shared: &PeersInner, reply: &HelloResponse) -> Result<(), String> {
+        if reply.cluster_id != *shared.cluster_id {
+            return Err(format!("it belongs to cluster {}", reply.cluster_id));
         }
-        if answer.broker_id != self.broker.0 {
-            return Err(format!("it is broker {}", answer.broker_id));
+        if reply.broker_id != self.broker.0 {
+            return Err(format!("it is broker {}", reply.broker_id));
         }
-        match answer.version == PROTOCOL_VERSION {
+        match reply.version == PROTOCOL_VERSION {
             true => Ok(()),
-            false => Err(format!("it speaks version {} of the protocol between brokers", answer.version)),
+            false => Err(format!("it speaks version {} of the protocol between brokers", reply.version)),
         }
     }
 

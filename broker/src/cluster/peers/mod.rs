@@ -316,7 +316,7 @@ impl Peers {
                 let code = failure.error_code();
                 Err(PeerError::Failed { broker: to, code, message: failure.message })
             }
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(reply)) => Ok(reply),
             Ok(Err(why)) => Err(lost(why)),
             Err(_) => {
                 // Cancel the request, since the caller has given up.
@@ -339,7 +339,7 @@ impl Peers {
             response::Body::Failure(failure) => {
                 Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.message })
             }
-            answer => Ok(answer),
+            reply => Ok(reply),
         }
     }
 

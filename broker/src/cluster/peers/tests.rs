@@ -112,7 +112,7 @@ fn heartbeat() -> request::Body {
 
 async fn called_as(caller: &Peers) -> Result<u32, PeerError> {
     match caller.call(BrokerId(1), heartbeat(), TIMEOUT).await? {
-        response::Body::Heartbeat(answer) => Ok(answer.controller_id),
+        response::Body::Heartbeat(reply) => Ok(reply.controller_id),
         other => panic!("answered {other:?}"),
     }
 }

@@ -32,8 +32,8 @@ pub(super) struct Driver {
     proposals: Proposals,
     random: SplitMix64,
     clock: Arc<dyn Clock>,
-    answers: BTreeMap<ProposalId, oneshot::Sender<Completion>>,
-    asked: u64,
+    replies: BTreeMap<ProposalId, oneshot::Sender<Completion>>,
+    next_proposal: u64,
     /// Decisions to submit to Raft.
     appends: mpsc::Sender<Entry>,
     image: watch::Sender<Arc<Image>>,
@@ -57,9 +57,9 @@ impl Driver {
             proposals,
             random: SplitMix64::new(seed),
             clock,
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             unpublished: Vec::new(),
-            asked: 0,
+            next_proposal: 0,
             appends,
             deciding: watch::Sender::new(None),
             registrations: Registrations::default(),
@@ -101,13 +101,13 @@ impl Driver {
         if self.proposals.waiting() >= limits::METADATA_QUEUE_REQUESTS {
             return None;
         }
-        self.asked += 1;
-        let (answer, is_answered) = oneshot::channel();
-        let proposal = ProposalId(self.asked);
-        self.answers.insert(proposal, answer);
+        self.next_proposal += 1;
+        let (reply, receiver) = oneshot::channel();
+        let proposal = ProposalId(self.next_proposal);
+        self.replies.insert(proposal, reply);
         let now = self.clock.now().timestamp;
         self.handle_input(Input::Propose { proposal, now, request }).expect("a request changes nothing yet");
-        Some(is_answered)
+        Some(receiver)
     }
 
     /// Applies the next committed entry. The caller must call [`Driver::publish`] before it releases the
@@ -149,7 +149,7 @@ impl Driver {
 
     /// Fails all waiting proposals, because the log has stopped.
     pub(super) fn end(&mut self) {
-        self.answers.clear();
+        self.replies.clear();
     }
 
     /// Handles an input and publishes the result.
@@ -170,9 +170,9 @@ impl Driver {
         self.deciding.send_if_modified(|known| std::mem::replace(known, deciding) != deciding);
         let applied = self.last_applied.map_or(0, |last| last.index + 1);
         self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
-        for (sender, answer) in self.unpublished.drain(..) {
+        for (sender, reply) in self.unpublished.drain(..) {
             // The caller may have given up; the change stands.
-            let _ = sender.send(answer);
+            let _ = sender.send(reply);
         }
     }
 
@@ -202,8 +202,8 @@ impl Driver {
             Action::Publish(_) => {}
             Action::Respond { proposal, result } => {
                 let applied = self.last_applied.map_or(0, |last| last.index + 1);
-                if let Some(answer) = self.answers.remove(&proposal) {
-                    self.unpublished.push((answer, Completion { result, applied }));
+                if let Some(reply) = self.replies.remove(&proposal) {
+                    self.unpublished.push((reply, Completion { result, applied }));
                 }
             }
         }

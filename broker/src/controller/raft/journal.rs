@@ -241,7 +241,7 @@ impl Journal {
             match done {
                 Done::Engine(flushed) => flushed.io_completed(result),
                 // The caller may have given up.
-                Done::Caller(answer) => drop(answer.send(result)),
+                Done::Caller(reply) => drop(reply.send(result)),
             }
         }
     }

@@ -531,13 +531,13 @@ impl Node {
         let Some(answered) = self.driver().propose(request) else {
             return Attempt::Retry("too many changes are waiting".to_owned());
         };
-        let answer = match tokio::time::timeout_at(deadline, answered).await {
-            Ok(Ok(answer)) => answer,
+        let reply = match tokio::time::timeout_at(deadline, answered).await {
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) => return Attempt::unknown("the broker is shutting down"),
             Err(_) => return Attempt::unknown("the quorum did not commit it in time"),
         };
-        match answer.result {
-            Ok(response) => Attempt::Committed(response, answer.applied),
+        match reply.result {
+            Ok(response) => Attempt::Committed(response, reply.applied),
             Err(ProposalError::Refused(refusal)) => Attempt::Failed(ProposeError::Refused(refusal)),
             Err(ProposalError::Unknown) => Attempt::unknown("the leadership changed"),
             Err(not_made @ (ProposalError::NotActive | ProposalError::NotApplied)) => {
@@ -568,10 +568,10 @@ impl Node {
         time: Duration,
     ) -> Result<wire_form::response::Body, TransportError> {
         let request = wire_form::Request { to: node, body: Some(body) };
-        let answer = self.transport.call(member, Bytes::from(request.encode_to_vec()), time).await?;
+        let reply = self.transport.call(member, Bytes::from(request.encode_to_vec()), time).await?;
         let unreadable = |what: String| TransportError::Unanswered(what);
         let response: wire_form::Response =
-            wire::decode(&answer).map_err(|error| unreadable(error.to_string()))?;
+            wire::decode(&reply).map_err(|error| unreadable(error.to_string()))?;
         response.body.ok_or_else(|| unreadable("an empty response".to_owned()))
     }
 

@@ -65,7 +65,7 @@ pub(super) struct Link {
 }
 
 type CallError = RPCError<Types>;
-type TransferAnswer = openraft::raft::TransferLeaderResponse<Types>;
+type TransferResponse = openraft::raft::TransferLeaderResponse<Types>;
 
 impl Network {
     pub(super) fn new(transport: Arc<dyn Transport>, seed: u64, append_time: Duration) -> Network {
@@ -89,9 +89,9 @@ impl Link {
     ) -> Result<wire::response::Body, CallError> {
         let request = wire::Request { to: self.node, body: Some(body) };
         let called = self.network.transport.call(&self.member, request.encode_to_vec().into(), time).await;
-        let answer = called.map_err(|error| unreachable(&error.to_string()))?;
+        let reply = called.map_err(|error| unreachable(&error.to_string()))?;
         let response: wire::Response =
-            convert::decode(&answer).map_err(|error| unreachable(&error.to_string()))?;
+            convert::decode(&reply).map_err(|error| unreachable(&error.to_string()))?;
         match response.body {
             Some(wire::response::Body::Unserved(wire::Unserved { why })) => Err(unreachable(&why)),
             Some(body) => Ok(body),
@@ -162,11 +162,11 @@ impl RaftNetworkV2<Types> for Link {
                 bytes: bytes.slice(position..end),
             };
             let call = self.call(wire::request::Body::Snapshot(piece), option.soft_ttl());
-            let answer = tokio::select! {
+            let reply = tokio::select! {
                 closed = &mut cancel => return Err(StreamingError::Closed(closed)),
-                answer = call => answer?,
+                reply = call => reply?,
             };
-            let wire::response::Body::Snapshot(wire::SnapshotResponse { vote: Some(theirs) }) = answer else {
+            let wire::response::Body::Snapshot(wire::SnapshotResponse { vote: Some(theirs) }) = reply else {
                 return Err(unexpected().into());
             };
             let theirs = convert::to_vote(theirs);
@@ -181,7 +181,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
-    ) -> Result<TransferAnswer, CallError> {
+    ) -> Result<TransferResponse, CallError> {
         let body = wire::request::Body::Transfer(convert::from_transfer(&request));
         match self.call(body, option.soft_ttl()).await? {
             wire::response::Body::Transfer(response) => Ok(convert::to_transfer_response(response, &request)),

@@ -37,7 +37,7 @@ pub enum ConversionError {
     Damaged {
         /// The metadata directory.
         dir: PathBuf,
-        /// What is damaged.
+        /// A description of the damage.
         what: String,
     },
     /// Its log is gone, but there are topics.

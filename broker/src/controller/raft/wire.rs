@@ -354,10 +354,10 @@ mod tests {
     fn responses_round_trip() {
         use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
         let id = log_id(3, 4);
-        for answer in
+        for reply in
             [Success, Conflict, PartialSuccess(None), PartialSuccess(Some(id)), HigherVote(Vote::new(5, 7))]
         {
-            assert_eq!(to_append_response(from_append_response(&answer)), answer);
+            assert_eq!(to_append_response(from_append_response(&reply)), reply);
         }
         let vote = VoteResponse::new(Vote::new_committed(3, 9), Some(id), true);
         assert_eq!(to_vote_response(from_vote_response(&vote)), Ok(vote));

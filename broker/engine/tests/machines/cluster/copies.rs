@@ -136,7 +136,7 @@ fn second_process_is_rejected_while_the_first_is_alive() {
         );
         refused.is_some()
     };
-    assert!(!is_refused(&presence, 0, &second), "nothing was heard of the first");
+    assert!(!is_refused(&presence, 0, &second), "the first process has sent no heartbeat");
     presence.note(at(0), BrokerId(0), cluster.epoch(0), false);
     assert!(is_refused(&presence, 899, &second) && !is_refused(&presence, 900, &second));
     assert!(is_refused(&presence, 299, &successor) && !is_refused(&presence, 300, &successor));

@@ -316,7 +316,7 @@ fn drain_moves_the_leaderships_that_other_replicas_can_take() {
     assert_eq!(cluster.drain(0), Response::Draining { leaderships: 1 });
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
     assert!(cluster.show(id).ends_with(" 0,1,2 ()"), "it stays in sync: {}", cluster.show(id));
-    assert_eq!(cluster.partition(single).leader, Some(BrokerId(0)), "nobody else can");
+    assert_eq!(cluster.partition(single).leader, Some(BrokerId(0)), "no other replica can lead");
     let created = cluster.create(CreateTopic { replicas: Some(2), ..one_partition("later") });
     assert!(!cluster.partition(created).replicas.contains(&BrokerId(0)), "others are left");
     cluster.unfence(0);
@@ -372,10 +372,10 @@ fn removing_a_replica_bumps_the_leader_epoch() {
     let led = |cluster: &Cluster| (cluster.partition(id).leader, cluster.partition(id).leader_epoch.0);
     let (leader, epoch) = led(&cluster);
     cluster.request(reassign(&[0, 1, 3]));
-    assert_eq!(led(&cluster), (leader, epoch), "nobody is gone yet");
+    assert_eq!(led(&cluster), (leader, epoch), "no replica is removed yet");
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
     assert_eq!(cluster.partition(id).replicas, ids(&[0, 1, 3]));
-    assert_eq!(led(&cluster), (leader, epoch + 1), "whoever is asked to follow again says again what it has");
+    assert_eq!(led(&cluster), (leader, epoch + 1), "the new epoch makes followers report again");
     cluster.request(reassign(&[1, 0, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "another order takes nothing away");
     // Cancelling a reassignment removes the replicas that it added.
@@ -727,23 +727,26 @@ fn partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, usize, &Pa
 fn check_partition(image: &Image, min: usize, partition: &Partition) {
     let Partition { replicas, leader, in_sync, eligible, adding, removing, .. } = partition;
     let distinct: BTreeSet<_> = replicas.iter().collect();
-    assert_eq!(distinct.len(), replicas.len(), "nobody holds a partition twice: {partition:?}");
+    assert_eq!(distinct.len(), replicas.len(), "replicas are distinct: {partition:?}");
     for part in [in_sync, eligible] {
         let order: Vec<_> = replicas.iter().filter(|id| part.contains(id)).copied().collect();
         assert_eq!(*part, order, "a part of the replicas, in their order: {partition:?}");
     }
     assert!(in_sync.iter().all(|id| !eligible.contains(id)), "disjoint: {partition:?}");
-    assert!(in_sync.iter().all(|id| image.is_active(*id)), "nobody fenced is in sync: {partition:?}");
+    assert!(in_sync.iter().all(|id| image.is_active(*id)), "no fenced broker is in sync: {partition:?}");
     assert!(
         in_sync.len() < min || eligible.is_empty(),
-        "nobody is eligible while enough are in sync: {partition:?}"
+        "no replica is eligible while the ISR is large enough: {partition:?}"
     );
-    assert_eq!(leader.is_none(), in_sync.is_empty(), "somebody in sync can lead: {partition:?}");
+    assert_eq!(leader.is_none(), in_sync.is_empty(), "an in-sync replica can lead: {partition:?}");
     assert!(leader.is_none_or(|leader| in_sync.contains(&leader)), "the leader is in sync: {partition:?}");
     assert!(adding.iter().chain(removing).all(|id| replicas.contains(id)), "{partition:?}");
     assert!(adding.iter().all(|id| !removing.contains(id)), "{partition:?}");
     let is_done = partition.target().all(|id| in_sync.contains(&id));
-    assert!(!partition.is_reassigning() || !is_done, "what can complete is complete: {partition:?}");
+    assert!(
+        !partition.is_reassigning() || !is_done,
+        "a reassignment completes as soon as it can: {partition:?}"
+    );
 }
 
 fn check_step(before: &Partition, after: &Partition) {
@@ -803,7 +806,7 @@ fn a_frozen_snapshot_is_still_read() {
         std::fs::write(path, format!("{hex}\n")).expect("it can be written");
     }
     let frozen = std::fs::read_to_string(path).expect("it is there");
-    assert_eq!(frozen.trim(), hex, "what is written stays the same");
+    assert_eq!(frozen.trim(), hex, "the snapshot encoding is stable");
     let bytes: Vec<u8> = (0..frozen.trim().len() / 2)
         .map(|at| u8::from_str_radix(&frozen[2 * at..2 * at + 2], 16).expect("hexadecimal"))
         .collect();

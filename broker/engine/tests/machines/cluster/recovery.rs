@@ -48,7 +48,7 @@ fn survivor_leads_everything_with_higher_epochs() {
     let allocated =
         after.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch: after.epoch(2) });
     let Response::ProducerIds { first: next, .. } = allocated else { panic!("ids") };
-    assert!(next > first + 1_000_000, "what the lost controllers gave meanwhile is not given again");
+    assert!(next > first + 1_000_000, "ids that the lost controllers may have allocated are skipped");
 
     let old = after.registration(1);
     let refused = after.try_request(Request::RegisterBroker(old));

@@ -51,7 +51,7 @@ fn full_disks_do_not_hand_a_partition_to_each_other() {
     for full in [0, 1, 2, 2, 1, 0] {
         cluster.relieve(full);
     }
-    assert_eq!((cluster.show(id), cluster.log.len()), (before, records), "nobody else can");
+    assert_eq!((cluster.show(id), cluster.log.len()), (before, records), "no other replica can lead");
     // The first broker with free space takes over from the full one.
     cluster.unfence(1);
     assert_eq!(cluster.leader(id), Some(2));

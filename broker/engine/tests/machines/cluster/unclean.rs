@@ -14,7 +14,7 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     assert!(cluster.show(id).ends_with(" 0 () recovering"), "{}", cluster.show(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[0, 1]);
-    assert!(cluster.show(id).ends_with(" 0,1 ()"), "somebody has what it has: {}", cluster.show(id));
+    assert!(cluster.show(id).ends_with(" 0,1 ()"), "a follower has caught up: {}", cluster.show(id));
     let again = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(again, Err(Refusal::HasLeader { .. })), "{again:?}");
 

@@ -22,7 +22,7 @@ async fn any_node_can_propose_and_reads_its_own_writes() {
     for (position, node) in cluster.nodes.iter().enumerate() {
         let name = format!("t-{position}");
         node.propose(create(&name)).await.expect("the quorum is whole");
-        assert!(node.image().topic_named(&name).is_some(), "who is answered sees it");
+        assert!(node.image().topic_named(&name).is_some(), "the proposer reads its own write");
         let refused = node.propose(create(&name)).await;
         assert!(matches!(refused, Err(ProposeError::Refused(_))), "{refused:?}");
     }
@@ -124,7 +124,7 @@ async fn isolated_leader_commits_nothing_and_reports_an_unknown_outcome() {
     cluster.mesh.heal();
     cluster.agree().await;
     assert_eq!(cluster.names(0), ["kept"]);
-    assert_eq!(cluster.nodes[active].quorum().term, term, "who comes back disturbs nobody");
+    assert_eq!(cluster.nodes[active].quorum().term, term, "the returning node causes no election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,7 +264,7 @@ async fn beat(
 async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
     let cluster = Cluster::start(9, timing()).await;
     let state = |broker| cluster.nodes[1].image().broker(BrokerId(broker)).map(|broker| broker.state);
-    assert_eq!(state(1), Some(BrokerState::Fenced), "nobody heard of it yet");
+    assert_eq!(state(1), Some(BrokerState::Fenced), "it has sent no heartbeat yet");
     let elsewhere = beat(&cluster.nodes[1], &cluster.nodes[1], 2, false).await;
     assert_eq!(elsewhere, HeartbeatOutcome::NotController(Some(BrokerId(1))));
     let stale = Heartbeat {
@@ -306,8 +306,8 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
 async fn isolated_leader_rejects_heartbeats() {
     let cluster = Cluster::start(11, timing()).await;
     let is_accepted = async |position: usize| {
-        let answer = beat(&cluster.nodes[position], &cluster.nodes[0], 1, false).await;
-        matches!(answer, HeartbeatOutcome::Accepted { .. })
+        let reply = beat(&cluster.nodes[position], &cluster.nodes[0], 1, false).await;
+        matches!(reply, HeartbeatOutcome::Accepted { .. })
     };
     let until_accepted = async |position: usize| {
         let accepted = async {
@@ -322,9 +322,9 @@ async fn isolated_leader_rejects_heartbeats() {
     until_accepted(cut).await;
     cluster.mesh.isolate(cut as u32 + 1);
     cluster.until("it notices", || !cluster.nodes[cut].has_quorum()).await;
-    assert!(cluster.nodes[cut].is_active(), "nobody told it that another leads");
-    let answer = beat(&cluster.nodes[cut], &cluster.nodes[cut], 1, false).await;
-    assert_eq!(answer, HeartbeatOutcome::NotController(None));
+    assert!(cluster.nodes[cut].is_active(), "it has not learned of the new leader");
+    let reply = beat(&cluster.nodes[cut], &cluster.nodes[cut], 1, false).await;
+    assert_eq!(reply, HeartbeatOutcome::NotController(None));
     let others: Vec<_> = (0..3).filter(|position| *position != cut).collect();
     let active = cluster.active(&others).await;
     let has_quorum = |position: &usize| cluster.nodes[*position].has_quorum();

@@ -92,12 +92,12 @@ impl Transport for Port {
                 return no_answer().await;
             }
             let Some(node) = mesh.state().nodes.get(&to).cloned() else {
-                return Err(TransportError::Unreachable("nobody listens".to_owned()));
+                return Err(TransportError::Unreachable("the node is down".to_owned()));
             };
             // The request is processed even if the caller gives up.
             let served = tokio::spawn(async move { node.serve(request).await });
             match tokio::time::timeout(time, served).await {
-                Ok(Ok(answer)) if !mesh.is_lost(to, from) => Ok(answer),
+                Ok(Ok(reply)) if !mesh.is_lost(to, from) => Ok(reply),
                 Ok(Err(_)) => Err(TransportError::Unanswered("the node is gone".to_owned())),
                 _ => no_answer().await,
             }
@@ -227,7 +227,7 @@ impl Cluster {
         while !is_so() {
             if Instant::now() > end {
                 let quorums: Vec<_> = self.nodes.iter().map(|node| node.quorum()).collect();
-                panic!("it did not come true that {what}: {quorums:#?}");
+                panic!("timed out waiting until {what}: {quorums:#?}");
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -105,7 +105,7 @@ async fn node_that_lost_its_vote_or_log_does_not_start() {
     assert!(matches!(again, FormatError::Journal(_)), "{again:?}");
     let again = format(Arc::new(fork(5)), &dir(), 7).expect_err("it is a node's");
     assert!(matches!(again, FormatError::Formatted { .. }), "{again:?}");
-    open(&fork(6)).map(drop).expect("what is whole is taken");
+    open(&fork(6)).map(drop).expect("an intact directory opens");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
