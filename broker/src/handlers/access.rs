@@ -57,7 +57,7 @@ impl<'a> Permission<'a> {
 /// Fails unless the caller may perform the operation on the named topic or group. The empty name means the
 /// cluster.
 pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
-    check_topic(&caller.context.metadata.image(), &caller.principal, operation, topic)
+    check_topic(&caller.image(), &caller.principal, operation, topic)
 }
 
 fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str) -> Result<(), RequestError> {
@@ -104,7 +104,7 @@ pub(super) fn check_partition(
     operation: Operation,
     id: TopicPartition,
 ) -> Result<(), RequestError> {
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     match image.topic(id.topic) {
         Some(topic) if operation == Operation::Produce && is_internal_topic(&topic.name) => {
             let message = format!("only brokers write to \"{}\"", topic.name);

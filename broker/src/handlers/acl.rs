@@ -23,5 +23,5 @@ pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<(), RequestError
 
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Acl>, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    Ok(caller.context.metadata.image().acls().cloned().collect())
+    Ok(caller.image().acls().cloned().collect())
 }

@@ -25,7 +25,7 @@ pub(crate) struct AuthorityStatus {
 
 pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    let (image, certificates) = (caller.context.metadata.image(), &caller.context.certificates);
+    let (image, certificates) = (caller.image(), &caller.context.certificates);
     let authorities = certificates.authorities()?;
     let started_at =
         image.logins().rotation().filter(|rotation| !rotation.is_switched).map(|rotation| rotation.since);

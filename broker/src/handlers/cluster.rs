@@ -71,7 +71,7 @@ pub(crate) async fn plan(
     without: BTreeSet<BrokerId>,
 ) -> Result<rebalance::Plan, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
@@ -132,7 +132,7 @@ pub(crate) async fn advertise_kafka(context: Arc<Context>, addresses: Vec<KafkaA
 }
 
 pub(super) fn find(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let unknown = || Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),
         nearest: image.nearest_name(name),

@@ -72,7 +72,7 @@ pub(crate) fn find(
     caller: &Caller,
     names: &[String],
 ) -> Result<Vec<Result<Arc<Topic>, TopicLookupError>>, RequestError> {
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let may_describe = |name: &str| access::may_describe(&image, &caller.principal, name);
     let known = names.iter().filter_map(|name| image.topic_named(name));
     let partitions: usize = known.map(|topic| topic.partitions.len()).sum();

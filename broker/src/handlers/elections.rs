@@ -22,18 +22,9 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let topic = topic.map(|name| find(caller, name)).transpose()?;
-    let partitions = topic.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
-    });
-    match caller
-        .context
-        .metadata
-        .propose(Request::ElectPreferred { partitions: partitions.collect() })
-        .await?
-    {
+    let partitions = topic.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it.index)));
+    let partitions = partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect();
+    match caller.context.metadata.propose(Request::ElectPreferred { partitions }).await? {
         Response::Elected { partitions } => Ok(partitions),
         other => Err(unexpected(&other)),
     }
@@ -52,7 +43,7 @@ pub(crate) async fn plan_unclean(
     access::authorize(caller, Operation::Administer, "")?;
     let topic = find(caller, topic)?;
     let id = TopicPartition { topic: topic.id, partition };
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let known = image.partition(id).ok_or_else(|| Refusal::UnknownPartition {
         topic: topic.name.clone(),
         last: topic.partitions.len().saturating_sub(1) as u32,
@@ -105,7 +96,7 @@ pub(crate) async fn elect_unclean(
         survey = plan_unclean(caller, topic, partition).await?;
     }
     let id = TopicPartition { topic: find(caller, topic)?.id, partition };
-    let name = caller.context.metadata.image().partition_name(id);
+    let name = caller.image().partition_name(id);
     let request = match &survey {
         None => Request::ElectUnclean { partition: id },
         Some(survey) => survey.request().ok_or_else(|| {

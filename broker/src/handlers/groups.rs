@@ -128,7 +128,7 @@ pub(crate) async fn commit(
     };
     for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
         if let CommitOutcome::Rewound { from } = outcome {
-            let name = caller.context.metadata.image().partition_name(partition);
+            let name = caller.image().partition_name(partition);
             tracing::info!(group = %group.escape_debug(), partition = name, %from, %to, "a member moved a committed offset back");
             coordinators.add_rewind(Arc::clone(&group), Rewind { partition, from, to, at: Instant::now() });
         }
@@ -146,7 +146,7 @@ pub(crate) async fn fetch(
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
     match group.send(Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
-            let image = caller.context.metadata.image();
+            let image = caller.image();
             offsets.retain(|(id, _)| may_describe_id(caller, &image, id.topic));
             Ok(offsets)
         }
@@ -159,7 +159,7 @@ pub(crate) async fn fetch(
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
     let (responses, loading) =
         caller.context.coordinators.send_to_all(&caller.principal, &Request::List).await;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let groups = responses.into_iter().flat_map(|response| match response {
         Response::Groups(groups) => groups,
         _ => Vec::new(),

@@ -122,7 +122,7 @@ impl From<RequestError> for ListedOffset {
 }
 
 fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     match image.topic(topic) {
         Some(known) if !access::may_describe(&image, &caller.principal, &known.name) => {
             Err(access::describe_denied(&caller.principal, &known.name))

@@ -35,7 +35,7 @@ pub(crate) async fn trim(
     request: Trim,
 ) -> Result<Vec<Result<Offset, RequestError>>, RequestError> {
     let topic = request.topic;
-    let image = caller.context.metadata.image();
+    let image = caller.image();
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };

@@ -23,7 +23,7 @@ pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<Si
 
 /// Signs a certificate for another key of a user. Its other certificates stay valid.
 pub(crate) async fn certify(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
-    let series = caller.context.metadata.image().logins().series(name);
+    let series = caller.image().logins().series(name);
     let (signed, issued) = sign(caller, name, series, key).await?;
     change(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
@@ -56,7 +56,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
 /// Lists all users, sorted by name.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    Ok(caller.context.metadata.image().logins().users().cloned().collect())
+    Ok(caller.image().logins().users().cloned().collect())
 }
 
 /// Runs before the metadata change, so that a broker that cannot sign changes nothing. The client gets the

@@ -14,7 +14,7 @@ use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{RawClient, TIMEOUT};
+use crate::support::{RawClient, until};
 
 const TOKEN_AGE: Duration = Duration::from_secs(3600);
 
@@ -38,13 +38,7 @@ async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
 
 /// Waits until a client of the broker sees these broker ids.
 async fn wait_for_brokers(broker: &Broker, expected: &[u32]) -> Result<()> {
-    let seen = async {
-        while brokers(broker).await? != expected {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
-    };
-    tokio::time::timeout(TIMEOUT, seen).await.context("not seen in time")?
+    until("the brokers are listed", async || Ok((brokers(broker).await? == expected).then_some(()))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,5 @@
 //! Groups through raw native requests: finding the coordinator, and permissions.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail, ensure};
 use quire_broker::Broker;
 use quire_protocol::rpc::control::{
@@ -11,33 +9,20 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
 use crate::embedded::Embedded;
-use crate::support::{RawClient, TIMEOUT, TestBroker, code, start};
+use crate::support::{RawClient, TestBroker, code, start, until};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
 
-/// Polls until `request` returns a value.
-async fn until<T>(what: &str, request: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
-    let answered = async {
-        loop {
-            match request().await? {
-                Some(answer) => return Ok(answer),
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(TIMEOUT, answered).await.with_context(|| format!("not in time: {what}"))?
-}
-
-struct ThreeBrokers {
+struct Cluster {
     brokers: Vec<Broker>,
     clients: Vec<RawClient>,
     _dirs: Vec<tempfile::TempDir>,
 }
 
-impl ThreeBrokers {
+impl Cluster {
     /// Three brokers that all hold the topic.
-    async fn start() -> Result<ThreeBrokers> {
+    async fn start() -> Result<Cluster> {
         let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
         let mut clients = Vec::new();
         for broker in &brokers {
@@ -50,7 +35,7 @@ impl ThreeBrokers {
             Ok(matches!(created, response::Body::CreateTopic(_)).then_some(()))
         })
         .await?;
-        Ok(ThreeBrokers { brokers, clients, _dirs: dirs })
+        Ok(Cluster { brokers, clients, _dirs: dirs })
     }
 
     /// Returns the group's coordinator and partition, according to one broker.
@@ -104,35 +89,35 @@ async fn send_heartbeat(
 /// loading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
-    let three = ThreeBrokers::start().await?;
-    let (first, partition) = until("there is a coordinator", async || three.coordinator(0).await).await?;
+    let cluster = Cluster::start().await?;
+    let (first, partition) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
     let joined = until("the member has joined", async || {
-        Ok(send_heartbeat(three.client_of(first)?, join("m1", &[TOPIC])).await?.ok())
+        Ok(send_heartbeat(cluster.client_of(first)?, join("m1", &[TOPIC])).await?.ok())
     })
     .await?;
 
-    let mut replicas: Vec<u32> = three.brokers.iter().map(|broker| broker.id().0).collect();
+    let mut replicas: Vec<u32> = cluster.brokers.iter().map(|broker| broker.id().0).collect();
     replicas.sort_by_key(|id| *id == first);
     let preferred = replicas[0];
     let reassign = ReassignRequest { topic: OFFSETS_TOPIC.into(), partition, replicas, give_up: false };
-    let reassigned = three.clients[0].rpc(request::Body::Reassign(reassign)).await?;
+    let reassigned = cluster.clients[0].rpc(request::Body::Reassign(reassign)).await?;
     ensure!(matches!(reassigned, response::Body::Reassign(_)), "unexpected response {reassigned:?}");
     until("another leads", async || {
         let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), ..ElectLeadersRequest::default() };
-        three.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
-        Ok((three.coordinator(0).await? == Some((preferred, partition))).then_some(()))
+        cluster.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
+        Ok((cluster.coordinator(0).await? == Some((preferred, partition))).then_some(()))
     })
     .await?;
 
     // The old coordinator may stop before its broker has the metadata that names the new one.
     until("the old coordinator names the new one", async || {
-        let answer = send_heartbeat(three.client_of(first)?, beat("m1", joined.member_epoch)).await?;
+        let answer = send_heartbeat(cluster.client_of(first)?, beat("m1", joined.member_epoch)).await?;
         let rejected = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
         Ok(rejected.filter(|error| error.message.contains(&preferred.to_string())))
     })
     .await?;
     let answer = until("the new coordinator responds", async || {
-        Ok(send_heartbeat(three.client_of(preferred)?, beat("m1", joined.member_epoch)).await?.ok())
+        Ok(send_heartbeat(cluster.client_of(preferred)?, beat("m1", joined.member_epoch)).await?.ok())
     })
     .await?;
     ensure!(answer.member_epoch == joined.member_epoch, "the member epoch is unchanged: {answer:?}");
@@ -419,38 +404,39 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
 /// Regression: members waited forever, or every heartbeat reloaded the whole log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
-    let mut three = ThreeBrokers::start().await?;
-    let (leader, _) = until("there is a coordinator", async || three.coordinator(0).await).await?;
+    let mut cluster = Cluster::start().await?;
+    let (leader, _) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
     let joined = until("the member has joined", async || {
-        Ok(send_heartbeat(three.client_of(leader)?, join("m1", &[TOPIC])).await?.ok())
+        Ok(send_heartbeat(cluster.client_of(leader)?, join("m1", &[TOPIC])).await?.ok())
     })
     .await?;
-    let needs = async |three: &ThreeBrokers, replicas: &str| {
+    let needs = async |cluster: &Cluster, replicas: &str| {
         let alter = control::AlterTopicRequest {
             name: OFFSETS_TOPIC.into(),
             set_config: [("min.insync.replicas".to_owned(), replicas.to_owned())].into(),
             ..Default::default()
         };
-        let altered = three.client_of(leader)?.rpc(request::Body::AlterTopic(alter)).await?;
+        let altered = cluster.client_of(leader)?.rpc(request::Body::AlterTopic(alter)).await?;
         ensure!(matches!(altered, response::Body::AlterTopic(_)), "unexpected response {altered:?}");
         Ok(())
     };
-    needs(&three, "3").await?;
-    let away = three.brokers.iter().position(|broker| broker.id().0 != leader).context("there are others")?;
-    three.clients.remove(away);
-    three.brokers.remove(away).shutdown().await;
+    needs(&cluster, "3").await?;
+    let away =
+        cluster.brokers.iter().position(|broker| broker.id().0 != leader).context("there are others")?;
+    cluster.clients.remove(away);
+    cluster.brokers.remove(away).shutdown().await;
     until("the heartbeat fails", async || {
-        let answer = send_heartbeat(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
+        let answer = send_heartbeat(cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
         Ok(answer.err().filter(|error| error.error_code() == ErrorCode::NotEnoughReplicas))
     })
     .await?;
     let listed =
-        three.client_of(leader)?.rpc(request::Body::ListGroups(control::ListGroupsRequest {})).await?;
+        cluster.client_of(leader)?.rpc(request::Body::ListGroups(control::ListGroupsRequest {})).await?;
     let response::Body::ListGroups(listed) = listed else { bail!("unexpected response {listed:?}") };
     ensure!(!listed.loading.is_empty(), "the list reports loading partitions: {listed:?}");
-    needs(&three, "2").await?;
+    needs(&cluster, "2").await?;
     let answer = until("it goes on", async || {
-        Ok(send_heartbeat(three.client_of(leader)?, beat("m1", joined.member_epoch)).await?.ok())
+        Ok(send_heartbeat(cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?.ok())
     })
     .await?;
     ensure!(answer.member_epoch == joined.member_epoch && !answer.has_assignment, "as it was: {answer:?}");

@@ -4,7 +4,6 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_broker::Broker;
@@ -17,7 +16,7 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition,
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{RawClient, Stream, TIMEOUT, batch, failure};
+use crate::support::{RawClient, Stream, TIMEOUT, batch, failure, until};
 
 /// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
@@ -161,27 +160,18 @@ impl Racks {
 
 async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
     let client = RawClient::connect(broker).await?;
-    let request = async {
-        loop {
-            let create = CreateTopicRequest {
-                name: "flights".into(),
-                partitions: 1,
-                replicas: 3,
-                ..Default::default()
-            };
-            match client.rpc(request::Body::CreateTopic(create)).await? {
-                response::Body::CreateTopic(created) => {
-                    let topic = created.topic.context("a topic")?;
-                    let id = TopicId::from_slice(&topic.id).context("an id")?;
-                    let leader = topic.partitions.first().and_then(|p| p.leader).context("a leader")?;
-                    return Ok((TopicPartition { topic: id, partition: PartitionIndex(0) }, leader));
-                }
-                // Not all of them are unfenced yet.
-                _ => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
+    let create =
+        CreateTopicRequest { name: "flights".into(), partitions: 1, replicas: 3, ..Default::default() };
+    let topic = until("all brokers are unfenced", async || {
+        match client.rpc(request::Body::CreateTopic(create.clone())).await? {
+            response::Body::CreateTopic(created) => created.topic.context("a topic").map(Some),
+            _ => Ok(None),
         }
-    };
-    tokio::time::timeout(TIMEOUT, request).await.context("the topic is not created")?
+    })
+    .await?;
+    let id = TopicId::from_slice(&topic.id).context("an id")?;
+    let leader = topic.partitions.first().and_then(|p| p.leader).context("a leader")?;
+    Ok((TopicPartition { topic: id, partition: PartitionIndex(0) }, leader))
 }
 
 /// Polls this broker's description of the partition until the condition holds.
@@ -190,23 +180,13 @@ async fn wait_for(
     what: &str,
     condition: impl Fn(&Partition) -> bool,
 ) -> Result<Partition> {
-    let seen = async {
-        loop {
-            let request = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
-            let response::Body::DescribeTopics(described) =
-                client.rpc(request::Body::DescribeTopics(request)).await?
-            else {
-                bail!("topics are described")
-            };
-            let partition =
-                described.topics.into_iter().next().context("a topic")?.partitions.into_iter().next();
-            match partition {
-                Some(partition) if condition(&partition) => return Ok(partition),
-                _ => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
-        }
-    };
-    tokio::time::timeout(TIMEOUT, seen).await.with_context(|| format!("not in time: {what}"))?
+    let describe = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
+    until(what, async || {
+        let response = client.rpc(request::Body::DescribeTopics(describe.clone())).await?;
+        let response::Body::DescribeTopics(described) = response else { bail!("topics are described") };
+        Ok(described.topics.first().context("a topic")?.partitions.first().cloned().filter(&condition))
+    })
+    .await
 }
 
 async fn opened(client: &RawClient, partition: TopicPartition, start: Start) -> Result<(Stream, Opened)> {
@@ -310,16 +290,11 @@ async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
 
     drop(gate);
-    let served = async {
-        loop {
-            let (stream, answer) = follower.consume(partition, Start::Offset(Offset(1)), 1 << 20).await?;
-            if matches!(answer, Answer::Opened(_)) {
-                return Ok::<_, anyhow::Error>(stream);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let mut consumer = tokio::time::timeout(TIMEOUT, served).await.context("it is in sync again")??;
+    let mut consumer = until("it is in sync again", async || {
+        let (stream, answer) = follower.consume(partition, Start::Offset(Offset(1)), 1 << 20).await?;
+        Ok(matches!(answer, Answer::Opened(_)).then_some(stream))
+    })
+    .await?;
     read_to(&mut consumer, partition, 1, 2).await
 }
 

@@ -215,14 +215,14 @@ async fn send_classic(
     if group.is_empty() {
         return Err(GroupError::Rejected(CoordinatorError::InvalidName(GroupNameError::Empty)));
     }
-    match send_to_coordinator(client, group, Request::Classic(request)).await? {
+    match send_to_group(client, group, Request::Classic(request)).await? {
         Response::Classic(response) => Ok(response),
         _ => Err(GroupError::Rejected(CoordinatorError::Unknown)),
     }
 }
 
 /// Sends a request to the group's coordinator, if the client may join the group.
-pub(super) async fn send_to_coordinator(
+pub(super) async fn send_to_group(
     client: &Client,
     group: &str,
     request: Request,

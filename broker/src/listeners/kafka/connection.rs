@@ -72,13 +72,13 @@ async fn exchange(
     slot: &Slot,
     mut requests: RequestReader<'_>,
 ) -> Result<(), Close> {
-    let mut in_flight = VecDeque::new();
+    let mut queue = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
-        if let Some(request) = waiting.take_if(|request| Admission::behind(&in_flight).fits(request.api)) {
+        if let Some(request) = waiting.take_if(|request| Admission::behind(&queue).fits(request.api)) {
             client.fetch_interrupt.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
@@ -93,30 +93,21 @@ async fn exchange(
                 ),
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
-            in_flight.push_back(InFlight {
-                is_produce,
-                len,
-                response,
-                api,
-                totals,
-                metrics,
-                at,
-                _work: work,
-            });
+            queue.push_back(InFlight { is_produce, len, response, api, totals, metrics, at, _work: work });
         }
-        let is_idle = in_flight.is_empty() && waiting.is_none();
+        let is_idle = queue.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
             return Ok(());
         }
-        let admission = Admission::behind(&in_flight);
+        let admission = Admission::behind(&queue);
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
             client.fetch_interrupt.set(admission != Admission::Any && api.key != api::FETCH);
             admission.fits(api)
         };
         tokio::select! {
-            response = first(&mut in_flight) => {
-                write_ready(stream, response?, &mut in_flight, &accounts).await?;
+            response = first(&mut queue) => {
+                write_ready(stream, response?, &mut queue, &accounts).await?;
                 last = Instant::now();
             }
             request = requests.next(stream, can_start), if waiting.is_none() && !stopping.is_requested() => {
@@ -139,11 +130,11 @@ enum Admission {
 }
 
 impl Admission {
-    fn behind(in_flight: &VecDeque<InFlight<'_>>) -> Admission {
-        let Some(first) = in_flight.front() else { return Admission::Any };
+    fn behind(queue: &VecDeque<InFlight<'_>>) -> Admission {
+        let Some(first) = queue.front() else { return Admission::Any };
         let overlaps = first.is_produce
-            && in_flight.len() < limits::PRODUCE_WINDOW_BATCHES as usize
-            && in_flight.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
+            && queue.len() < limits::PRODUCE_WINDOW_BATCHES as usize
+            && queue.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
         if overlaps { Admission::Produce } else { Admission::None }
     }
 
@@ -153,8 +144,8 @@ impl Admission {
 }
 
 /// Waits for the oldest request's response and removes the request. Cancel-safe.
-async fn first<'a>(in_flight: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedResponse<'a>>, Close> {
-    let Some(oldest) = in_flight.front_mut() else { return pending().await };
+async fn first<'a>(queue: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedResponse<'a>>, Close> {
+    let Some(oldest) = queue.front_mut() else { return pending().await };
     let response = (&mut oldest.response).await;
     oldest.metrics.seconds.record(oldest.at.elapsed());
     if let Ok(Some(response)) = &response {
@@ -162,7 +153,7 @@ async fn first<'a>(in_flight: &mut VecDeque<InFlight<'a>>) -> Result<Option<Enco
     }
     let errors = response.as_ref().ok().map(|response| response.as_ref().map_or(&[][..], |it| &it.errors.0));
     oldest.totals.kafka_answered(oldest.api, errors);
-    in_flight.pop_front();
+    queue.pop_front();
     response
 }
 
@@ -171,13 +162,13 @@ async fn first<'a>(in_flight: &mut VecDeque<InFlight<'a>>) -> Result<Option<Enco
 async fn write_ready<'a>(
     to: &mut (impl AsyncWrite + Unpin),
     response: Option<EncodedResponse<'a>>,
-    in_flight: &mut VecDeque<InFlight<'a>>,
+    queue: &mut VecDeque<InFlight<'a>>,
     accounts: &[&Account],
 ) -> Result<(), Close> {
     let Some(mut response) = response else { return Ok(()) };
     let mut outcome = Ok(());
     while outcome.is_ok()
-        && let Some(next) = first(in_flight).now_or_never()
+        && let Some(next) = first(queue).now_or_never()
     {
         outcome = next.map(|next| response.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
     }

@@ -22,7 +22,7 @@ use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
 use quire_protocol::ErrorCode;
 
-use super::classic_group::{GroupError, send_to_coordinator};
+use super::classic_group::{GroupError, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
@@ -177,7 +177,7 @@ pub(super) async fn delete_offsets(client: &Client, message: OffsetDeleteRequest
     let request =
         Request::DeleteOffsets(DeleteOffsets { group: message.group_id.as_str().into(), partitions });
     let failed = |error_code| OffsetDeleteResponse::default().with_error_code(error_code);
-    let outcomes = match send_to_coordinator(client, &message.group_id, request).await {
+    let outcomes = match send_to_group(client, &message.group_id, request).await {
         Ok(Response::OffsetsDeleted(outcomes)) => BTreeMap::from_iter(outcomes),
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
         Err(GroupError::Rejected(CoordinatorError::GroupNotEmpty { .. })) => {

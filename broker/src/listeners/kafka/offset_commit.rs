@@ -28,7 +28,7 @@ use quire_engine::group::request::{
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
-use super::classic_group::{GroupError, send_to_coordinator, sender};
+use super::classic_group::{GroupError, send_to_group, sender};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors;
@@ -68,13 +68,13 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     // Kafka ignores the member id of a commit without a generation while the group has no members.
     let without_member =
         (generation < 0 && !is_memberless).then(|| Commit { sender: None, ..commit.clone() });
-    let mut response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
+    let mut response = send_to_group(client, &request.group_id, Request::Commit(commit)).await;
     if let Some(commit) = without_member
         && let Err(GroupError::Rejected(
             CoordinatorError::UnknownMember { .. } | CoordinatorError::UnknownGroup { .. },
         )) = response
     {
-        response = send_to_coordinator(client, &request.group_id, Request::Commit(commit)).await;
+        response = send_to_group(client, &request.group_id, Request::Commit(commit)).await;
     }
     let outcomes = match response {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
@@ -221,7 +221,7 @@ async fn fetch_of(
         known.flat_map(|(topic, indexes)| indexes.iter().map(move |index| partition(topic, *index))).collect()
     });
     let fetch = Request::FetchOffsets(FetchOffsets { group: group.as_str().into(), partitions: wanted });
-    let (committed, error) = match send_to_coordinator(client, &group, fetch).await {
+    let (committed, error) = match send_to_group(client, &group, fetch).await {
         Ok(Response::Offsets(offsets)) => (offsets.into_iter().collect::<BTreeMap<_, _>>(), errors::NONE),
         Ok(_) => (BTreeMap::new(), errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => (BTreeMap::new(), rejected.error_code()),

@@ -78,18 +78,14 @@ impl KafkaProbe {
                 (Some(_), None) => "the listener may need a client certificate",
                 (Some(_), Some(_)) => "the client certificate may be revoked, expired or of another cluster",
             };
-            round_trip(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
+            call(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
             if let Some((user, password)) = &self.login {
                 log_in(&mut stream, user, password).await?;
             }
             // An empty list of topics.
-            let response = round_trip(
-                &mut stream,
-                (api::METADATA, 2),
-                &[0; 4],
-                "the listener needs a user and a password",
-            )
-            .await?;
+            let response =
+                call(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
+                    .await?;
             let view = view(response, missing_root).ok_or(NOT_KAFKA)?;
             match view.broker {
                 0.. => Ok(view),
@@ -135,13 +131,9 @@ fn about_tls(error: &io::Error) -> String {
 }
 
 async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Result<(), String> {
-    let mut response = round_trip(
-        stream,
-        (api::SASL_HANDSHAKE, 1),
-        b"\0\x0dSCRAM-SHA-512",
-        "the listener takes no password",
-    )
-    .await?;
+    let mut response =
+        call(stream, (api::SASL_HANDSHAKE, 1), b"\0\x0dSCRAM-SHA-512", "the listener takes no password")
+            .await?;
     if response.try_get_i16() != Ok(errors::NONE) {
         return Err("the listener takes no password".to_owned());
     }
@@ -158,8 +150,7 @@ async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Res
 /// Sends one SASL token, and returns the broker's.
 async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
     let mut response =
-        round_trip(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed")
-            .await?;
+        call(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed").await?;
     match (response.try_get_i16(), take_text(&mut response), response.try_get_i32()) {
         (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&response).into_owned()),
         (Ok(_), Some(why), _) => Err(format!("the login failed: {why}")),
@@ -169,7 +160,7 @@ async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, S
 
 /// Sends a request and returns the response's body. `closed` explains the error if the broker closes the
 /// connection.
-async fn round_trip(
+async fn call(
     stream: &mut Box<dyn Stream>,
     (key, version): (i16, i16),
     body: &[u8],

@@ -36,6 +36,19 @@ pub async fn start() -> Result<TestBroker> {
     Ok(TestBroker { broker, dir })
 }
 
+/// Polls until `poll` returns a value.
+pub async fn until<T>(what: &str, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+    let polling = async {
+        loop {
+            match poll().await? {
+                Some(value) => return Ok(value),
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, polling).await.with_context(|| format!("not in time: {what}"))?
+}
+
 /// A native connection without the client library.
 pub struct RawClient {
     pub connection: Connection,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::fetch_request::FetchTopic;
 
-use super::part::FetchedPartition;
+use super::part::PartitionRead;
 use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
@@ -72,7 +72,7 @@ impl FetchEncoder {
     pub(super) fn frame<'a>(
         mut self,
         topics: &[FetchTopic],
-        parts: Vec<Vec<FetchedPartition<'_>>>,
+        parts: Vec<Vec<PartitionRead<'_>>>,
         memory: Option<ColdRead<'a>>,
     ) -> EncodedResponse<'a> {
         self.length(topics.len());
@@ -96,7 +96,7 @@ impl FetchEncoder {
         self.finish(memory)
     }
 
-    fn part(&mut self, part: FetchedPartition<'_>) {
+    fn part(&mut self, part: PartitionRead<'_>) {
         self.bytes.put_i32(part.index);
         let error = match part.error {
             errors::KAFKA_STORAGE_ERROR if self.version < KNOWS_STORAGE_ERROR => {

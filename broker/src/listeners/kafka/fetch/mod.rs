@@ -24,7 +24,7 @@ use super::partitions;
 use crate::budget::Pace;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use framing::FetchEncoder;
-use part::{FetchContext, FetchedPartition};
+use part::{FetchContext, PartitionRead};
 
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 
@@ -72,17 +72,17 @@ pub(super) async fn respond<'a>(
 fn parts<'a>(
     request: &FetchRequest,
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
-) -> Vec<Vec<FetchedPartition<'a>>> {
+) -> Vec<Vec<PartitionRead<'a>>> {
     let of_topic = |topic: &FetchTopic| {
         let found = resolve(topic);
-        topic.partitions.iter().map(|request| FetchedPartition::new(found, request)).collect()
+        topic.partitions.iter().map(|request| PartitionRead::new(found, request)).collect()
     };
     request.topics.iter().map(of_topic).collect()
 }
 
 async fn poll<'a>(
     fetch: &mut FetchContext<'a, '_>,
-    parts: &mut [Vec<FetchedPartition<'a>>],
+    parts: &mut [Vec<PartitionRead<'a>>],
     request: &FetchRequest,
     mut access: watch::Receiver<Arc<Image>>,
 ) {
@@ -113,7 +113,7 @@ async fn poll<'a>(
     }
 }
 
-fn is_enough(parts: &[Vec<FetchedPartition<'_>>], bytes_min: usize) -> bool {
-    parts.iter().flatten().any(FetchedPartition::is_urgent)
-        || parts.iter().flatten().map(FetchedPartition::available_bytes).sum::<usize>() >= bytes_min
+fn is_enough(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize) -> bool {
+    parts.iter().flatten().any(PartitionRead::is_urgent)
+        || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min
 }

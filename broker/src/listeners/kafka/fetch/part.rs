@@ -32,7 +32,7 @@ pub(super) struct FetchContext<'a, 'b> {
 }
 
 /// One partition of a Fetch response.
-pub(super) struct FetchedPartition<'a> {
+pub(super) struct PartitionRead<'a> {
     pub(super) index: i32,
     /// `None` once the partition has an error.
     topic: Option<AuthorizedTopic<'a, ToConsume>>,
@@ -50,9 +50,9 @@ pub(super) struct FetchedPartition<'a> {
     pub(super) len: usize,
 }
 
-impl<'a> FetchedPartition<'a> {
+impl<'a> PartitionRead<'a> {
     pub(super) fn new(topic: Result<AuthorizedTopic<'a, ToConsume>, i16>, request: &FetchPartition) -> Self {
-        FetchedPartition {
+        PartitionRead {
             index: request.partition,
             topic: topic.ok(),
             known_epoch: request.current_leader_epoch,

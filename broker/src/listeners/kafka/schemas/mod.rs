@@ -7,16 +7,7 @@ mod records;
 mod tests;
 mod tools;
 
-pub(super) use cluster::{
-    API_VERSIONS, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CLUSTER, METADATA, SASL_AUTHENTICATE, SASL_HANDSHAKE,
-};
-pub(super) use groups::{
-    FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH, SYNC_GROUP,
-};
-pub(super) use records::{
-    DELETE_RECORDS, FETCH, INIT_PRODUCER_ID, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH, PRODUCE,
-};
-pub(super) use tools::{
-    ALTER_CONFIGS, CREATE_PARTITIONS, DELETE_GROUPS, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS,
-    INCREMENTAL_ALTER_CONFIGS, LIST_GROUPS, LIST_PARTITION_REASSIGNMENTS, OFFSET_DELETE,
-};
+pub(super) use cluster::*;
+pub(super) use groups::*;
+pub(super) use records::*;
+pub(super) use tools::*;
