@@ -5,6 +5,8 @@
 use std::hash::{BuildHasher, Hasher};
 use std::time::{Duration, Instant};
 
+use quire_protocol::rng::{Random, SplitMix64};
+
 /// Pauses between attempts.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Backoff {
@@ -33,26 +35,22 @@ impl Backoff {
 
 /// Random numbers for jitter and spreading; not for secrets. SplitMix64.
 #[derive(Debug, Clone)]
-pub(crate) struct Jitter(u64);
+pub(crate) struct Jitter(SplitMix64);
 
 impl Jitter {
     /// The sequence of this seed.
     pub(crate) fn from_seed(seed: u64) -> Jitter {
-        Jitter(seed)
+        Jitter(SplitMix64::new(seed))
     }
 
     /// A sequence that differs between processes and calls.
     pub(crate) fn from_entropy() -> Jitter {
-        Jitter(std::hash::RandomState::new().build_hasher().finish())
+        Jitter::from_seed(std::hash::RandomState::new().build_hasher().finish())
     }
 
     /// The next 64 bits.
     pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// A number from 0 (inclusive) to 1 (exclusive).

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod nearest;
 pub mod quantity;
 pub mod replicate;
+pub mod rng;
 pub mod rpc;
 pub mod stream;
 pub mod topic_config;

@@ -19,9 +19,8 @@ pub mod machine;
 pub mod mutant;
 pub mod producer;
 pub mod replication;
-pub mod rng;
 pub mod time;
 pub mod wall_clock;
 
-pub use rng::{Random, SplitMix64};
+pub use quire_protocol::rng::{self, Random, SplitMix64};
 pub use time::Time;

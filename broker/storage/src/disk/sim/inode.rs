@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use quire_protocol::rng::SplitMix64;
+
 use super::Survival;
-use super::rng::Rng;
 use super::sectors::{SECTOR_LEN, Sector, Sectors};
 
 /// A file's content. Sectors that were never written are zeros.
@@ -111,7 +112,7 @@ impl Inode {
     /// A write-back that fails, as on Linux: some sectors arrive, the others count as clean though the device does not
     /// hold them, so that no later sync writes them. On a file system without a journal those that the device never held are
     /// lost for as long as the file is: where they were to go was not written either.
-    pub(super) fn fail_write_back(&mut self, rng: &mut Rng) {
+    pub(super) fn fail_write_back(&mut self, rng: &mut SplitMix64) {
         self.is_diverged = true;
         self.failures += 1;
         self.is_failure_told = false;
@@ -154,7 +155,7 @@ impl Inode {
     }
 
     /// Power is lost: what was not synced survives in part, or not at all.
-    pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut Rng) {
+    pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix64) {
         match survival {
             Survival::Nothing => self.dirty.clear(),
             Survival::Everything => self.sync(),
@@ -190,7 +191,7 @@ impl Inode {
     }
 
     /// The device went through the writes in order, and got this far.
-    fn keep_prefix(&mut self, rng: &mut Rng) {
+    fn keep_prefix(&mut self, rng: &mut SplitMix64) {
         let orders = self.dirty.iter().map(|version| version.order);
         let orders: Vec<_> = orders.chain(self.dirty_lens.iter().map(|(order, _)| *order)).collect();
         let (Some(first), Some(last)) = (orders.iter().min(), orders.iter().max()) else {
@@ -204,7 +205,7 @@ impl Inode {
     }
 
     /// The device wrote sectors in any order, each with any content it had.
-    fn keep_subset(&mut self, rng: &mut Rng) {
+    fn keep_subset(&mut self, rng: &mut SplitMix64) {
         let odds = rng.below(9);
         self.store_dirty(|versions| {
             let is_kept = rng.below(8) < odds;

@@ -12,7 +12,6 @@
 mod fault;
 mod inode;
 mod names;
-mod rng;
 mod sectors;
 #[cfg(test)]
 mod tests;
@@ -25,11 +24,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quire_protocol::rng::SplitMix64;
 use rustix::io::Errno;
 
 use self::inode::{Inode, WriteOrder};
 use self::names::{InodeId, Names};
-use self::rng::Rng;
 use super::{Disk, DiskFile, OpenMode};
 use crate::mmap::Mapping;
 
@@ -50,7 +49,7 @@ impl std::fmt::Debug for SimDisk {
 
 #[derive(Debug, Clone)]
 struct State {
-    rng: Rng,
+    rng: SplitMix64,
     names: Names,
     inodes: BTreeMap<InodeId, Arc<Inode>>,
     /// How many handles of the living process have the file open.
@@ -85,7 +84,7 @@ impl SimDisk {
     /// An empty disk without a limit.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk::from_state(State {
-            rng: Rng::new(seed),
+            rng: SplitMix64::new(seed),
             names: Names::default(),
             inodes: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -107,7 +106,7 @@ impl SimDisk {
     /// one could go on. Its chances are its own.
     pub fn fork(&self, seed: u64) -> SimDisk {
         let mut state = self.state().clone();
-        state.rng = Rng::new(seed);
+        state.rng = SplitMix64::new(seed);
         state.trace.clear();
         state.end_process();
         SimDisk::from_state(state)

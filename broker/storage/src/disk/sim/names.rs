@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quire_protocol::rng::SplitMix64;
+
 use super::Survival;
-use super::rng::Rng;
 
 /// A file's number, its own for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,7 +129,7 @@ impl Names {
     }
 
     /// Power is lost: changes that were not synced survive up to some point, or any of them that still make sense.
-    pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut Rng) {
+    pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix64) {
         let pending = std::mem::take(&mut self.pending);
         let count = pending.len() as u64;
         let (prefix, odds) = match survival {
