@@ -10,9 +10,8 @@ use quire_command::admin::get;
 use quire_command::embedded::from_here;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
-use tokio::time::timeout;
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 const CHECK_ADDRESS: &str = "check that the broker runs, and that --admin names its admin address";
 
 /// Check that the broker on this machine is ready for clients.
@@ -27,31 +26,35 @@ pub struct HealthArgs {
     admin: SocketAddr,
 }
 
-/// Prints `ready` if the broker is.
+/// Prints `ready` if the broker is ready.
 ///
 /// # Errors
-/// If it is not ready, or does not answer.
+/// If the broker is not ready or does not respond.
 pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
     let admin = from_here(args.admin);
-    let answer = timeout(ANSWER_TIME_MAX, get(admin, "/readyz")).await;
-    let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| {
-        Failure::failed(format!("no answer from http://{admin}: {}", describe_io(&error))).hint(CHECK_ADDRESS)
-    })?;
-    judge(admin, &answer)?;
+    match get(admin, "/readyz", RESPONSE_TIME_MAX).await {
+        Ok(response) => check(admin, response.status().as_u16(), response.body())?,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(not_a_broker(admin)),
+        Err(error) => {
+            let what = format!("no answer from http://{admin}: {}", describe_io(&error));
+            return Err(Failure::failed(what).hint(CHECK_ADDRESS));
+        }
+    }
     output::print("ready\n")?;
     Ok(Exit::Done)
 }
 
-fn judge(admin: SocketAddr, answer: &str) -> Result<(), Failure> {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-    match (head.split(' ').nth(1), body.trim()) {
-        (Some("200"), "ready") => Ok(()),
-        (Some("503"), why) => Err(Failure::failed(format!("the broker is not ready: {why}"))
+fn check(admin: SocketAddr, status: u16, body: &str) -> Result<(), Failure> {
+    match (status, body.trim()) {
+        (200, "ready") => Ok(()),
+        (503, why) => Err(Failure::failed(format!("the broker is not ready: {why}"))
             .hint("see the broker's log, and: quire cluster status")),
-        _ => {
-            Err(Failure::failed(format!("http://{admin} is not a broker's admin server")).hint(CHECK_ADDRESS))
-        }
+        _ => Err(not_a_broker(admin)),
     }
+}
+
+fn not_a_broker(admin: SocketAddr) -> Failure {
+    Failure::failed(format!("http://{admin} is not a broker's admin server")).hint(CHECK_ADDRESS)
 }
 
 #[cfg(test)]
@@ -60,12 +63,12 @@ mod tests {
 
     #[test]
     fn only_a_ready_broker_is_healthy() {
-        let judged = |answer| judge(([127, 0, 0, 1], 1).into(), answer).map_err(|error| error.to_string());
-        assert_eq!(judged("HTTP/1.1 200 OK\r\n\r\nready\n"), Ok(()));
-        let stopping = judged("HTTP/1.1 503 Service Unavailable\r\n\r\nstopping\n");
-        assert!(stopping.is_err_and(|error| error.contains("not ready: stopping")));
-        for other in ["", "HTTP/1.1 404 Not Found\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\n<html>"] {
-            assert!(judged(other).is_err_and(|error| error.contains("not a broker's")), "{other}");
+        let checked =
+            |status, body| check(([127, 0, 0, 1], 1).into(), status, body).map_err(|error| error.to_string());
+        assert_eq!(checked(200, "ready\n"), Ok(()));
+        assert!(checked(503, "stopping\n").is_err_and(|error| error.contains("not ready: stopping")));
+        for (status, body) in [(404, ""), (200, "<html>")] {
+            assert!(checked(status, body).is_err_and(|error| error.contains("not a broker's")), "{status}");
         }
     }
 }

@@ -1,15 +1,13 @@
 //! What a broker says of itself at its admin address, and what the system says of its process.
 
-use std::io::{Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::str::FromStr;
 use std::time::Duration;
 
+use quire_command::admin::get;
+
 use super::process::{self, Usage};
 
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Largest answer that is read (bytes).
-const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Where a broker serves its metrics: `http://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,20 +137,11 @@ impl BrokerProbe {
 pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
     let AdminUrl(authority) = admin;
     let failed = |error: std::io::Error| format!("http://{authority}/metrics: {error}");
-    let address = authority.to_socket_addrs().map_err(failed)?.next();
-    let address = address.ok_or_else(|| format!("http://{authority}: the host has no address"))?;
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).map_err(failed)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
-    // Version 1.0: the answer is not cut into chunks, and the connection closed behind it.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {authority}\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(failed)?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).map_err(failed)?;
-    let (head, page) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let status = head.lines().next().unwrap_or_default();
-    match status.split(' ').nth(1) {
-        Some("200") => Ok(page.to_owned()),
-        _ => Err(format!("http://{authority}/metrics answers \"{status}\"")),
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let response = runtime.block_on(get(authority, "/metrics", RESPONSE_TIME_MAX)).map_err(failed)?;
+    match (response.version(), response.status()) {
+        (_, status) if status == 200 => Ok(response.into_body()),
+        (version, status) => Err(format!("http://{authority}/metrics answers \"{version:?} {status}\"")),
     }
 }
 

@@ -19,7 +19,7 @@ use quire_command::admin::get;
 use quire_command::embedded::CLIENT_PROFILE;
 use quire_protocol::{BrokerId, limits};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::relay::{Conditions, Direction, UdpRelay};
 
@@ -287,9 +287,7 @@ impl Node {
     /// # Errors
     /// If it does not answer, or knows no such metric.
     pub async fn metric(&self, name: &str) -> io::Result<f64> {
-        let ask = get(self.admin, "/metrics");
-        let page =
-            timeout(ANSWER_TIME_MAX, ask).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+        let page = get(self.admin, "/metrics", ANSWER_TIME_MAX).await?.into_body();
         let values = page.lines().filter_map(|line| line.split_once(' '));
         let value = values.filter(|(found, _)| *found == name).find_map(|(_, value)| value.parse().ok());
         value.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no metric {name}")))
@@ -652,6 +650,5 @@ fn free_tcp_address() -> io::Result<SocketAddr> {
 
 /// Asks the broker's admin server.
 async fn is_ready(admin: SocketAddr) -> bool {
-    let answer = timeout(ANSWER_TIME_MAX, get(admin, "/readyz")).await;
-    answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.starts_with("HTTP/1.1 200")))
+    get(admin, "/readyz", ANSWER_TIME_MAX).await.is_ok_and(|response| response.status() == 200)
 }
