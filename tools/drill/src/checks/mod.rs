@@ -5,8 +5,8 @@
 //! takes n log n steps.
 //!
 //! ```
-//! use quire::drill::checks::{Checker, Property};
-//! use quire::drill::history::Operation;
+//! use quire_drill::checks::{Checker, Property};
+//! use quire_drill::history::Operation;
 //!
 //! let topic = "00000000000000000000000000000007";
 //! let history = format!("0 0 1 invoke send {topic}-0 1:1\n1 9 1 ok send {topic}-0 1:1 at 0");
@@ -18,7 +18,7 @@
 //! assert_eq!(verdict.acknowledged, 1);
 //! // It was acknowledged, and nobody read it.
 //! assert_eq!(verdict.violated(), [Property::Unseen]);
-//! # Ok::<(), quire::drill::history::InvalidOperation>(())
+//! # Ok::<(), quire_drill::history::InvalidOperation>(())
 //! ```
 
 mod aborted_reads;
