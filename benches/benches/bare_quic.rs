@@ -1,4 +1,4 @@
-//! What each setting of bare quinn gives, one changed at a time: the evidence for what the other benches stand beside.
+//! Varies one quinn setting at a time, to justify the tuning of the QUIC baseline.
 
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
@@ -6,7 +6,7 @@ use quire_benches::child;
 use quire_benches::series;
 use quire_benches::unit::Unit;
 
-/// As the `quire` binary has it; for the bare operations too.
+/// The `quire` binary's allocator, which the baselines use too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

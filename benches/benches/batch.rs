@@ -88,7 +88,7 @@ fn validate(c: &mut Criterion) {
     group.finish();
 }
 
-/// A value that compresses about as well as JSON does.
+/// Returns a value that compresses about as well as JSON.
 fn json_like(number: usize, size: usize) -> Vec<u8> {
     let field = |at: usize| {
         format!("\"field_{}\":{},", at % 12, (number * 131 + at).wrapping_mul(2_654_435_761) % 9973)
@@ -139,8 +139,8 @@ fn numbered(seed: FrameSeed, id: ProducerId) -> (BatchHeader, FrameHeader) {
     (header, frame)
 }
 
-/// What a shard does for a batch so that it is never appended twice, and what a checkpoint stores of it. The client writes
-/// its numbers into a header that it writes anyway.
+/// The broker's duplicate check per batch, and the encoding of producer state for a checkpoint. The client
+/// pays nothing extra: it writes the header's sequence fields anyway.
 fn idempotence(c: &mut Criterion) {
     let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
     let mut group = c.benchmark_group("idempotence");

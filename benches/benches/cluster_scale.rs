@@ -1,8 +1,7 @@
-//! A cluster of three with many partitions: how soon a dead broker's leaderships are elsewhere and serve, what
-//! brokers take to start and hold.
+//! Failover time, startup time and memory of three brokers with many partitions.
 //!
-//! Brokers are processes of their own, which are this program with another job, killed as `kill -9` does. Partitions may
-//! be given: `cargo bench -p quire-benches --bench cluster_scale -- 1000 10000`.
+//! The brokers are child processes of this binary, and are killed with SIGKILL. Arguments set the partition
+//! counts: `cargo bench -p quire-benches --bench cluster_scale -- 1000 10000`.
 
 use std::fs;
 use std::path::Path;
@@ -18,16 +17,16 @@ use quire_client::{
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// As the `quire` binary has it.
+/// The `quire` binary's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TOPIC: &str = "many";
-/// Leaderships of a dead broker are elsewhere so soon after it is fenced.
+/// The goal for moving a dead broker's leaderships after it is fenced.
 const MOVED_BAR: Duration = Duration::from_secs(1);
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// Nothing here takes so long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The timeout of every wait.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn main() -> Result<()> {
     if quire_benches::child::serve_if_child()? {
@@ -47,14 +46,14 @@ async fn measure(partitions: u32) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut cluster = start(folder.path()).await?;
     let client = client_of(&cluster.nodes()[0]).await?;
-    let began = Instant::now();
+    let started = Instant::now();
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions).replicas(3)).await?;
     let settled = wait_for(&client, |status| status.partitions == partitions && status.under_replicated == 0);
     settled.await.context("partitions do not come into sync")?;
-    show("created, and every replica in sync", began.elapsed().as_secs_f64(), "s");
-    let began = Instant::now();
+    show("created, and every replica in sync", started.elapsed().as_secs_f64(), "s");
+    let started = Instant::now();
     write_all(&client, (0..partitions).collect()).await?;
-    show("a record in each partition", began.elapsed().as_secs_f64(), "s");
+    show("a record in each partition", started.elapsed().as_secs_f64(), "s");
     sleep(Duration::from_secs(2)).await;
     for broker in 0..3 {
         show(&format!("memory of broker {}", broker + 1), memory_mib(&cluster.nodes()[broker])?, "MiB");
@@ -73,7 +72,7 @@ async fn measure(partitions: u32) -> Result<()> {
 async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<()> {
     let survivor = (0..3).find(|at| *at != victim).context("there are three")?;
     let client = client_of(&cluster.nodes()[survivor]).await?;
-    // A broker that the load before had fenced would lead nothing.
+    // A broker that was fenced during the earlier load would otherwise lead nothing.
     client.admin().elect_preferred_leaders(None).await?;
     let topic = client.admin().describe_topic_metadata(TOPIC).await?;
     let led: Vec<u32> = topic
@@ -85,8 +84,8 @@ async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<(
     println!("# killing {what}, which leads {}", led.len());
     let killed = Instant::now();
     cluster.nodes_mut()[victim].kill()?;
-    // Fencing takes it out of every set of in-sync replicas, and leaderships away: what is asked for is when that is known
-    // to whoever asks, and not whether both come together.
+    // Fencing removes the broker from every ISR and moves its leaderships. Measure when a client sees each,
+    // without assuming that both happen together.
     wait_for_topic(&client, |p| !p.in_sync_replicas.contains(&id(victim)))
         .await
         .context("it is not fenced")?;
@@ -106,16 +105,16 @@ async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<(
     cluster.nodes_mut()[victim].start()?;
     let ready_in = cluster.nodes_mut()[victim].ready().await?;
     show("ready again, with every partition open", ready_in.as_secs_f64(), "s");
-    let began = Instant::now();
+    let started = Instant::now();
     wait_for(&client, |status| status.under_replicated == 0).await.context("it does not catch up")?;
-    show("in sync again after that", began.elapsed().as_secs_f64(), "s");
+    show("in sync again after that", started.elapsed().as_secs_f64(), "s");
     show("its memory then", memory_mib(&cluster.nodes()[victim])?, "MiB");
     Ok(())
 }
 
-/// One record to each of these, all under way at once.
+/// Produces one record to each of these partitions concurrently.
 async fn write_all(client: &Client, partitions: Vec<u32>) -> Result<()> {
-    let producer = client.producer().delivery_timeout(PATIENCE).build();
+    let producer = client.producer().delivery_timeout(TIMEOUT).build();
     let mut deliveries = JoinSet::new();
     for partition in partitions {
         let producer = producer.clone();
@@ -128,32 +127,32 @@ async fn write_all(client: &Client, partitions: Vec<u32>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every partition is so. Asks whoever answers, and of nobody more than it knows.
-async fn wait_for_topic(client: &Client, is_so: impl Fn(&PartitionDescription) -> bool) -> Result<()> {
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+/// Polls any broker's own view of the topic's metadata until every partition meets the condition.
+async fn wait_for_topic(client: &Client, condition: impl Fn(&PartitionDescription) -> bool) -> Result<()> {
+    let started = Instant::now();
+    while started.elapsed() < TIMEOUT {
         if let Ok(topic) = client.admin().describe_topic_metadata(TOPIC).await
-            && topic.partitions.iter().all(&is_so)
+            && topic.partitions.iter().all(&condition)
         {
             return Ok(());
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    bail!("not within {PATIENCE:?}")
+    bail!("not within {TIMEOUT:?}")
 }
 
-async fn wait_for(client: &Client, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
-        // Whoever is asked may be the one that died.
+async fn wait_for(client: &Client, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+    let started = Instant::now();
+    while started.elapsed() < TIMEOUT {
+        // The request may go to the killed broker.
         if let Ok(status) = client.admin().cluster_status().await
-            && is_so(&status)
+            && condition(&status)
         {
             return Ok(());
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    bail!("not within {PATIENCE:?}")
+    bail!("not within {TIMEOUT:?}")
 }
 
 fn id(at: usize) -> BrokerId {
@@ -168,7 +167,7 @@ fn show(name: &str, figure: f64, unit: &str) {
     println!("{name:<44} {figure:>9.2} {unit}");
 }
 
-/// Three brokers with one shard each, once all of them vote.
+/// Starts three brokers with one shard each, and waits until all are voters.
 async fn start(folder: &Path) -> Result<Cluster> {
     let mut setup = ClusterSetup::new(&std::env::current_exe()?, folder, 3);
     setup.wrappers = (0..3).map(|at| (id(at), vec!["env".into(), "QUIRE_BROKER_SHARDS=1".into()])).collect();
@@ -185,20 +184,20 @@ async fn client_of(node: &Node) -> Result<Client> {
     Ok(Client::connect_configured(node.profile()?, config).await?)
 }
 
-/// Resident memory, mapped files included.
+/// Returns resident memory, mapped files included.
 fn memory_mib(node: &Node) -> Result<f64> {
     let usage = node.process().and_then(usage_of_process).context("it has ended")?;
     Ok(usage.memory_bytes as f64 / 1024.0 / 1024.0)
 }
 
-/// On half of the processors, as the `quire` binary does.
+/// Runs `work` on half of the cores, as the `quire` binary does.
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
     let processors = std::thread::available_parallelism()?.get();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(processors.div_ceil(2)).enable_all().build()?.block_on(work)
 }
 
-/// What the files in `dir` hold.
+/// Returns the total length of the files under `dir`.
 fn disk_mib(dir: &Path) -> Result<f64> {
     fn bytes(path: &Path) -> Result<u64> {
         let metadata = fs::symlink_metadata(path)?;

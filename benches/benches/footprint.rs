@@ -1,7 +1,7 @@
-//! What a broker costs while nothing happens: time to ready, memory, disk and CPU; a row for each bar.
+//! The footprint of an idle broker: time to ready, memory, disk and CPU, each against its goal.
 //!
-//! The broker and its consumers are processes of their own, which are this program with another job. Names given as
-//! arguments choose rows: `cargo bench -p quire-benches --bench footprint -- disk CPU`.
+//! The broker and its consumers are child processes of this binary. Arguments select rows by name: `cargo
+//! bench -p quire-benches --bench footprint -- disk CPU`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -17,22 +17,22 @@ use quire_client::{Client, NewTopic, Position, Profile, Record};
 use quire_protocol::PartitionIndex;
 use tokio::task::JoinSet;
 
-/// As the `quire` binary has it.
+/// The `quire` binary's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Starts of which the median counts.
+/// The number of starts whose median is reported.
 const STARTS: usize = 5;
-/// How long a process is left alone before its memory and CPU are looked at.
+/// How long a process idles before its memory and CPU are measured.
 const SETTLE_TIME: Duration = Duration::from_secs(12);
-/// How long its CPU is looked at.
+/// How long its CPU usage is measured.
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
 const PARTITIONS: u32 = 10_000;
 const CONSUMERS: usize = 1000;
 const CONSUMER_PROCESSES: usize = 4;
 const CONSUMER_PARTITIONS: u32 = 10;
-/// What each partition holds, so that each consumer's streams were in use.
+/// Records per partition, so that every stream of every consumer has been used.
 const RECORDS: usize = 16;
 const RECORD_BYTES: usize = 1024;
 const TOPIC: &str = "idle";
@@ -40,7 +40,7 @@ const TOPIC: &str = "idle";
 const SERVE: &str = "serve";
 const CONSUME: &str = "consume";
 
-/// The part of what it measures that a row's name must contain to be shown; all without any.
+/// Filters on row names. A row is shown if its name contains one of them, or if there are none.
 struct Rows(Vec<String>);
 
 impl Rows {
@@ -152,16 +152,16 @@ fn consumers(rows: &Rows) -> Result<()> {
     consuming.into_iter().try_for_each(Process::stop)
 }
 
-/// A process that does one of the jobs of this program.
+/// A child process: a broker or a set of consumers.
 struct Process {
     child: Child,
-    /// From its start until it said that it is ready.
+    /// The time from its start until it reported that it is ready.
     ready_in: Duration,
 }
 
 impl Process {
     fn start(arguments: &[&str]) -> Result<Process> {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut command = Command::new(std::env::current_exe()?);
         let mut child = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
@@ -170,43 +170,43 @@ impl Process {
             let _ = child.kill();
             bail!("{arguments:?} ended with {:?}", child.wait()?);
         }
-        Ok(Process { child, ready_in: began.elapsed() })
+        Ok(Process { child, ready_in: started.elapsed() })
     }
 
     fn serve(dir: &Path) -> Result<Process> {
         Process::start(&[SERVE, &dir.display().to_string()])
     }
 
-    /// How to connect to the broker that serves `dir`.
+    /// Loads the profile of the broker that serves `dir`.
     fn profile(&self, dir: &Path) -> Result<Profile> {
         Ok(Profile::load_file(Path::new(&profile_path(dir)))?)
     }
 
-    /// Resident memory, that of the program's file included.
+    /// Returns resident memory, including the mapped binary.
     fn memory_mib(&self) -> Result<f64> {
         let usage = quire::bench::process::usage_of_process(self.child.id()).context("it has ended")?;
         Ok(usage.memory_bytes as f64 / 1024.0 / 1024.0)
     }
 
-    /// CPU used while `time` passes, in percent of one core.
+    /// Returns the CPU usage over the next `time`, in percent of one core.
     fn cpu_percent(&self, time: Duration) -> Result<f64> {
-        let (before, began) = (self.cpu()?, Instant::now());
+        let (before, started) = (self.cpu()?, Instant::now());
         std::thread::sleep(time);
-        Ok((self.cpu()? - before).as_secs_f64() / began.elapsed().as_secs_f64() * 100.0)
+        Ok((self.cpu()? - before).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
     }
 
-    /// CPU that its threads have used.
+    /// Returns the CPU time of its threads so far.
     fn cpu(&self) -> Result<Duration> {
         let mut used = Duration::ZERO;
         for thread in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
-            // A thread may end meanwhile.
+            // The thread may have exited.
             let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
             used += Duration::from_nanos(text.split(' ').next().context("no time")?.parse()?);
         }
         Ok(used)
     }
 
-    /// Ends its job in order.
+    /// Stops the process cleanly.
     fn stop(mut self) -> Result<()> {
         drop(self.child.stdin.take());
         ensure!(self.child.wait()?.success(), "a process of the bench failed");
@@ -221,7 +221,7 @@ impl Drop for Process {
     }
 }
 
-/// Runs a broker until standard input ends.
+/// Runs a broker until standard input closes.
 fn serve(dir: &Path) -> Result<()> {
     block_on(async {
         let broker = Broker::builder().data_dir(dir.join("data")).start().await?;
@@ -237,14 +237,14 @@ fn serve(dir: &Path) -> Result<()> {
     })
 }
 
-/// Connects so many clients with a consumer each, reads all there is, and waits for more until standard input ends.
+/// Connects `clients` consumers, reads the whole topic with each, and idles until standard input closes.
 fn consume(profile: &Path, clients: usize) -> Result<()> {
     let profile = Profile::load_file(profile)?;
     block_on(async {
         let mut readings = JoinSet::new();
         let mut consumers = Vec::with_capacity(clients);
         for _ in 0..clients {
-            // A few at a time: handshakes have a limit.
+            // Connect a few at a time, because the broker limits concurrent handshakes.
             if readings.len() >= 16 {
                 consumers.extend(readings.join_next().await);
             }
@@ -277,14 +277,14 @@ fn profile_path(dir: &Path) -> String {
     dir.join("profile.toml").display().to_string()
 }
 
-/// On half of the processors, as the `quire` binary does.
+/// Runs `work` on half of the cores, as the `quire` binary does.
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
     let processors = std::thread::available_parallelism()?.get();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(processors.div_ceil(2)).enable_all().build()?.block_on(work)
 }
 
-/// What the files and folders in `dir` take on disk, metadata and certificates included.
+/// Returns the disk space allocated under `dir`, metadata and certificates included.
 fn disk_mib(dir: &Path) -> Result<f64> {
     fn blocks(path: &Path) -> Result<u64> {
         let metadata = fs::symlink_metadata(path)?;
@@ -296,7 +296,7 @@ fn disk_mib(dir: &Path) -> Result<f64> {
         }
         Ok(sum)
     }
-    // Of 512 bytes, whatever the file system's are.
+    // `blocks` counts 512 bytes, whatever the file system's block size.
     Ok(blocks(&dir.join("data"))? as f64 * 512.0 / 1024.0 / 1024.0)
 }
 

@@ -1,6 +1,5 @@
-//! What a rebalance costs: a hundred members over a thousand partitions, one that joins them and one that leaves. Time until
-//! everybody has what it is to have, partitions that moved, bytes that the coordinator appended, and how long anybody was kept
-//! from what it kept.
+//! The cost of a rebalance with 100 members and 1,000 partitions, when all join, one joins and one leaves:
+//! the time until the group is stable, the partitions moved, and the bytes that the coordinator appends.
 //!
 //! Broker and members share one process. `cargo bench -p quire-benches --bench groups`.
 
@@ -15,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// As the `quire` binary has it.
+/// The `quire` binary's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -23,11 +22,11 @@ const TOPIC: &str = "many";
 const GROUP: &str = "crowd";
 const PARTITIONS: u32 = 1000;
 const MEMBERS: usize = 100;
-/// Members that share a client, and so a connection: each may read so many partitions.
+/// Members that share a client. One connection can read only a limited number of partitions.
 const MEMBERS_PER_CLIENT: usize = 25;
 const TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Who has what, and what was taken from anybody.
+/// The owner of each partition, and the number of assignments so far.
 #[derive(Debug, Default)]
 struct Seen {
     owners: BTreeMap<TopicPartition, usize>,
@@ -81,7 +80,7 @@ fn join(client: &Client, number: usize, seen: &Arc<Mutex<Seen>>) -> Result<Membe
     Ok(Member { stop, task })
 }
 
-/// Until the coordinator says that so many members are stable, and they say that they have everything.
+/// Waits until the group is stable with `members` members, and every partition has an owner.
 async fn settled(client: &Client, members: usize, seen: &Mutex<Seen>) -> Result<()> {
     let wait = async {
         loop {
@@ -124,34 +123,37 @@ async fn run() -> Result<()> {
         println!("{what:<32} {:>7.2} s {moved:>10} {:>8.1} KiB", took.as_secs_f64(), bytes as f64 / 1024.0);
     };
 
-    let began = Instant::now();
+    let started = Instant::now();
     for number in 0..MEMBERS {
         members.push(join(&clients[number / MEMBERS_PER_CLIENT], number, &seen)?);
     }
     settled(&admin, MEMBERS, &seen).await?;
     let bytes = appended_bytes(&admin).await?;
     let moved = std::mem::take(&mut seen.lock().expect("no panics").moved);
-    report("all join at once", began.elapsed(), moved, bytes);
+    report("all join at once", started.elapsed(), moved, bytes);
 
     let before = seen.lock().expect("no panics").owners.clone();
-    let began = Instant::now();
+    let started = Instant::now();
     members.push(join(clients.last().context("there is one")?, MEMBERS, &seen)?);
     settled(&admin, MEMBERS + 1, &seen).await?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     let after = appended_bytes(&admin).await?;
     let moved = std::mem::take(&mut seen.lock().expect("no panics").moved);
     let kept =
         seen.lock().expect("no panics").owners.iter().filter(|(id, owner)| before[*id] == **owner).count();
-    ensure!(kept as u64 + moved == u64::from(PARTITIONS), "whoever kept a partition was not disturbed");
+    ensure!(
+        kept as u64 + moved == u64::from(PARTITIONS),
+        "a partition was revoked and assigned back to its owner"
+    );
     report("one joins", took, moved, after.saturating_sub(bytes));
 
-    let began = Instant::now();
+    let started = Instant::now();
     let leaving = members.pop().context("it joined")?;
     leaving.stop.send_replace(true);
     leaving.task.await??;
     settled(&admin, MEMBERS, &seen).await?;
     let moved = seen.lock().expect("no panics").moved;
-    report("one leaves", began.elapsed(), moved, appended_bytes(&admin).await?.saturating_sub(after));
+    report("one leaves", started.elapsed(), moved, appended_bytes(&admin).await?.saturating_sub(after));
 
     for member in &members {
         member.stop.send_replace(true);
@@ -164,7 +166,7 @@ async fn run() -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    // What cargo passes chooses nothing here.
+    // The arguments that cargo passes are ignored.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(run())
 }

@@ -1,4 +1,4 @@
-//! The file system's own limits: plain writes and syncs of the same bytes, by as many threads as help.
+//! The disk baseline: plain writes and syncs of the same bytes, on as many threads as help.
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -11,39 +11,36 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// When what was written is put on the disk.
+/// When written data is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Synced {
-    /// When the kernel sees fit.
+    /// Never; the kernel writes it back.
     No,
-    /// Each write before the next, by `fdatasync`.
+    /// With `fdatasync` after each write.
     Each,
-    /// What there is, once a second, by `fdatasync` of another thread.
+    /// With `fdatasync` once a second, on another thread.
     EverySecond,
 }
 
-/// What is written.
+/// A workload of appends to files.
 #[derive(Debug, Clone)]
 pub struct Appends {
-    /// What one write writes.
+    /// The bytes of one write.
     pub payload: Bytes,
-    /// Writes, over all files.
+    /// The number of writes, over all files.
     pub count: u64,
-    /// Files, written in turn.
+    /// The number of files, which are written round-robin.
     pub files: usize,
-    /// When it is put on the disk.
+    /// When the data is synced.
     pub synced: Synced,
 }
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Appends {
-    /// Appends to new files in `dir` and removes them again; the time is of the writes, and syncs, alone.
+    /// Appends to new files in `dir`, removes them, and returns the time of the writes and syncs alone.
     ///
-    /// Synced writes have a thread a file, since they wait; others a thread a core.
-    ///
-    /// # Errors
-    /// As the file system answers.
+    /// Synced writes block, so they use a thread per file. Others use a thread per core.
     pub fn run(&self, dir: &Path) -> io::Result<Duration> {
         let paths: Vec<_> = (0..self.files).map(|number| dir.join(format!("bare-{number}"))).collect();
         let files: Vec<_> = paths.iter().map(File::create).collect::<Result<_, _>>()?;
@@ -104,13 +101,14 @@ fn sync_until(ended: &AtomicBool, files: &[File]) -> io::Result<()> {
     }
 }
 
-/// One `pwritev`, and what it left over.
+/// Writes with one vectored write, and then any remainder.
 fn append(file: &mut impl Write, payload: &[u8]) -> io::Result<()> {
     let written = file.write_vectored(&[IoSlice::new(payload)])?;
     file.write_all(&payload[written..])
 }
 
-/// A file whose blocks are written already, so that a sync over them commits no journal: the least a synced write costs.
+/// A file whose blocks are already written, so that a sync needs no journal commit. This is the cheapest
+/// synced write.
 #[derive(Debug)]
 pub struct WrittenFile {
     file: File,
@@ -118,10 +116,7 @@ pub struct WrittenFile {
 }
 
 impl WrittenFile {
-    /// Makes one of `bytes` zeros in `dir`.
-    ///
-    /// # Errors
-    /// As the file system answers.
+    /// Creates a file of `bytes` zeros in `dir`.
     pub fn create(dir: &Path, bytes: u64) -> io::Result<WrittenFile> {
         let path = dir.join("written");
         let mut file = File::create(&path)?;
@@ -130,10 +125,7 @@ impl WrittenFile {
         Ok(WrittenFile { file: File::options().write(true).open(&path)?, path })
     }
 
-    /// Writes `payload` behind what was written before, and puts it on the disk.
-    ///
-    /// # Errors
-    /// As the file system answers.
+    /// Writes `payload` after the previous write, and syncs it.
     pub fn append_synced(&mut self, payload: &[u8]) -> io::Result<()> {
         append(&mut self.file, payload)?;
         self.file.sync_data()
@@ -142,16 +134,13 @@ impl WrittenFile {
 
 impl Drop for WrittenFile {
     fn drop(&mut self) {
-        // The folder goes too.
+        // If this fails, the file is removed with its temporary folder.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Appends `payload` to each of `files` new files and syncs it, `rounds` times, with a pool of `threads`; how long each
-/// round took.
-///
-/// # Errors
-/// As the file system answers.
+/// Runs `rounds` rounds, in which `threads` threads append `payload` to each of `files` files and sync it.
+/// Returns each round's time.
 pub fn flush_rounds(
     dir: &Path,
     payload: &[u8],
@@ -190,10 +179,7 @@ pub fn flush_rounds(
     })
 }
 
-/// Reads these files from their beginning to their end, one after another; the bytes there were, and the time.
-///
-/// # Errors
-/// As the file system answers.
+/// Reads the files sequentially, and returns their total size and the time taken.
 pub fn read_all(files: &[PathBuf]) -> io::Result<(u64, Duration)> {
     let mut buffer = vec![0; READ_BYTES];
     let (start, mut total) = (Instant::now(), 0);

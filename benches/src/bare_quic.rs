@@ -1,7 +1,7 @@
-//! The transport's own limit: incompressible bytes over bare quinn between two processes, tuned to its best.
+//! The transport baseline: incompressible bytes over tuned, bare quinn between two processes.
 //!
-//! The listening end runs in a child process. A client opens bidirectional streams and asks on each of them for one
-//! transfer: to send a number of bytes that the other side counts, or to be sent as many. Neither side looks at a byte.
+//! The server runs in a child process. The client opens bidirectional streams and requests one upload or
+//! download on each. Both sides only count the bytes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,29 +21,29 @@ use crate::child::{self, Child, Role};
 use crate::payload::incompressible;
 
 const ALPN: &[u8] = b"bare";
-/// A direction and a count.
+/// A request is a direction byte and a 64-bit byte count.
 const REQUEST_BYTES: usize = 9;
 
-/// What may be set, on both ends alike.
+/// The QUIC settings, which are the same on both ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tuning {
     /// Largest UDP payload (bytes).
     pub datagram_bytes: u16,
-    /// Whether the kernel cuts what is sent into datagrams.
+    /// Whether UDP segmentation offload is used.
     pub offload: bool,
-    /// Congestion window to start with (bytes).
+    /// The initial congestion window (bytes).
     pub congestion_window_bytes: u64,
     /// Most bytes sent and not yet acknowledged.
     pub send_window_bytes: u64,
-    /// Most bytes received and not yet read, of a stream; four times as many of a connection.
+    /// A stream's receive window (bytes). The connection's is four times as large.
     pub stream_window_bytes: u32,
-    /// Packets that are acknowledged together; 0 leaves quinn's two.
+    /// The ack-eliciting threshold (packets); 0 keeps quinn's default of acknowledging every second packet.
     pub acknowledged_together: u32,
-    /// Socket buffers asked of the kernel (bytes); 0 leaves the system's default.
+    /// The requested socket buffer size (bytes); 0 keeps the system's default.
     pub socket_buffer_bytes: usize,
-    /// Bytes handed to quinn at once.
+    /// Bytes per write to quinn.
     pub write_bytes: usize,
-    /// Whether each process has a runtime of one thread, not of one a core.
+    /// Whether each process uses a single-threaded runtime instead of a thread per core.
     pub single_thread: bool,
 }
 
@@ -53,7 +53,7 @@ impl Default for Tuning {
             datagram_bytes: quire_protocol::limits::UDP_PAYLOAD_BYTES_MAX,
             offload: true,
             congestion_window_bytes: 1 << 20,
-            // Little in flight stays in the processor's caches: a quarter faster than 8 MiB.
+            // A small window stays in the CPU caches, and is a quarter faster than 8 MiB.
             send_window_bytes: 1 << 20,
             stream_window_bytes: 4 << 20,
             acknowledged_together: 4,
@@ -64,27 +64,27 @@ impl Default for Tuning {
     }
 }
 
-/// The connection outlives the runs of Quire between two of its own, which take longer than quinn's idle time.
+/// The connection is idle during Quire's runs, which take longer than quinn's idle timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Which way the bytes go.
+/// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Direction {
-    /// From this process to the child, as produced records go.
+    /// From this process to the child, like produced records.
     Up,
-    /// From the child to this process, as consumed records go.
+    /// From the child to this process, like consumed records.
     Down,
 }
 
-/// How a client reaches the listening end.
+/// The address and certificate that the server reports to its parent.
 #[derive(Debug, Serialize, Deserialize)]
-struct Reached {
+struct ServerInfo {
     address: SocketAddr,
     certificate_pem: String,
 }
 
-/// A connection to a process that listens.
+/// A connection to the server process.
 #[derive(Debug)]
 pub struct BareQuic {
     connection: quinn::Connection,
@@ -94,14 +94,14 @@ pub struct BareQuic {
 }
 
 impl BareQuic {
-    /// Starts the other process and connects to it, with TLS 1.3 and AES-128-GCM first as Quire has it.
+    /// Starts the server process and connects with TLS 1.3, preferring AES-128-GCM as Quire does.
     ///
     /// # Errors
     /// If the process, sockets or the handshake fail.
     pub async fn start(tuning: &Tuning) -> Result<BareQuic> {
-        let (child, reached) = Child::start::<Reached>(&Role::BareQuic(tuning.clone()))?;
+        let (child, info) = Child::start::<ServerInfo>(&Role::BareQuic(tuning.clone()))?;
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(reached.certificate_pem.as_bytes())?)?;
+        roots.add(CertificateDer::from_pem_slice(info.certificate_pem.as_bytes())?)?;
         let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(quire_quic::provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)
@@ -110,21 +110,24 @@ impl BareQuic {
         let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
         client.transport_config(Arc::new(tuning.transport()?));
         let endpoint = tuning.endpoint(None)?;
-        let connection = endpoint.connect_with(client, reached.address, "localhost")?.await?;
+        let connection = endpoint.connect_with(client, info.address, "localhost")?.await?;
         let payload = incompressible(tuning.write_bytes, 3);
         Ok(BareQuic { connection, payload, _endpoint: endpoint, _child: child })
     }
 
-    /// Moves `bytes`, spread over `streams` at once, and waits until the receiving side has read all of it.
+    /// Transfers `bytes` over `streams` concurrent streams, and returns the time until the receiver has read
+    /// them all.
     ///
     /// # Errors
-    /// If the connection fails, or not all arrives.
+    /// If the connection fails or bytes are missing.
     pub async fn transfer(&self, direction: Direction, bytes: u64, streams: u64) -> Result<Duration> {
         let start = Instant::now();
         let mut transfers = JoinSet::new();
         for _ in 0..streams {
             let (connection, payload) = (self.connection.clone(), self.payload.clone());
-            transfers.spawn(async move { ask(&connection, direction, bytes / streams, &payload).await });
+            transfers.spawn(async move {
+                request_transfer(&connection, direction, bytes / streams, &payload).await
+            });
         }
         while let Some(transfer) = transfers.join_next().await {
             transfer??;
@@ -133,7 +136,7 @@ impl BareQuic {
     }
 }
 
-async fn ask(
+async fn request_transfer(
     connection: &quinn::Connection,
     direction: Direction,
     bytes: u64,
@@ -157,7 +160,11 @@ async fn ask(
     Ok(())
 }
 
-async fn answer(mut send: quinn::SendStream, mut receive: quinn::RecvStream, payload: Bytes) -> Result<()> {
+async fn serve_transfer(
+    mut send: quinn::SendStream,
+    mut receive: quinn::RecvStream,
+    payload: Bytes,
+) -> Result<()> {
     let mut request = [0; REQUEST_BYTES];
     receive.read_exact(&mut request).await?;
     let bytes = u64::from_le_bytes(request[1..].try_into()?);
@@ -168,7 +175,7 @@ async fn answer(mut send: quinn::SendStream, mut receive: quinn::RecvStream, pay
     } else {
         fill(&mut send, bytes, &payload).await?;
     }
-    // The peer has everything once it says so.
+    // Wait until the peer has acknowledged everything.
     send.stopped().await?;
     Ok(())
 }
@@ -193,7 +200,7 @@ async fn drain(receive: &mut quinn::RecvStream) -> Result<u64> {
     Ok(total)
 }
 
-/// What a child does that listens for bare connections.
+/// Runs the server, in the child process.
 pub(crate) async fn serve(tuning: &Tuning) -> Result<()> {
     let identity = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).map_err(anyhow::Error::msg)?;
@@ -205,14 +212,14 @@ pub(crate) async fn serve(tuning: &Tuning) -> Result<()> {
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
     server.transport_config(Arc::new(tuning.transport()?));
     let endpoint = tuning.endpoint(Some(server))?;
-    let reached = Reached { address: endpoint.local_addr()?, certificate_pem: identity.cert.pem() };
+    let info = ServerInfo { address: endpoint.local_addr()?, certificate_pem: identity.cert.pem() };
     let payload = incompressible(tuning.write_bytes, 5);
     let serving = tokio::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
             tokio::spawn(serve_connection(incoming, payload.clone()));
         }
     });
-    child::ready(&reached).await?;
+    child::ready(&info).await?;
     serving.abort();
     Ok(())
 }
@@ -221,7 +228,7 @@ async fn serve_connection(incoming: quinn::Incoming, payload: Bytes) -> Result<(
     let connection = incoming.await?;
     loop {
         let (send, receive) = connection.accept_bi().await?;
-        tokio::spawn(answer(send, receive, payload.clone()));
+        tokio::spawn(serve_transfer(send, receive, payload.clone()));
     }
 }
 
@@ -229,7 +236,7 @@ impl Tuning {
     fn endpoint(&self, server: Option<quinn::ServerConfig>) -> Result<quinn::Endpoint> {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         if self.socket_buffer_bytes > 0 {
-            // The kernel grants what it is configured to.
+            // The kernel caps these at its configured maximum.
             socket.set_send_buffer_size(self.socket_buffer_bytes)?;
             socket.set_recv_buffer_size(self.socket_buffer_bytes)?;
         }

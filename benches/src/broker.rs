@@ -1,4 +1,4 @@
-//! A `quire broker` in a process of its own.
+//! A `quire broker` in a child process.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{Client, NewTopic};
 use tempfile::TempDir;
 
-/// The topic that bars use.
+/// The topic that benchmarks use.
 pub const TOPIC: &str = "bars";
 
 /// A standalone broker. Dropping it kills the process and removes its data.
@@ -21,9 +21,6 @@ pub struct BrokerProcess {
 
 impl BrokerProcess {
     /// Starts a broker on an empty directory in `dir`.
-    ///
-    /// # Errors
-    /// If the broker does not start.
     pub async fn start(dir: &Path) -> Result<BrokerProcess> {
         let folder = tempfile::tempdir_in(dir)?;
         let cluster = Cluster::start(ClusterSetup::new(&std::env::current_exe()?, folder.path(), 1)).await?;
@@ -40,9 +37,6 @@ impl BrokerProcess {
     }
 
     /// Creates [`TOPIC`] with default settings, and returns the client that did it.
-    ///
-    /// # Errors
-    /// As the broker answers.
     pub async fn client_with_topic(&self, partitions: u32) -> Result<Client> {
         let client = Client::connect_with(self.cluster.profile()?).await?;
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
@@ -50,9 +44,6 @@ impl BrokerProcess {
     }
 
     /// The broker's process id.
-    ///
-    /// # Errors
-    /// If it does not run.
     pub fn pid(&self) -> Result<u32> {
         self.cluster.nodes()[0].process().context("the broker does not run")
     }
@@ -62,10 +53,7 @@ impl BrokerProcess {
         Ok(Target::running(self.cluster.profile()?, probe))
     }
 
-    /// Every segment file, in the order of their names.
-    ///
-    /// # Errors
-    /// As the file system answers.
+    /// Returns every segment file, sorted by path.
     pub fn segments(&self) -> Result<Vec<PathBuf>> {
         let mut segments = Vec::new();
         collect_segments(&self.cluster.nodes()[0].data().join("topics"), &mut segments)?;

@@ -1,7 +1,8 @@
-//! Processes of the benches' own: the other side of every connection, as users have it.
+//! Child processes of a benchmark, so that the other end of each connection is a separate process, as in
+//! production.
 //!
-//! A bench starts its own program again with a [`Role`]. The child says in one line of JSON on its standard output how
-//! it is reached, and serves until its standard input ends, so that none outlives its parent.
+//! A benchmark runs its own binary again with a [`Role`]. The child prints its address as one line of JSON,
+//! and serves until its standard input closes, so that it never outlives its parent.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
@@ -13,27 +14,24 @@ use tokio::runtime::Runtime;
 
 use crate::bare_quic::{self, Tuning};
 
-/// Set in a child, to its role as JSON.
+/// The environment variable that holds a child's role as JSON.
 const ROLE_VARIABLE: &str = "QUIRE_BENCH_ROLE";
 
-/// What a child does.
+/// The job of a child process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// The listening end of bare QUIC connections.
+    /// The server for bare QUIC connections.
     BareQuic(Tuning),
 }
 
-/// A child that said it is ready. Dropping it ends it, and waits until it has.
+/// A ready child process. Dropping it stops the child and waits for its exit.
 #[derive(Debug)]
 pub struct Child {
     process: std::process::Child,
 }
 
 impl Child {
-    /// Starts a child; returns when it is ready, with what it said.
-    ///
-    /// # Errors
-    /// If it does not start.
+    /// Starts a child, waits until it is ready, and returns the line that it printed, parsed.
     pub fn start<T: DeserializeOwned>(role: &Role) -> Result<(Child, T)> {
         let process = Command::new(std::env::current_exe()?)
             .env(ROLE_VARIABLE, serde_json::to_string(role)?)
@@ -41,11 +39,11 @@ impl Child {
             .stdout(Stdio::piped())
             .spawn()?;
         let mut child = Child { process };
-        let stdout = child.process.stdout.take().context("it was asked for")?;
+        let stdout = child.process.stdout.take().context("stdout is piped")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
-        let said = serde_json::from_str(&line).with_context(|| format!("{role:?} did not start"))?;
-        Ok((child, said))
+        let text = serde_json::from_str(&line).with_context(|| format!("{role:?} did not start"))?;
+        Ok((child, text))
     }
 }
 
@@ -56,12 +54,12 @@ impl Drop for Child {
     }
 }
 
-/// In a child, serves in its role and returns `true`; elsewhere returns `false` at once. To be called first in `main`.
+/// In a child, runs its role and returns `true`; otherwise returns `false` at once. Call it first in `main`.
 ///
 /// # Errors
-/// If the child can not serve.
+/// If the child's role fails.
 pub fn serve_if_child() -> Result<bool> {
-    // `quire bench` and `quire drill` start the running program again, for brokers and for warm memory.
+    // The bench and drill libraries run the current binary to start brokers and to pre-fault memory.
     let words: Vec<_> = std::env::args().skip(1).take(2).collect();
     if words == ["broker", "--stop-on-eof"] || words == ["bench", "hold"] {
         std::process::exit(quire::run(quire::args::parse()) as i32);
@@ -73,7 +71,7 @@ pub fn serve_if_child() -> Result<bool> {
     Ok(true)
 }
 
-/// Tells the parent how to reach this child, and waits until the parent wants no more of it.
+/// Prints this child's address for the parent, and waits until standard input closes.
 pub(crate) async fn ready(how: &impl Serialize) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(how)?)?;
@@ -83,10 +81,7 @@ pub(crate) async fn ready(how: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
-/// The runtime that `#[tokio::main]` makes for users; or one of a single thread.
-///
-/// # Errors
-/// If the system gives no threads.
+/// Builds a runtime like that of `#[tokio::main]`, or a single-threaded one.
 pub fn runtime(single_thread: bool) -> Result<Runtime> {
     let mut builder = match single_thread {
         true => tokio::runtime::Builder::new_current_thread(),

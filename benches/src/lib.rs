@@ -1,9 +1,9 @@
-//! What the benches share: paired measurements, the bare limits that Quire's figures stand beside, and the processes
-//! they run in. Load, histograms, medians and warm memory are those of `quire bench`; brokers are those of `quire drill`.
+//! Support for the benchmarks: paired measurements, bare baselines, and child processes. Load, histograms and
+//! memory warm-up come from `quire bench`, and brokers from `quire drill`.
 //!
-//! A figure alone says little on a noisy machine. Every bar is measured in turn with the bare operation under it,
-//! A B A B …, and judged by the median over the pairs. README.md beside this crate says how to run them and what each
-//! compares.
+//! An absolute figure means little on a noisy machine. Each benchmark alternates with the bare operation that
+//! bounds it, A B A B …, and the median over the pairs is compared with a performance goal, its *bar*.
+//! README.md explains how to run them.
 #![forbid(unsafe_code)]
 
 pub mod bare_disk;

@@ -1,4 +1,4 @@
-//! Quire's side of a pair: one repetition of `quire bench`, described by its flags.
+//! Quire's half of a paired measurement: one repetition of `quire bench`, configured by its flags.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use quire::bench::args::{LoadArgs, Plan};
 use quire::bench::measure::Clock;
 use quire::bench::payload::Contents;
 use quire::bench::progress::{Goal, ProgressLine};
-use quire::bench::run::{Bench, Stage};
+use quire::bench::run::{Bench, PreparedTopic};
 use quire::bench::summary;
 
 pub use quire::bench::report::{Latency, LatencyKind, Run, Scenario};
@@ -22,7 +22,7 @@ pub struct Load {
     plan: Plan,
     contents: Arc<Contents>,
     clock: Clock,
-    stage: Stage,
+    prepared: PreparedTopic,
 }
 
 #[derive(Parser)]
@@ -36,14 +36,14 @@ impl Load {
     /// Creates the topic, and fills it if the scenario consumes.
     ///
     /// # Errors
-    /// If `quire bench` refuses the flags, or the broker the topic.
+    /// If the flags are invalid, or the broker rejects the topic.
     pub async fn prepare(broker: &BrokerProcess, scenario: Scenario, flags: &str) -> Result<Load> {
         let args = Flags::try_parse_from(flags.split_whitespace())?.load;
         let plan = args.plans(scenario, None)?.pop().context("flags make a plan")?;
         let (contents, clock) = (Arc::new(Contents::new(&plan.contents)), Clock::start());
         let bench = Bench { plan: &plan, target: &broker.target()?, contents: Arc::clone(&contents), clock };
-        let stage = bench.prepare(TOPIC, &progress(&plan)).await?;
-        Ok(Load { plan, contents, clock, stage })
+        let prepared = bench.prepare(TOPIC, &progress(&plan)).await?;
+        Ok(Load { plan, contents, clock, prepared })
     }
 
     /// Measures once.
@@ -51,9 +51,9 @@ impl Load {
     /// # Errors
     /// If a record fails or does not arrive.
     pub async fn run(&mut self, broker: &BrokerProcess) -> Result<Run> {
-        let Load { plan, contents, clock, stage } = self;
+        let Load { plan, contents, clock, prepared } = self;
         let bench = Bench { plan, target: &broker.target()?, contents: Arc::clone(contents), clock: *clock };
-        let run = bench.repeat(stage, &progress(plan)).await?;
+        let run = bench.repeat(prepared, &progress(plan)).await?;
         ensure!(run.failed == 0, "{} records failed", run.failed);
         Ok(run)
     }
@@ -68,7 +68,7 @@ pub async fn once(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
     Load::prepare(&broker, scenario, flags).await?.run(&broker).await
 }
 
-/// The latencies of this kind.
+/// Returns a run's latency distribution of this kind.
 ///
 /// # Errors
 /// If the run's scenario has none.
@@ -76,7 +76,7 @@ pub fn latency(run: &Run, kind: LatencyKind) -> Result<&Latency> {
     run.latencies.iter().find(|latency| latency.kind == kind).context("no latency was measured")
 }
 
-/// A note with the median processor time of these runs.
+/// Formats the median CPU time of these runs.
 pub fn costs(runs: &[Run]) -> String {
     let summary = summary::of(runs);
     let [client, broker] = [summary.client_cpu_seconds_per_gb, summary.broker_cpu_seconds_per_gb]

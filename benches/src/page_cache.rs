@@ -1,4 +1,4 @@
-//! The page cache brought into a known state before a run.
+//! Puts the page cache into a known state before a run.
 
 use std::path::Path;
 
@@ -10,25 +10,25 @@ pub use quire::bench::warm_up::WarmMemory;
 /// Memory beyond a run's own bytes, for framing and buffers.
 const SPARE_BYTES: u64 = 1 << 30;
 
-/// Waits until nothing is left to be written, and has memory at hand for a run of `bytes`, as `quire bench` does.
+/// Writes back dirty pages, and pre-faults memory for a run of `bytes` as `quire bench` does.
 ///
 /// # Errors
-/// If the process that holds it does not start.
+/// If the helper process does not start.
 pub async fn settle(bytes: u64) -> Result<WarmMemory> {
     rustix::fs::sync();
     Ok(warm_up::memory(bytes + SPARE_BYTES.min(bytes)).await?)
 }
 
-/// Writes everything back and lets the kernel forget every page that no process has mapped.
+/// Writes back dirty pages and evicts every unmapped page from the page cache.
 ///
 /// # Errors
-/// If this process may not: it takes root.
+/// If this process is not root.
 pub fn drop_all() -> Result<()> {
     rustix::fs::sync();
     std::fs::write("/proc/sys/vm/drop_caches", "1").context("dropping the page cache takes root")
 }
 
-/// Bytes that process `pid` had read from the disk for it so far.
+/// Returns the bytes that process `pid` has read from disk so far.
 ///
 /// # Errors
 /// If the kernel does not count them, or there is no such process.
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found_by_their_names() {
+    fn parse_finds_a_value_by_its_key() {
         let meminfo = "MemTotal:       24000000 kB\nMemFree:        100 kB\n";
         assert_eq!(parse(meminfo, "MemFree:"), Some(100));
         assert_eq!(parse(meminfo, "MemAvailable:"), None);

@@ -1,14 +1,14 @@
-//! Bytes that do not compress, the same in every run.
+//! Incompressible payloads that are the same in every run.
 
 use bytes::Bytes;
 use quire_client::Record;
 
-/// `len` bytes that no compressor shortens.
+/// Returns `len` incompressible bytes.
 pub fn incompressible(len: usize, seed: u64) -> Bytes {
     quire::random::incompressible(len, seed).into()
 }
 
-/// Values to produce, each a different part of bytes that do not compress.
+/// Generates records whose values are different slices of one incompressible buffer.
 #[derive(Debug)]
 pub struct Records {
     pool: Bytes,
@@ -18,12 +18,12 @@ pub struct Records {
 impl Records {
     const POOL_BYTES: usize = 1 << 20;
 
-    /// Values of this length.
+    /// Creates a generator of values of `value_bytes` each.
     pub fn new(value_bytes: usize) -> Records {
         Records { pool: incompressible(Records::POOL_BYTES + value_bytes, 5), value_bytes }
     }
 
-    /// The record of this number.
+    /// Returns the record with this index.
     pub fn record(&self, number: u64) -> Record {
         let at = number.wrapping_mul(4099) as usize % Records::POOL_BYTES;
         Record { value: Some(self.pool.slice(at..at + self.value_bytes)), ..Record::default() }

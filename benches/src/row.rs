@@ -1,27 +1,27 @@
-//! One bar: what was measured beside what, what it has to reach, and whether it did.
+//! The result of one benchmark: its measurements, its baseline, its goal, and whether it met the goal.
 
 use serde_json::{Value, json};
 
 use crate::series::{Pairs, Spread};
 use crate::unit::Unit;
 
-/// What a figure has to reach.
+/// A performance goal.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Bar {
-    /// The median of the ratios is at least this.
+    /// The median ratio to the baseline is at least this.
     AtLeastOfBare(f64),
-    /// The median of the ratios is at most this.
+    /// The median ratio to the baseline is at most this.
     AtMostOfBare(f64),
-    /// The median of the differences is at most this.
+    /// The median difference from the baseline is at most this.
     AtMostAboveBare(f64),
-    /// The median is at least this, whatever the bare operation does.
+    /// The median is at least this, regardless of the baseline.
     AtLeast(f64),
-    /// The median is below this, whatever the bare operation does.
+    /// The median is below this, regardless of the baseline.
     Below(f64),
 }
 
 impl Bar {
-    /// Whether it was reached; `None` if nothing was measured.
+    /// Returns whether the goal was met; `None` if nothing was measured.
     pub fn reached(self, pairs: &Pairs) -> Option<bool> {
         Some(match self {
             Bar::AtLeastOfBare(bar) => pairs.ratio()?.median >= bar,
@@ -43,27 +43,27 @@ impl Bar {
     }
 }
 
-/// One bar with its measurements.
+/// The result of one benchmark.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// The name it is chosen by.
+    /// The name that command-line filters match.
     pub name: String,
-    /// What was measured, with every setting that matters.
+    /// A description with every relevant setting.
     pub title: String,
-    /// What the bare operation is.
+    /// A description of the baseline.
     pub bare: String,
     /// The unit of every figure.
     pub unit: Unit,
     /// The measurements.
     pub pairs: Pairs,
-    /// What they have to reach.
+    /// The goal.
     pub bar: Bar,
-    /// What else was seen, a line each.
+    /// Further observations, one line each.
     pub notes: Vec<String>,
 }
 
 impl Row {
-    /// `reached`, or `MISSED`.
+    /// Returns `reached`, `MISSED` or `not measured`.
     pub fn verdict(&self) -> &'static str {
         match self.bar.reached(&self.pairs) {
             Some(true) => "reached",
@@ -72,7 +72,7 @@ impl Row {
         }
     }
 
-    /// Two lines and the notes, for people.
+    /// Formats the result as two lines and the notes.
     pub fn text(&self) -> String {
         let notes: String = self.notes.iter().map(|note| format!("\n    {note}")).collect();
         format!(
@@ -89,7 +89,7 @@ impl Row {
         )
     }
 
-    /// One line of the table under [`TABLE_HEAD`].
+    /// Formats the result as a table row under [`TABLE_HEAD`].
     pub fn markdown(&self) -> String {
         format!(
             "| `{}` | {} | {} | {} | {} | {} |",
@@ -102,7 +102,7 @@ impl Row {
         )
     }
 
-    /// One object, for programs. Figures are in the unit itself, not in multiples.
+    /// Returns the result as JSON, with figures in base units.
     pub fn json(&self) -> Value {
         let spread = |spread: Option<Spread>| {
             spread.map(|s| json!({ "median": s.median, "low": s.min, "high": s.max }))
@@ -146,7 +146,7 @@ impl Row {
     }
 }
 
-/// The head of the table that [`Row::markdown`] fills.
+/// The header for the rows of [`Row::markdown`].
 pub const TABLE_HEAD: &str = "| bar | Quire | bare | Quire to bare | to reach | |\n|---|---|---|---|---|---|";
 
 #[cfg(test)]
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_is_held_against_the_median() {
+    fn goal_is_compared_with_the_median() {
         let pairs = pairs(&[(7.0, 10.0), (6.0, 10.0), (9.0, 10.0)]);
         for (bar, reached) in [
             (Bar::AtLeastOfBare(0.7), true),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_figure_bare_figure_ratio_bar_and_verdict() {
+    fn row_shows_result_baseline_ratio_goal_and_verdict() {
         let row = row(Bar::AtLeastOfBare(0.7));
         assert_eq!(
             row.text(),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_above_the_bare_figure_shows_the_difference() {
+    fn goal_above_the_baseline_shows_the_difference() {
         let row = row(Bar::AtMostAboveBare(0.5e9));
         assert!(row.text().contains("difference -1000 MB/s"), "{}", row.text());
         assert_eq!(row.verdict(), "reached");

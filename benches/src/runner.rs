@@ -1,4 +1,4 @@
-//! Chooses bars by name, runs them one after another, and prints what came out.
+//! Selects benchmarks by name, runs them in sequence, and prints their results.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,29 +44,29 @@ pub struct Options {
     bench: bool,
 }
 
-/// What a run of a bar goes by.
+/// The settings that all benchmarks share.
 #[derive(Debug)]
 pub struct Settings {
-    /// Where brokers and bare files are put.
+    /// The folder for brokers' data and baseline files.
     pub dir: TempDir,
-    /// Bytes that a run moves.
+    /// Bytes per run.
     pub bytes: u64,
-    /// How long a run takes whose figure is a latency or a rate of syncs.
+    /// The length of a run that measures a latency or a sync rate.
     pub time: Duration,
     /// Pairs of runs.
     pub pairs: usize,
 }
 
 impl Settings {
-    /// The flags of `quire bench` for a run that takes [`Settings::time`].
+    /// Returns the `quire bench` flags for a run of [`Settings::time`].
     pub fn time_flags(&self) -> String {
         format!("--duration {}ms --warm-up {}ms", self.time.as_millis(), self.time.as_millis() / 10)
     }
 }
 
-/// Bars that are measured together.
+/// A benchmark that yields one or more result rows.
 pub struct Measurement {
-    /// The names of the rows that it gives.
+    /// The names of its rows.
     pub names: Vec<String>,
     run: Box<Measure>,
 }
@@ -74,7 +74,7 @@ pub struct Measurement {
 type Measure = dyn Fn(&Settings) -> Result<Vec<Row>>;
 
 impl Measurement {
-    /// One that gives rows with these names.
+    /// Creates a benchmark whose `run` yields rows with these names.
     pub fn new(
         names: impl IntoIterator<Item = impl Into<String>>,
         run: impl Fn(&Settings) -> Result<Vec<Row>> + 'static,
@@ -91,10 +91,10 @@ impl Measurement {
 const TEST_BYTES: u64 = 8 << 20;
 const TEST_TIME: Duration = Duration::from_millis(100);
 
-/// Runs the measurements that the command line asks for.
+/// Runs the benchmarks that the command line selects.
 ///
 /// # Errors
-/// If one of them can not be made. A bar that is missed is a result, not an error.
+/// If one of them cannot run. A missed goal is a result, not an error.
 pub fn run(measurements: &[Measurement]) -> Result<()> {
     let options = Options::parse();
     let chosen = || measurements.iter().filter(|measurement| measurement.is_chosen(&options.filters));
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_are_chosen_by_a_part_of_any_of_their_names() {
+    fn filter_matches_a_substring_of_any_row_name() {
         let measurement = Measurement::new(["lone-p50", "lone-p99"], |_| Ok(Vec::new()));
         for (filters, is_chosen) in [
             (vec![], true),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cargo_passes_is_understood() {
+    fn options_accept_cargos_bench_flag() {
         let options =
             Options::try_parse_from(["bars", "produce", "--bytes", "512MiB", "--bench"]).expect("valid");
         assert_eq!((options.bytes.as_u64(), options.pairs), (512 << 20, 5));

@@ -1,23 +1,23 @@
-//! Paired measurements and what is said about them: medians, and how far they spread.
+//! Paired measurements, and their medians and ranges.
 
 pub use quire::bench::report::Spread;
 
-/// The median and the ends of these values; `None` if there are none.
+/// Returns the median, minimum and maximum; `None` if there are no values.
 pub fn spread(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
     quire::bench::summary::spread(&Vec::from_iter(values))
 }
 
-/// One run of Quire and one of the bare operation, right after each other, in the same unit.
+/// The results of one run of Quire and the baseline run right after it, in the same unit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Pair {
-    /// What Quire did.
+    /// Quire's result.
     pub quire: f64,
-    /// What the bare operation did; `None` for a bare operation itself.
+    /// The baseline's result; `None` if the benchmark measures a baseline itself.
     pub bare: Option<f64>,
 }
 
 impl Pair {
-    /// Two latencies (microseconds), in seconds.
+    /// Converts two latencies from microseconds to seconds.
     pub fn of_micros(quire: f64, bare: f64) -> Pair {
         Pair { quire: quire / 1e6, bare: Some(bare / 1e6) }
     }
@@ -33,32 +33,33 @@ impl Pairs {
         self.0.push(pair);
     }
 
-    /// How many pairs there are.
+    /// Returns the number of pairs.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no pairs.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Quire's figures.
+    /// Returns the spread of Quire's results.
     pub fn quire(&self) -> Option<Spread> {
         spread(self.0.iter().map(|pair| pair.quire))
     }
 
-    /// The bare operation's figures.
+    /// Returns the spread of the baseline's results.
     pub fn bare(&self) -> Option<Spread> {
         spread(self.0.iter().filter_map(|pair| pair.bare))
     }
 
-    /// Quire's figure as a part of the bare one, pair by pair: what the machine did to both meanwhile cancels out.
+    /// Returns the spread of each pair's ratio of Quire to baseline. Noise that affects both runs cancels
+    /// out.
     pub fn ratio(&self) -> Option<Spread> {
         spread(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
     }
 
-    /// Quire's figure less the bare one, pair by pair.
+    /// Returns the spread of each pair's difference, Quire minus baseline.
     pub fn difference(&self) -> Option<Spread> {
         spread(self.0.iter().filter_map(|pair| Some(pair.quire - pair.bare?)))
     }
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_the_middle_one_or_between_the_middle_two() {
+    fn median_of_odd_and_even_counts() {
         assert_eq!(spread([]), None);
         assert_eq!(spread([3.0]), Some(Spread { median: 3.0, min: 3.0, max: 3.0 }));
         assert_eq!(spread([9.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 9.0 }));
@@ -87,8 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_of_each_pair_and_not_of_the_medians() {
-        // Slow moments hit both of a pair; the ratio of the medians would be 100 / 100.
+    fn ratio_is_per_pair_not_of_medians() {
+        // A slow period affects both runs of a pair. The ratio of the medians would be 100 / 100.
         let pairs = pairs(&[(50.0, 100.0), (5.0, 10.0), (100.0, 200.0), (250.0, 500.0), (150.0, 50.0)]);
         assert_eq!(pairs.ratio(), Some(Spread { median: 0.5, min: 0.5, max: 3.0 }));
         assert_eq!(pairs.difference().map(|spread| spread.median), Some(-50.0));
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_about_no_pairs() {
+    fn no_ratio_without_pairs_or_baseline() {
         assert_eq!(Pairs::default().ratio(), None);
         assert_eq!(Pairs::default().difference(), None);
         let alone: Pairs = [Pair { quire: 1.0, bare: None }].into_iter().collect();

@@ -1,23 +1,23 @@
-//! What figures are counted in, and how they are written.
+//! Units of results, and their formatting.
 
 use serde::Serialize;
 
-/// What a figure counts.
+/// The unit of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// Bytes of record values a second; more is better.
+    /// Bytes of record values per second; more is better.
     BytesPerSecond,
-    /// Records a second; more is better.
+    /// Records per second; more is better.
     RecordsPerSecond,
-    /// Seconds from what was due until it was done; less is better.
+    /// Latency from an operation's due time to its completion; less is better.
     Seconds,
-    /// Seconds of processor time for one record; less is better.
+    /// CPU seconds per record; less is better.
     CpuSecondsPerRecord,
 }
 
 impl Unit {
-    /// `value` with its unit, to three digits.
+    /// Formats `value` with its unit, to three digits.
     pub fn show(self, value: f64) -> String {
         match self {
             Unit::BytesPerSecond if value >= 1e9 => format!("{:.2} GB/s", value / 1e9),
@@ -29,7 +29,7 @@ impl Unit {
     }
 }
 
-/// `1 partition`, `8 partitions`.
+/// Formats a count: `1 partition`, `8 partitions`.
 pub fn counted(count: u64, what: &str) -> String {
     match count {
         1 => format!("1 {what}"),
@@ -37,7 +37,7 @@ pub fn counted(count: u64, what: &str) -> String {
     }
 }
 
-/// Three digits that count, and a comma before every three.
+/// Rounds to three significant digits and adds thousands separators.
 fn grouped(value: f64) -> String {
     let step = 10f64.powi((value.abs().max(1.0).log10().floor() as i32 - 2).max(0));
     let digits = format!("{:.0}", (value / step).round() * step);

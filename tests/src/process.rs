@@ -145,7 +145,7 @@ pub async fn standalone(data: &Path, wrapper: Vec<String>) -> Result<Node> {
         relay: None,
         peer_relay: None,
         data: Some(data.to_owned()),
-        first_start: FirstStart::Alone,
+        first_start: FirstStart::Standalone,
         wrapper,
     })
     .await?;

@@ -1,4 +1,5 @@
-//! Append: the log alone on one thread, with every job it asks for, beside bare writes of the same batches.
+//! Append throughput of one log, with its background jobs on the same thread, against bare writes of the same
+//! batches.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use quire_storage::disk::OsDisk;
 use quire_storage::{AppendContext, AppendErrorKind, Log, LogOptions, NewBatch, Want};
 
 const KIB: usize = 1024;
-/// About what a batch of one record takes beside the record's value.
+/// The approximate size of a one-record batch, without the value.
 const BATCH_OVERHEAD_BYTES: usize = 75;
 
 pub fn measurements() -> Vec<Measurement> {
@@ -28,7 +29,7 @@ pub fn measurements() -> Vec<Measurement> {
     };
     vec![
         of("append-64k", 64 * KIB, Synced::No, 1.0, 0.7),
-        // A sync of 64 KiB costs little less than one of 1 MiB: so many bytes would take very long.
+        // A sync of 64 KiB costs nearly as much as one of 1 MiB, so the full size would take too long.
         of("append-64k-synced", 64 * KIB, Synced::Each, 1.0 / 16.0, 0.8),
         of("append-1m-synced", KIB * KIB, Synced::Each, 0.5, 0.8),
     ]
@@ -76,7 +77,7 @@ fn measure(
     }])
 }
 
-/// A batch of one record, as long as asked for.
+/// Builds a one-record batch of exactly `len` bytes.
 fn batch(len: usize) -> Result<(BatchHeader, Bytes)> {
     let of_value = |value_bytes| {
         let mut builder = BatchBuilder::new(Compression::None);
@@ -84,21 +85,21 @@ fn batch(len: usize) -> Result<(BatchHeader, Bytes)> {
         builder.push(&Record { value: Some(value), ..Record::default() }, Timestamp(0))?;
         anyhow::Ok(builder.finish()?)
     };
-    // What surrounds the value depends on its length, by a few bytes at most.
+    // The overhead varies by a few bytes with the value's length.
     let roughly = len - BATCH_OVERHEAD_BYTES;
     let bytes = of_value(roughly + len - of_value(roughly)?.len())?;
     ensure!(bytes.len() == len, "a batch of {} bytes", bytes.len());
     Ok((BatchHeader::check(&bytes)?, bytes))
 }
 
-/// Appends `count` batches to a new log in `dir`, as a shard does but on one thread, and removes it again.
+/// Appends `count` batches to a new log in `dir`, as a shard does but on one thread, and removes the log.
 fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Synced) -> Result<Duration> {
     let partition = TopicPartition { topic: TopicId([9; 16]), partition: PartitionIndex(0) };
     let dir = dir.join("log");
     let (mut log, _) = Log::open(Arc::new(OsDisk), &dir, partition, LogOptions::default())?;
     let start = Instant::now();
     for _ in 0..count {
-        // A batch arrives in memory of its own; the copy stands for it and is not Quire's cost alone.
+        // The copy models the buffer in which each batch arrives. Its cost is not only the log's.
         let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
         let at = AppendContext {
             leader_epoch: LeaderEpoch(0),
@@ -122,7 +123,7 @@ fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Sy
     Ok(took)
 }
 
-/// Runs every job the log has, here and now.
+/// Runs all of the log's pending jobs on this thread.
 fn run_jobs(log: &mut Log, sync: bool) {
     while let Some(job) = log.next_job(Want { sync }) {
         log.complete(job.run());

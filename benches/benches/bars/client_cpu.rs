@@ -1,8 +1,7 @@
-//! The client's own cost of a record: the processor time of the producing process, beside that of a process that sends
-//! the same bytes over bare quinn.
+//! The client's CPU time per record, against a process that sends the same bytes over bare quinn.
 //!
-//! Both encrypt the same values and hand them to the kernel in the same datagrams. What is left is what the client does:
-//! batches, checksums, acknowledgements, and what this bench does to make a record.
+//! Both encrypt the same values and send the same datagrams. The difference is batching, checksums,
+//! acknowledgements, and the creation of each record by this benchmark.
 
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
@@ -52,7 +51,7 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
     }])
 }
 
-/// Not a load of `quire bench`: that one times each record, which would count as the client's cost.
+/// Does not use `quire bench`, whose timing of each record would count as client CPU time.
 async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> {
     let broker = BrokerProcess::start(settings.dir.path()).await?;
     let producer = broker.client_with_topic(1).await?.producer().build();
@@ -67,7 +66,8 @@ async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> 
     Ok(cpu_seconds() - before)
 }
 
-/// Of all threads of this process, to the nanosecond: the ticks of `/proc` are too coarse for short runs.
+/// Returns the CPU time of all threads, to the nanosecond. The ticks of `/proc` are too coarse for short
+/// runs.
 fn cpu_seconds() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9

@@ -1,4 +1,5 @@
-//! Consume: one consumer from the beginning to the end, every checksum and chain link verified.
+//! Consume throughput of one consumer that reads a whole topic and verifies every checksum and hash chain
+//! link.
 
 use anyhow::{Result, ensure};
 use quire_benches::bare_disk;
@@ -14,30 +15,30 @@ use quire_benches::unit::{Unit, counted};
 
 const RECORD_BYTES: u64 = 1024;
 
-/// Where the records are when they are asked for.
+/// Where the records are when they are fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lying {
-    InThePageCache,
-    OnTheDisk,
+enum Residency {
+    PageCache,
+    Disk,
 }
 
 pub fn measurements() -> Vec<Measurement> {
-    let of = |lying, partitions: u32| {
-        let name = match lying {
-            Lying::InThePageCache => format!("consume-resident-{partitions}"),
-            Lying::OnTheDisk => format!("consume-cold-{partitions}"),
+    let of = |residency, partitions: u32| {
+        let name = match residency {
+            Residency::PageCache => format!("consume-resident-{partitions}"),
+            Residency::Disk => format!("consume-cold-{partitions}"),
         };
-        Measurement::new([name.clone()], move |settings| measure(settings, &name, lying, partitions))
+        Measurement::new([name.clone()], move |settings| measure(settings, &name, residency, partitions))
     };
     vec![
-        of(Lying::InThePageCache, 1),
-        of(Lying::InThePageCache, 8),
-        of(Lying::OnTheDisk, 1),
-        of(Lying::OnTheDisk, 8),
+        of(Residency::PageCache, 1),
+        of(Residency::PageCache, 8),
+        of(Residency::Disk, 1),
+        of(Residency::Disk, 8),
     ]
 }
 
-fn measure(settings: &Settings, name: &str, lying: Lying, partitions: u32) -> Result<Vec<Row>> {
+fn measure(settings: &Settings, name: &str, residency: Residency, partitions: u32) -> Result<Vec<Row>> {
     let count = settings.bytes / RECORD_BYTES;
     let bytes = count * RECORD_BYTES;
     let mut pairs = Pairs::default();
@@ -47,19 +48,19 @@ fn measure(settings: &Settings, name: &str, lying: Lying, partitions: u32) -> Re
         let mut broker = BrokerProcess::start(settings.dir.path()).await?;
         let mut load = fill(&broker, partitions, count).await?;
         for _ in 0..settings.pairs {
-            if lying == Lying::OnTheDisk {
-                // A broker that has just started has no segment mapped, which would keep it in memory.
+            if residency == Residency::Disk {
+                // A restart unmaps the segments. Mapped pages cannot be evicted.
                 broker.restart().await?;
             }
-            let run = run(&broker, &mut load, bytes, lying).await?;
+            let run = run(&broker, &mut load, bytes, residency).await?;
             let quire = bytes as f64 / run.seconds;
             runs.push(run);
-            let bare = match lying {
-                Lying::InThePageCache => {
+            let bare = match residency {
+                Residency::PageCache => {
                     let took = quic.transfer(Direction::Down, bytes, u64::from(partitions)).await?;
                     bytes as f64 / took.as_secs_f64()
                 }
-                Lying::OnTheDisk => {
+                Residency::Disk => {
                     broker.restart().await?;
                     read_bare(&broker, bytes).await?
                 }
@@ -68,14 +69,14 @@ fn measure(settings: &Settings, name: &str, lying: Lying, partitions: u32) -> Re
         }
         anyhow::Ok(())
     })?;
-    let (lies, bare, bar) = match lying {
-        Lying::InThePageCache => ("resident", "bare quinn", 0.75),
-        Lying::OnTheDisk => ("cold", "sequential reads of 1 MiB of the same segment files, as cold", 0.7),
+    let (label, bare, bar) = match residency {
+        Residency::PageCache => ("resident", "bare quinn", 0.75),
+        Residency::Disk => ("cold", "sequential reads of 1 MiB of the same segment files, as cold", 0.7),
     };
     Ok(vec![Row {
         name: name.to_owned(),
         title: format!(
-            "consume, {lies}, verified, records of {}, {}, 1 replica, 1 consumer, \
+            "consume, {label}, verified, records of {}, {}, 1 replica, 1 consumer, \
              TLS 1.3 AES-128-GCM, {} a run",
             bytesize::ByteSize(RECORD_BYTES),
             counted(partitions.into(), "partition"),
@@ -99,23 +100,23 @@ async fn fill(broker: &BrokerProcess, partitions: u32, count: u64) -> Result<Loa
     Ok(load)
 }
 
-async fn run(broker: &BrokerProcess, load: &mut Load, bytes: u64, lying: Lying) -> Result<Run> {
-    let _warm = make_cold_if(lying, bytes).await?;
+async fn run(broker: &BrokerProcess, load: &mut Load, bytes: u64, residency: Residency) -> Result<Run> {
+    let _warm = make_cold_if(residency, bytes).await?;
     let read_before = page_cache::read_from_disk(broker.pid()?)?;
     let run = load.run(broker).await?;
     let read = page_cache::read_from_disk(broker.pid()?)? - read_before;
-    match lying {
-        Lying::InThePageCache => {
+    match residency {
+        Residency::PageCache => {
             ensure!(read < bytes / 50, "{read} of {bytes} bytes came from the disk: too little memory");
         }
-        Lying::OnTheDisk => ensure!(read >= bytes, "only {read} of {bytes} bytes came from the disk"),
+        Residency::Disk => ensure!(read >= bytes, "only {read} of {bytes} bytes came from the disk"),
     }
     Ok(run)
 }
 
 async fn read_bare(broker: &BrokerProcess, bytes: u64) -> Result<f64> {
     let segments = broker.segments()?;
-    let _warm = make_cold_if(Lying::OnTheDisk, bytes).await?;
+    let _warm = make_cold_if(Residency::Disk, bytes).await?;
     let read_before = page_cache::read_from_disk(std::process::id())?;
     let (total, took) = bare_disk::read_all(&segments)?;
     let read = page_cache::read_from_disk(std::process::id())? - read_before;
@@ -123,9 +124,9 @@ async fn read_bare(broker: &BrokerProcess, bytes: u64) -> Result<f64> {
     Ok(total as f64 / took.as_secs_f64())
 }
 
-/// For what is to lie on the disk: nothing in the page cache, and memory for it at hand.
-async fn make_cold_if(lying: Lying, bytes: u64) -> Result<Option<WarmMemory>> {
-    if lying == Lying::InThePageCache {
+/// For a cold read, drops the page cache and pre-faults memory for it.
+async fn make_cold_if(residency: Residency, bytes: u64) -> Result<Option<WarmMemory>> {
+    if residency == Residency::PageCache {
         return Ok(None);
     }
     page_cache::drop_all()?;

@@ -1,4 +1,5 @@
-//! From when a record was due at the producer until the consumer has it in hand, synced.
+//! End-to-end latency with `sync = always`, from a record's scheduled send time until the consumer receives
+//! it.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
 
 const RECORD_BYTES: usize = 1024;
-/// The bare operation takes the records of a millisecond at once.
+/// The baseline writes one millisecond's records at a time.
 const BARE_PERIOD: Duration = Duration::from_millis(1);
 const BARE_RECORDS: usize = 10;
 const BARE_FILE_BYTES: u64 = 256 << 20;

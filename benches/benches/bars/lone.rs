@@ -1,4 +1,4 @@
-//! Producers with one record in flight each, synced: what a service sees that waits for every acknowledgement.
+//! Producers with one synced record in flight each, like services that wait for every acknowledgement.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use quire_benches::unit::Unit;
 
 const RECORD_BYTES: usize = 1024;
 const PERIOD: Duration = Duration::from_millis(1);
-/// Room for the records of any run, frames and all.
+/// Large enough for the records of any run, framing included.
 const FILE_BYTES: u64 = 512 << 20;
 
 pub fn measurements() -> Vec<Measurement> {

@@ -1,4 +1,5 @@
-//! Every bar that Quire is held to, each beside the bare operation that bounds it. README.md of this crate explains.
+//! Measures each of Quire's performance goals against the bare operation that bounds it. See this crate's
+//! README.md.
 
 mod append;
 mod client_cpu;
@@ -12,7 +13,7 @@ mod transport;
 use anyhow::Result;
 use quire_benches::{child, runner};
 
-/// As the `quire` binary has it; for the bare operations too.
+/// The `quire` binary's allocator, which the baselines use too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! One small batch to each of many partitions at once, synced: how long until all of them are acknowledged.
+//! The time until one small synced batch to each of many partitions is acknowledged.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +17,10 @@ use quire_client::{PartitionIndex, Producer};
 const NAME: &str = "partitions-1000-p99";
 const PARTITIONS: usize = 1000;
 const RECORD_BYTES: usize = 100;
-/// What such a record takes as a frame of its own.
+/// The size on disk of such a record in its own batch.
 const FRAME_BYTES: usize = 256;
 const FLUSHERS: usize = 16;
-/// Rounds that fit a second on a fast disk.
+/// Rounds per second on a fast disk.
 const ROUNDS_A_SECOND: f64 = 20.0;
 
 pub fn measurements() -> Vec<Measurement> {
@@ -33,7 +33,7 @@ fn measure(settings: &Settings) -> Result<Vec<Row>> {
     child::runtime(false)?.block_on(async {
         let broker = BrokerProcess::start(settings.dir.path()).await?;
         let producer = broker.client_with_topic(PARTITIONS as u32).await?.producer().build();
-        // Every stream is open, and every segment there, when the time starts.
+        // Warm up, so that every stream is open and every segment exists.
         run(&producer, rounds.div_ceil(10)).await?;
         for _ in 0..settings.pairs {
             let quire = distribution(run(&producer, rounds).await?)?;

@@ -1,4 +1,4 @@
-//! Produce: one producer with default batching, flat out, until every record is acknowledged.
+//! Produce throughput of one unthrottled producer with default batching, up to the last acknowledgement.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use quire_benches::unit::{Unit, counted};
 use quire_benches::{child, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
 
-/// One bar of producing.
+/// One produce benchmark.
 #[derive(Debug, Clone)]
 struct Produce {
     name: String,
     sync: &'static str,
     record_bytes: usize,
     partitions: u32,
-    /// The part of the bytes asked for that one run moves.
+    /// The fraction of `--bytes` that one run writes.
     part: f64,
-    beside: Beside,
+    baseline: Baseline,
     unit: Unit,
     bar: Bar,
 }
 
-/// The bare operation that a figure stands beside.
+/// The bare operation that a benchmark is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Beside {
+enum Baseline {
     /// The same bytes over bare quinn.
     Quic,
-    /// The same bytes to files, a batch a write, synced each.
+    /// The same bytes to files, with one write and one sync per batch.
     Disk,
-    /// The lower of bare quinn and of writes that are synced once a second.
+    /// The slower of bare quinn and of writes that are synced once a second.
     QuicOrDisk,
 }
 
@@ -47,7 +47,7 @@ pub fn measurements() -> Vec<Measurement> {
         record_bytes: 1024,
         partitions,
         part: 1.0,
-        beside: Beside::QuicOrDisk,
+        baseline: Baseline::QuicOrDisk,
         unit: Unit::BytesPerSecond,
         bar: Bar::AtLeastOfBare(0.7),
     };
@@ -57,7 +57,7 @@ pub fn measurements() -> Vec<Measurement> {
         record_bytes,
         partitions: 1,
         part,
-        beside: Beside::Quic,
+        baseline: Baseline::Quic,
         unit: Unit::RecordsPerSecond,
         bar: Bar::AtLeast(bar),
     };
@@ -67,7 +67,7 @@ pub fn measurements() -> Vec<Measurement> {
         record_bytes: 64 << 10,
         partitions,
         part: 1.0,
-        beside: Beside::Disk,
+        baseline: Baseline::Disk,
         unit: Unit::BytesPerSecond,
         bar: Bar::AtLeastOfBare(0.7),
     };
@@ -108,7 +108,7 @@ impl Produce {
             anyhow::Ok(())
         })?;
         let mut notes = vec![load::costs(&runs)];
-        if self.beside == Beside::QuicOrDisk {
+        if self.baseline == Baseline::QuicOrDisk {
             notes.push(format!("the lower one was: {}", lower.join(", ")));
         }
         Ok(vec![Row {
@@ -135,10 +135,10 @@ impl Produce {
     }
 
     fn bare_is(&self) -> &'static str {
-        match self.beside {
-            Beside::Quic => "bare quinn",
-            Beside::Disk => "a write and fdatasync for each batch, a thread a partition",
-            Beside::QuicOrDisk => "the lower of bare quinn and of pwritev with an fdatasync a second",
+        match self.baseline {
+            Baseline::Quic => "bare quinn",
+            Baseline::Disk => "a write and fdatasync for each batch, a thread a partition",
+            Baseline::QuicOrDisk => "the lower of bare quinn and of pwritev with an fdatasync a second",
         }
     }
 
@@ -153,7 +153,7 @@ impl Produce {
         load.run(&broker).await
     }
 
-    /// The time of the slower one that counts, and its name.
+    /// Runs the baseline, and returns the time and name of its slower operation.
     async fn run_bare(
         &self,
         settings: &Settings,
@@ -161,14 +161,14 @@ impl Produce {
         bytes: u64,
     ) -> Result<(Duration, &'static str)> {
         let _warm = page_cache::settle(bytes).await?;
-        let over_quic = match self.beside {
-            Beside::Disk => Duration::ZERO,
+        let over_quic = match self.baseline {
+            Baseline::Disk => Duration::ZERO,
             _ => quic.transfer(Direction::Up, bytes, u64::from(self.partitions)).await?,
         };
-        let synced = match self.beside {
-            Beside::Quic => return Ok((over_quic, "quinn")),
-            Beside::Disk => Synced::Each,
-            Beside::QuicOrDisk => Synced::EverySecond,
+        let synced = match self.baseline {
+            Baseline::Quic => return Ok((over_quic, "quinn")),
+            Baseline::Disk => Synced::Each,
+            Baseline::QuicOrDisk => Synced::EverySecond,
         };
         let appends = Appends {
             payload: incompressible(BATCH_BYTES_TARGET, 3),

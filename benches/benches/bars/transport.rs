@@ -1,4 +1,4 @@
-//! The bare QUIC connection that other bars stand beside: it has to be good, or they mean nothing.
+//! Measures the bare QUIC baseline itself. If it is slow, ratios to it mean nothing.
 
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};

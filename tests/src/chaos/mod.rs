@@ -19,8 +19,8 @@ use quire::drill::chaos::{RESUME_TIME_MAX, resumed};
 use quire::drill::checks::Verdict;
 use quire::drill::cluster::{Cluster, ClusterSetup, Node};
 use quire::drill::health;
-use quire::drill::record::Record;
-use quire::drill::replicas::{self, Holders};
+use quire::drill::journal::Journal;
+use quire::drill::replicas::{self, ReplicaAssignment};
 use quire::drill::workload::{Load, Workload};
 use quire_client::{BrokerId, Client, PartitionDescription};
 use quire_engine::{Random, SplitMix64};
@@ -90,7 +90,7 @@ pub struct Trial {
     /// A client of it.
     pub client: Client,
     /// What happens.
-    pub record: Arc<Record>,
+    pub record: Arc<Journal>,
     workload: Workload,
     load: Load,
     /// What the test draws its faults from.
@@ -127,7 +127,7 @@ impl Trial {
         prepare(&mut setup, &mut load);
         let cluster = Cluster::start(setup).await?;
         let client = Client::connect_with(cluster.profile()?).await?;
-        let record = Arc::new(Record::begin(&folder.path().join("history.txt"), load.partitions)?);
+        let record = Arc::new(Journal::create(&folder.path().join("history.txt"), load.partitions)?);
         let workload = Workload::start(client.clone(), load.clone(), Arc::clone(&record)).await?;
         let trial = Trial {
             name,
@@ -318,7 +318,7 @@ impl Trial {
         }
         let healed = health::healthy(&self.client).await;
         healed.map_err(anyhow::Error::msg).with_context(|| self.told())?;
-        let holders = Holders::ask(&self.client, &self.load.topic).await?;
+        let holders = ReplicaAssignment::fetch(&self.client, &self.load.topic).await?;
         self.client.close().await;
         let recoveries = self.logged("the log was recovered");
         self.cluster.terminate().await.with_context(|| self.told())?;

@@ -54,7 +54,7 @@ async fn restore(folder: &Path) -> Result<Vec<Node>> {
             relay: None,
             peer_relay: None,
             data: None,
-            first_start: FirstStart::Found,
+            first_start: FirstStart::Bootstrap,
             wrapper: Vec::new(),
         };
         nodes.push(Node::new(setup).await?);

@@ -468,7 +468,7 @@ async fn disk_full_on_one_broker() -> Result<()> {
         let filler = disk.fill()?;
         let end = Instant::now() + Duration::from_secs(7);
         while Instant::now() < end {
-            trial.node(full)?.still_runs()?;
+            trial.node(full)?.check_running()?;
             sleep(ms(100)).await;
         }
         drop(filler);

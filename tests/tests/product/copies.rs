@@ -205,7 +205,7 @@ async fn a_copy_that_is_started_beside_its_original_is_refused() -> Result<()> {
         relay: None,
         peer_relay: None,
         data: None,
-        first_start: FirstStart::Found,
+        first_start: FirstStart::Bootstrap,
         wrapper: Vec::new(),
     })
     .await?;

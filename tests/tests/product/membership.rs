@@ -207,7 +207,7 @@ async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()
     let took = try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::terminate)).await?;
     println!("all stopped in {took:?}");
 
-    let mut nodes = try_join_all((1..=3).map(|id| operator.new_node(id, FirstStart::Found))).await?;
+    let mut nodes = try_join_all((1..=3).map(|id| operator.new_node(id, FirstStart::Bootstrap))).await?;
     let peers: Vec<_> = nodes.iter().map(|node| node.peer_address().to_string()).collect();
     let peers = format!("QUIRE_NETWORK_PEERS={}", peers.join(","));
     let path = operator.folder.path().join("notify");
@@ -262,7 +262,7 @@ async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> R
     let syncs = FailingSyncs::of(operator.node(2).process().context("it runs")?)?;
     let status = eventually(async || {
         operator.attempt("cluster token").await?;
-        match operator.node(2).still_runs() {
+        match operator.node(2).check_running() {
             Err(ClusterError::Ended { status, .. }) => Ok(status),
             other => bail!("it has not ended: {other:?}"),
         }

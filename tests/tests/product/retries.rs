@@ -36,7 +36,7 @@ impl Duplicates {
 fn set_answers(trial: &Trial, broker: Option<BrokerId>, conditions: Conditions) {
     let nodes = trial.cluster.nodes().iter().filter(|node| broker.is_none_or(|broker| node.id() == broker));
     for relay in nodes.filter_map(|node| node.relay()) {
-        relay.weather().set(Direction::FromTarget, conditions);
+        relay.link().set(Direction::FromTarget, conditions);
     }
 }
 

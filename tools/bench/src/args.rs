@@ -1,4 +1,4 @@
-//! What a benchmark is asked to do: given on the command line, then checked into [`Plan`]s, one for each of a matrix.
+//! The benchmark's flags, and their validation into one [`Plan`] per combination of a matrix.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use super::report::{Scenario, Settings};
 use super::size::{self, RecordSize, RecordSizes};
 use super::warm_up;
 
-/// Most producers or consumers: each has a socket of its own.
+/// Limit on producers and on consumers, because each has its own socket.
 const CLIENTS_MAX: i64 = 10_000;
-/// Most different keys; they are kept in memory.
+/// Limit on distinct keys, because they are kept in memory.
 const KEYS_MAX: u64 = 1_000_000;
-/// Bytes that are there to be consumed unless told otherwise.
+/// Default size of the prefill.
 const PREFILL_BYTES: u64 = 1024 * 1024 * 1024;
 const DURATION_DEFAULT: Duration = Duration::from_secs(5);
 const WARM_UP_DEFAULT: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ pub struct LoadArgs {
     pub(super) report: Option<PathBuf>,
 }
 
-/// Settings that options of their own decide.
+/// Topic settings that have their own flag, and so are not allowed in `--config`.
 const OWN_SETTINGS: [(&str, &str); 2] = [("sync", "--sync"), ("max.message.bytes", "--batch-bytes")];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -209,32 +209,32 @@ impl CompressionArg {
     }
 }
 
-/// What to do, checked.
+/// The validated settings of one benchmark.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// As it is reported.
+    /// The settings as the report shows them.
     pub settings: Settings,
-    /// What records hold.
+    /// The parameters of record contents.
     pub contents: ContentSettings,
     /// The only cipher to offer.
     pub cipher: Cipher,
-    /// What an acknowledgement waits for.
+    /// The producers' `acks`.
     pub acks: Acks,
     /// How long a batch waits for more records.
     pub linger: Duration,
     /// How long to measure, unless a count ends it.
     pub duration: Option<Duration>,
-    /// Load before each measurement.
+    /// How long the load runs before each measurement.
     pub warm_up: Duration,
-    /// Records written before consumers begin; 0 where none are.
+    /// Records written before consumers start; 0 for none.
     pub prefill: u64,
 }
 
 impl LoadArgs {
-    /// What to do: one plan, or one for each combination of a matrix.
+    /// Returns one plan, or one for each combination of a matrix.
     ///
     /// # Errors
-    /// If what was given does not go together.
+    /// If the flags conflict.
     pub fn plans(&self, scenario: Scenario, broker: Option<String>) -> Result<Vec<Plan>, Failure> {
         let sizes: Vec<&RecordSize> = self.record_size.iter().flat_map(|sizes| &sizes.0).collect();
         let combinations = self.sync.len() * self.cipher.len() * self.replicas.len() * sizes.len();
@@ -389,7 +389,7 @@ struct Cell<'a> {
 }
 
 impl Plan {
-    /// What ends a producer's measured part that starts at `start_ns`, if there is no schedule.
+    /// Returns the limit of a producer's measured phase, which starts at `start_ns` and has no fixed rate.
     pub fn flat_out_limit(&self, producer: u32, start_ns: u64) -> Limit {
         match (self.duration, self.settings.count) {
             (Some(duration), _) => Limit::Until(start_ns + super::measure::nanos(duration)),
@@ -409,7 +409,7 @@ fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
-/// As [`span`], and bare seconds.
+/// Parses like [`span`], but also accepts a bare number of seconds.
 fn seconds_or_span(text: &str) -> Result<Duration, String> {
     quantity::duration(text, Some(Duration::from_secs(1))).map_or_else(|| span(text), Ok)
 }

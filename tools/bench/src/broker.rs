@@ -1,8 +1,9 @@
-//! The brokers under load: those that run already, or children of this process, so that their processor time and memory
-//! are their own.
+//! The brokers under load: a running cluster, or child processes, whose CPU time and memory can be measured
+//! apart from the client's.
 //!
-//! Several replicas take several brokers: a cluster of processes, as `quire drill` starts them. A single child is this same binary. It tells in one line on its standard output where it listens, and ends when its
-//! standard input does, which it does in whatever way this process ends; the child then removes its data.
+//! Several replicas need a cluster of processes, started as in `quire drill`. A single broker is this binary
+//! running `bench serve`. It prints its address as one line on standard output. When its standard input
+//! closes, which happens however the parent exits, it stops and removes its data.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use tokio::time::timeout;
 
 use super::probe::{BrokerProbe, Probe};
 
-/// A child that has not ended by itself after so long is killed.
+/// How long a child may take to exit before it is killed.
 const END_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The broker that a benchmark starts for itself.
@@ -35,7 +36,7 @@ pub struct ServeArgs {
     data: Option<PathBuf>,
 }
 
-/// What the child tells when it serves.
+/// The line that the child prints once it is ready.
 #[derive(Debug, Serialize, Deserialize)]
 struct Ready {
     address: String,
@@ -46,7 +47,7 @@ struct Ready {
     key: String,
 }
 
-/// The child's side: serves until standard input ends, then removes its data.
+/// Runs in the child: serves until standard input closes, then removes its data.
 ///
 /// # Errors
 /// If the broker cannot start.
@@ -55,19 +56,19 @@ pub async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
     let mut config = Config::new(folder.path());
     config.network.listen = ([127, 0, 0, 1], 0).into();
     config.admin_listen = Some(([127, 0, 0, 1], 0).into());
-    // What one repetition wrote must not weigh on the next.
+    // Free a repetition's files at once, so that they do not affect the next one.
     config.deletion_grace = Duration::ZERO;
     let broker = Broker::from_config(config).await.map_err(|error| embedded::explain_start(&error))?;
     let credentials = broker.credentials();
     output::print_json(&Ready {
         address: format!("quire://{}", broker.address()),
-        admin: broker.admin_address().expect("it was asked for").to_string(),
+        admin: broker.admin_address().expect("the admin listener is configured").to_string(),
         data: folder.path().to_owned(),
         authority: credentials.authority_pem,
         certificate: credentials.certificate_pem,
         key: credentials.key_pem,
     })?;
-    // Only its end matters, and a failure to read is an end as well.
+    // A read error counts as the end of input.
     let _ = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
     let report = broker.shutdown().await;
     folder.close().map_err(|error| Failure::failed(format!("the data stays: {}", describe_io(&error))))?;
@@ -83,41 +84,38 @@ fn temporary_folder(within: Option<&Path>) -> Result<tempfile::TempDir, Failure>
 /// The brokers under load.
 #[derive(Debug)]
 pub struct Target {
-    /// How clients reach it.
+    /// The profile that clients connect with.
     pub profile: Profile,
-    /// How to look at it.
+    /// Reads the brokers' resource usage.
     pub probe: Probe,
-    /// Where they keep their data, if that is known.
+    /// The brokers' data folder, if known.
     pub data: Option<PathBuf>,
-    own: Option<Own>,
+    own: Option<OwnedBrokers>,
 }
 
-/// What was started for the benchmark.
+/// Brokers that the benchmark started.
 #[derive(Debug)]
-enum Own {
-    /// One broker.
+enum OwnedBrokers {
     Child(RunningChild),
-    /// Several, and the folder with their data.
+    /// Several brokers, and the folder with their data.
     Cluster(Cluster, tempfile::TempDir),
 }
 
 #[derive(Debug)]
 struct RunningChild {
     process: Child,
-    /// Held open for as long as the child is to live.
+    /// The child exits when this is closed.
     _stdin: ChildStdin,
 }
 
 impl Target {
-    /// A broker that runs already.
+    /// Targets brokers that are already running.
     pub fn running(profile: Profile, probe: Probe) -> Target {
         Target { profile, probe, data: None, own: None }
     }
 
-    /// Starts as many brokers, with their data in a temporary folder in `data`, or where the system has such folders.
-    ///
-    /// # Errors
-    /// If one does not come up.
+    /// Starts `brokers` brokers, with their data in a temporary folder under `data` or under the system's
+    /// default.
     pub async fn start(data: Option<&Path>, brokers: u32) -> Result<Target, Failure> {
         match brokers {
             1 => Target::start_child(data).await,
@@ -142,7 +140,7 @@ impl Target {
         let profile = cluster.profile().map_err(failed)?;
         tracing::info!(brokers, data = %folder.path().display(), "cluster started");
         let data = Some(folder.path().to_owned());
-        Ok(Target { profile, probe, data, own: Some(Own::Cluster(cluster, folder)) })
+        Ok(Target { profile, probe, data, own: Some(OwnedBrokers::Cluster(cluster, folder)) })
     }
 
     async fn start_child(data: Option<&Path>) -> Result<Target, Failure> {
@@ -162,7 +160,7 @@ impl Target {
         let profile = Profile::new(ready.address)
             .authority_pem(ready.authority)
             .identity_pem(ready.certificate, ready.key);
-        let own = Some(Own::Child(RunningChild { process, _stdin: stdin }));
+        let own = Some(OwnedBrokers::Child(RunningChild { process, _stdin: stdin }));
         Ok(Target { profile, probe: Probe::new(vec![probe]), data: Some(ready.data), own })
     }
 
@@ -171,12 +169,12 @@ impl Target {
         self.own.is_some()
     }
 
-    /// Ends what was started for the benchmark, and waits until its data are removed.
+    /// Stops the brokers that the benchmark started, and waits until their data is removed.
     pub async fn end(mut self) {
         let RunningChild { mut process, _stdin: stdin } = match self.own.take() {
-            Some(Own::Child(child)) => child,
-            Some(Own::Cluster(cluster, folder)) => {
-                // Nobody needs what they would put in order: they are killed.
+            Some(OwnedBrokers::Child(child)) => child,
+            Some(OwnedBrokers::Cluster(cluster, folder)) => {
+                // The data is discarded, so no clean shutdown is needed: dropping kills the brokers.
                 drop(cluster);
                 if let Err(error) = folder.close() {
                     tracing::warn!(error = describe_io(&error), "cannot delete the benchmark's data");
@@ -206,6 +204,6 @@ fn spawn(data: Option<&Path>) -> io::Result<Child> {
     if let Some(data) = data {
         command.arg("--data").arg(data);
     }
-    // In a group of its own: Ctrl-C reaches this process alone, which then ends the child in order.
+    // With its own process group the child does not receive Ctrl-C. The parent stops it cleanly instead.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
 }

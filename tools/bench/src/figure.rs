@@ -1,14 +1,14 @@
-//! The figures that a report is judged by, and when two of them may be called different.
+//! The metrics that reports are compared by, and the rule for when a difference is significant.
 
 use super::quantity;
 use super::report::{Latency, LatencyKind, Report, Run, Spread};
 use super::summary;
 
-/// Repetitions below which a spread says too little: two equal systems whose figures are drawn three times each come
-/// apart in one comparison of ten by chance alone, with two each in one of three.
+/// Fewest repetitions for a comparison. With three each, the ranges of two equal systems are disjoint by
+/// chance in one comparison of ten; with two each, in one of three.
 pub const REPETITIONS_MIN: usize = 3;
 
-/// Which way a figure gets better.
+/// The direction in which a figure improves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Better {
     /// Throughput.
@@ -18,7 +18,7 @@ pub enum Better {
 }
 
 impl Better {
-    /// `higher` or `lower`.
+    /// Returns `higher` or `lower`.
     pub fn word(self) -> &'static str {
         match self {
             Better::Higher => "higher",
@@ -27,25 +27,25 @@ impl Better {
     }
 }
 
-/// What a figure counts.
+/// The unit of a figure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Records a second.
+    /// Records per second.
     RecordsPerSecond,
-    /// Bytes a second.
+    /// Bytes per second.
     BytesPerSecond,
     /// Microseconds.
     Microseconds,
-    /// Processor seconds for 10⁹ bytes.
+    /// CPU seconds per 10⁹ bytes.
     SecondsPerGb,
     /// Bytes of memory.
     Bytes,
-    /// A number of things.
+    /// A plain number.
     Count,
 }
 
 impl Unit {
-    /// The value with its unit, rounded.
+    /// Formats a value, rounded and with its unit.
     pub fn show(self, value: f64) -> String {
         let measured = |units| quantity::measured(value, units);
         match self {
@@ -58,7 +58,7 @@ impl Unit {
         }
     }
 
-    /// The value's unit in `--json`.
+    /// Returns the unit's name in `--json`.
     pub fn name(self) -> &'static str {
         match self {
             Unit::RecordsPerSecond => "records_per_second",
@@ -71,105 +71,105 @@ impl Unit {
     }
 }
 
-/// A figure of a repetition, and of a report.
+/// The definition of a reported metric, such as throughput or a latency percentile.
 #[derive(Debug)]
 pub struct Figure {
     /// Its name in `--json`.
     pub key: &'static str,
-    /// Its name for people.
+    /// Its display name.
     pub label: &'static str,
-    /// What it counts.
+    /// Its unit.
     pub unit: Unit,
-    /// Which way it gets better.
+    /// The direction in which it improves.
     pub better: Better,
-    /// The figure of one repetition.
+    /// Extracts its value from a repetition.
     pub of_run: fn(&Run) -> Option<f64>,
 }
 
 impl Figure {
-    /// The figure's spread over a report's repetitions; `None` where one of them lacks it.
-    pub fn of(&self, report: &Report) -> Option<Measured> {
-        Measured::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)
+    /// Returns the values of all repetitions of a report; `None` if any repetition lacks one.
+    pub fn of(&self, report: &Report) -> Option<FigureValues> {
+        FigureValues::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)
     }
 
-    /// What `b` is beside `a`.
-    pub fn compare(&self, a: &Measured, b: &Measured) -> Comparison {
+    /// Compares `b` with the baseline `a`.
+    pub fn compare(&self, a: &FigureValues, b: &FigureValues) -> Comparison {
         Comparison { ratio: ratio(a.spread.median, b.spread.median), verdict: self.verdict(a, b) }
     }
 
-    fn verdict(&self, a: &Measured, b: &Measured) -> Verdict {
+    fn verdict(&self, a: &FigureValues, b: &FigureValues) -> Significance {
         let is_apart = a.spread.max < b.spread.min || b.spread.max < a.spread.min;
         if a.values.len().min(b.values.len()) < REPETITIONS_MIN {
-            return Verdict::TooFew;
+            return Significance::TooFew;
         }
         if !is_apart {
-            return Verdict::WithinSpread;
+            return Significance::WithinSpread;
         }
         let is_higher = b.spread.median > a.spread.median;
-        if is_higher == (self.better == Better::Higher) { Verdict::Better } else { Verdict::Worse }
+        if is_higher == (self.better == Better::Higher) { Significance::Better } else { Significance::Worse }
     }
 }
 
-/// A figure of every repetition.
+/// A figure's values over all repetitions.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Measured {
-    /// One a repetition, in their order.
+pub struct FigureValues {
+    /// One value per repetition, in order.
     pub values: Vec<f64>,
-    /// Over all of them.
+    /// Their median and range.
     pub spread: Spread,
 }
 
-impl Measured {
-    fn new(values: Vec<f64>) -> Option<Measured> {
-        Some(Measured { spread: summary::spread(&values)?, values })
+impl FigureValues {
+    fn new(values: Vec<f64>) -> Option<FigureValues> {
+        Some(FigureValues { spread: summary::spread(&values)?, values })
     }
 }
 
-/// One figure of two reports.
+/// The comparison of one figure between two reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Comparison {
-    /// The second median divided by the first; `None` where the first is zero.
+    /// The second median divided by the first; `None` if the first is zero.
     pub ratio: Option<f64>,
-    /// What may be said about it.
-    pub verdict: Verdict,
+    /// Whether the difference is significant.
+    pub verdict: Significance,
 }
 
-/// What may be said about a difference.
+/// Whether a difference between two reports is significant, and in which direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// Every repetition was better than every one of the other.
+pub enum Significance {
+    /// Every repetition was better than every repetition of the baseline.
     Better,
-    /// Every repetition was worse than every one of the other.
+    /// Every repetition was worse than every repetition of the baseline.
     Worse,
-    /// The spreads overlap: the repetitions do not show a difference.
+    /// The ranges overlap, so the repetitions show no difference.
     WithinSpread,
-    /// One of them has fewer than [`REPETITIONS_MIN`] repetitions.
+    /// A report has fewer than [`REPETITIONS_MIN`] repetitions.
     TooFew,
 }
 
-impl Verdict {
-    /// For people.
+impl Significance {
+    /// Returns the display text.
     pub fn words(self) -> &'static str {
         match self {
-            Verdict::Better => "better",
-            Verdict::Worse => "worse",
-            Verdict::WithinSpread => "within spread",
-            Verdict::TooFew => "too few runs",
+            Significance::Better => "better",
+            Significance::Worse => "worse",
+            Significance::WithinSpread => "within spread",
+            Significance::TooFew => "too few runs",
         }
     }
 
-    /// In `--json`.
+    /// Returns the name in `--json`.
     pub fn key(self) -> &'static str {
         match self {
-            Verdict::Better => "better",
-            Verdict::Worse => "worse",
-            Verdict::WithinSpread => "within_spread",
-            Verdict::TooFew => "too_few_repetitions",
+            Significance::Better => "better",
+            Significance::Worse => "worse",
+            Significance::WithinSpread => "within_spread",
+            Significance::TooFew => "too_few_repetitions",
         }
     }
 }
 
-/// Every figure, the ones that matter most first.
+/// Every figure, the most important first.
 pub const FIGURES: &[Figure] = &[
     Figure {
         key: "produced_records_per_second",
@@ -265,21 +265,21 @@ fn end_to_end(run: &Run) -> Option<&Latency> {
     latency_of(run, LatencyKind::EndToEnd)
 }
 
-/// The repetition's latency of that kind.
+/// Returns a repetition's latency distribution of this kind.
 pub fn latency_of(run: &Run, kind: LatencyKind) -> Option<&Latency> {
     run.latencies.iter().find(|latency| latency.kind == kind)
 }
 
-/// What a report is about first: what was produced, or consumed where nothing was.
+/// Returns a report's main figure: records produced per second, or consumed if there were no producers.
 pub fn headline(report: &Report) -> Option<&'static Figure> {
     FIGURES.iter().find(|figure| figure.unit == Unit::RecordsPerSecond && figure.of(report).is_some())
 }
 
-/// The index of the repetition that stands in the middle, by throughput, or by latency where a schedule gives the
-/// throughput; the first of equals.
+/// Returns the index of the median repetition: by throughput, or by p99 latency if the rate was fixed. The
+/// first wins a tie.
 pub fn median_run(report: &Report) -> usize {
     let is_tail = |figure: &&Figure| ["end_to_end_p99_us", "acknowledgement_p99_us"].contains(&figure.key);
-    // End to end, where there is one.
+    // Reversed, to prefer the end-to-end latency.
     let tail = FIGURES.iter().rev().filter(|_| report.settings.rate.is_some()).filter(is_tail);
     let tail = tail.into_iter().find(|figure| figure.of(report).is_some());
     let Some(figure) = tail.or_else(|| headline(report)) else { return 0 };
@@ -300,11 +300,11 @@ mod tests {
     use super::*;
     use crate::sample;
 
-    fn measured(values: &[f64]) -> Measured {
-        Measured::new(values.to_vec()).expect("there are values")
+    fn measured(values: &[f64]) -> FigureValues {
+        FigureValues::new(values.to_vec()).expect("there are values")
     }
 
-    fn verdict(better: Better, a: &[f64], b: &[f64]) -> Verdict {
+    fn verdict(better: Better, a: &[f64], b: &[f64]) -> Significance {
         let figure = Figure { better, ..latency_figure("", "", |_| None) };
         figure.compare(&measured(a), &measured(b)).verdict
     }
@@ -314,29 +314,29 @@ mod tests {
         let spread = |values: &[f64]| measured(values).spread;
         assert_eq!(spread(&[4.0, 1.0, 3.0, 2.0]), Spread { median: 2.5, min: 1.0, max: 4.0 });
         assert_eq!(spread(&[9.0, 1.0, 3.0]), Spread { median: 3.0, min: 1.0, max: 9.0 });
-        assert_eq!(Measured::new(Vec::new()), None);
+        assert_eq!(FigureValues::new(Vec::new()), None);
     }
 
     #[test]
-    fn a_difference_is_claimed_only_where_the_spreads_are_apart() {
+    fn difference_is_significant_only_if_ranges_are_disjoint() {
         let [low, high, wide] = [[1.0, 2.0, 3.0], [4.0, 5.0, 6.0], [3.0, 5.0, 9.0]];
-        assert_eq!(verdict(Better::Higher, &low, &high), Verdict::Better);
-        assert_eq!(verdict(Better::Lower, &low, &high), Verdict::Worse);
-        assert_eq!(verdict(Better::Higher, &high, &low), Verdict::Worse);
-        assert_eq!(verdict(Better::Lower, &high, &low), Verdict::Better);
-        // They share one value: not apart.
-        assert_eq!(verdict(Better::Higher, &low, &wide), Verdict::WithinSpread);
-        assert_eq!(verdict(Better::Lower, &low, &low), Verdict::WithinSpread);
+        assert_eq!(verdict(Better::Higher, &low, &high), Significance::Better);
+        assert_eq!(verdict(Better::Lower, &low, &high), Significance::Worse);
+        assert_eq!(verdict(Better::Higher, &high, &low), Significance::Worse);
+        assert_eq!(verdict(Better::Lower, &high, &low), Significance::Better);
+        // Ranges that share one value overlap.
+        assert_eq!(verdict(Better::Higher, &low, &wide), Significance::WithinSpread);
+        assert_eq!(verdict(Better::Lower, &low, &low), Significance::WithinSpread);
     }
 
     #[test]
-    fn two_repetitions_prove_nothing() {
-        assert_eq!(verdict(Better::Higher, &[1.0, 1.0, 1.0], &[5.0, 5.0]), Verdict::TooFew);
-        assert_eq!(verdict(Better::Higher, &[1.0], &[1.0, 2.0, 3.0]), Verdict::TooFew);
+    fn fewer_than_three_repetitions_are_too_few() {
+        assert_eq!(verdict(Better::Higher, &[1.0, 1.0, 1.0], &[5.0, 5.0]), Significance::TooFew);
+        assert_eq!(verdict(Better::Higher, &[1.0], &[1.0, 2.0, 3.0]), Significance::TooFew);
     }
 
     #[test]
-    fn a_ratio_to_nothing_is_none() {
+    fn ratio_to_zero_is_none() {
         let figure = &FIGURES[0];
         assert_eq!(figure.compare(&measured(&[2.0]), &measured(&[3.0])).ratio, Some(1.5));
         assert_eq!(figure.compare(&measured(&[0.0]), &measured(&[3.0])).ratio, None);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_repetition_is_told_by_what_the_load_left_open() {
+    fn median_run_uses_throughput_or_latency_at_a_fixed_rate() {
         let mut report = sample::report("T", &[100.0, 300.0, 200.0]);
         for (run, p99_us) in report.runs.iter_mut().zip([5.0, 9.0, 1.0]) {
             run.latencies[0].p99_us = p99_us;
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn every_figure_has_a_name_of_its_own() {
+    fn figure_keys_are_unique() {
         let mut keys: Vec<_> = FIGURES.iter().map(|figure| figure.key).collect();
         keys.sort_unstable();
         keys.dedup();

@@ -1,4 +1,4 @@
-//! `quire bench`: load made on a schedule, measured without flattery.
+//! `quire bench`: generates load and measures throughput, latency and resource usage.
 //!
 //! ```text
 //! args ─► plans ─► for each: broker ─► repetitions (memory, run) ─► summary ─► report ─► table, JSON, page
@@ -55,7 +55,7 @@ use payload::Contents;
 use probe::{BrokerProbe, Probe};
 use progress::{Goal, ProgressLine};
 use report::{FORMAT, Report, Scenario, Settings};
-use run::{Bench, Stage};
+use run::{Bench, PreparedTopic};
 use warm_up::HoldArgs;
 
 const EXAMPLES: &str = "\
@@ -101,10 +101,10 @@ pub enum BenchCommand {
     Hold(HoldArgs),
 }
 
-/// Does what the command says.
+/// Runs a `quire bench` subcommand.
 ///
 /// # Errors
-/// If what was given does not go together, or the broker cannot be started, reached or read.
+/// If the flags conflict, or the broker cannot be started, reached or read.
 pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),
@@ -126,7 +126,7 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     };
     stop.force_on_next();
     session.end(&plans).await;
-    // What was measured is shown, whatever ended it.
+    // Show the completed measurements even after an error or a signal.
     let shown = session.show(plans.len());
     if cfg!(debug_assertions) && outcome.is_ok() {
         output::note(
@@ -140,7 +140,7 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     }
 }
 
-/// The profile of the broker to load, if it is one that runs already.
+/// Returns the profile of the running cluster to load, if `--cluster` is given.
 fn running_profile(choice: &Choice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
     if args.cluster {
         return Ok(Some(choice.load()?));
@@ -152,21 +152,21 @@ fn running_profile(choice: &Choice, args: &LoadArgs) -> Result<Option<Profile>, 
 
 /// A combination of a matrix that could not be measured.
 #[derive(Debug)]
-pub struct Missing {
-    /// What was asked for.
+pub struct FailedCombination {
+    /// The requested settings.
     pub settings: Settings,
-    /// Why there is no report of it.
+    /// The error that prevented the measurement.
     pub why: String,
 }
 
-/// A benchmark under way: what was measured so far, and what has to be put away at its end, however it ends.
+/// A running benchmark: the results so far, and the brokers and topic to clean up however it ends.
 struct Session<'a> {
     args: &'a LoadArgs,
     profile: Option<Profile>,
     target: Option<Target>,
     topic: Option<String>,
     reports: Vec<Report>,
-    missing: Vec<Missing>,
+    missing: Vec<FailedCombination>,
 }
 
 impl<'a> Session<'a> {
@@ -175,15 +175,17 @@ impl<'a> Session<'a> {
         Session { args, profile, target: None, topic: None, reports, missing }
     }
 
-    /// Runs every plan. One of a matrix that fails leaves the others their turn, unless they would fail alike.
+    /// Runs every plan. In a matrix, a failed plan does not stop the others, unless the error would affect
+    /// them too.
     async fn run(&mut self, plans: &[Plan]) -> Result<(), Failure> {
         for plan in plans {
             let measured = self.report(plan).await;
-            self.put_away(plan).await;
+            self.clean_up(plan).await;
             match measured {
                 Ok(report) => self.take(report)?,
                 Err(Failure::Told { exit: Exit::Failed, what, hints }) if self.args.matrix => {
-                    self.missing.push(Missing { settings: plan.settings.clone(), why: what.clone() });
+                    self.missing
+                        .push(FailedCombination { settings: plan.settings.clone(), why: what.clone() });
                     output::report(&Failure::Told { exit: Exit::Failed, what, hints });
                 }
                 Err(failure) => return Err(failure),
@@ -192,13 +194,13 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Shows a report, unless a table is to show them all.
+    /// Stores a report and prints it, unless the matrix table will show it later.
     fn take(&mut self, report: Report) -> Result<(), Failure> {
         if self.args.json {
             output::print_json(&report)?;
         } else if !self.args.matrix {
             let palette = Palette::stdout();
-            // On a terminal it stands above the repetitions already.
+            // On a terminal, the title was already printed above the repetitions.
             if !(io::stdout().is_terminal() && io::stderr().is_terminal()) {
                 output::print(&format!("{}\n", palette.bold(&report.title)))?;
             }
@@ -208,7 +210,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Shows what was measured of so many plans: the table of a matrix, and the page.
+    /// Prints the matrix table and writes the HTML report. `plans` is the number of planned combinations.
     fn show(&self, plans: usize) -> Result<(), Failure> {
         let ended = self.reports.len() + self.missing.len();
         if self.args.matrix && ended < plans {
@@ -224,15 +226,15 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// A record that failed, a check that found something, or a combination that could not be measured is a failure of
-    /// the whole.
+    /// The benchmark fails if a record failed, verification found a fault, or a combination could not be
+    /// measured.
     fn verdict(&self) -> Exit {
         let is_fine = |report: &Report| report.summary.failed == 0 && report.summary.is_clean != Some(false);
         let is_done = self.missing.is_empty() && self.reports.iter().all(is_fine);
         if is_done { Exit::Done } else { Exit::Failed }
     }
 
-    /// Runs one plan on a broker of its own, or on the one that runs.
+    /// Runs one plan, on brokers started for it or on the running cluster.
     async fn report(&mut self, plan: &Plan) -> Result<Report, Failure> {
         let is_here = self.is_on_this_machine();
         let target = match &self.profile {
@@ -268,8 +270,8 @@ impl<'a> Session<'a> {
         ["127.0.0.1", "localhost", "[::1]"].iter().any(|host| profile.address().contains(host))
     }
 
-    /// Ends the broker, or leaves the running one as it was.
-    async fn put_away(&mut self, plan: &Plan) {
+    /// Stops the benchmark's own brokers, or deletes its topic from the running cluster.
+    async fn clean_up(&mut self, plan: &Plan) {
         let Some(target) = self.target.take() else { return };
         if let Some(topic) = self.topic.take().filter(|_| !target.is_embedded()) {
             let contents = Arc::new(Contents::new(&plan.contents));
@@ -281,27 +283,28 @@ impl<'a> Session<'a> {
 
     async fn end(&mut self, plans: &[Plan]) {
         if let Some(plan) = plans.first() {
-            self.put_away(plan).await;
+            self.clean_up(plan).await;
         }
     }
 }
 
-/// Every repetition, each on a topic of its own unless it only reads. `topic` is the one that is there.
+/// Runs every repetition, each on a new topic unless it only consumes. `topic` tracks the current topic for
+/// cleanup.
 async fn repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Vec<report::Run>, Failure> {
     let settings = &bench.plan.settings;
     let mut runs = Vec::with_capacity(settings.repeat as usize);
-    let mut stage: Option<Stage> = None;
+    let mut prepared: Option<PreparedTopic> = None;
     for number in 1..=settings.repeat as usize {
         let line = ProgressLine::new(&format!("{number:>3}/{}", settings.repeat), goal(bench.plan));
         let _memory = match settings.page_cache_warm_up_bytes {
             0 => None,
             bytes => {
-                line.say(&format!("making {} of memory ready", output::bytes(bytes)));
+                line.set_status(&format!("making {} of memory ready", output::bytes(bytes)));
                 Some(warm_up::memory(bytes).await?)
             }
         };
-        let mut current = match stage.take() {
-            Some(stage) => stage,
+        let mut current = match prepared.take() {
+            Some(prepared) => prepared,
             None => {
                 let name = topic.insert(format!("quire-bench-{:x}-{number}", time::now().0));
                 bench.prepare(name, &line).await?
@@ -312,7 +315,7 @@ async fn repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Ve
         output::note(&table::repetition(number, settings.repeat, &run));
         runs.push(run);
         if settings.scenario == Scenario::Consume && number < settings.repeat as usize {
-            stage = Some(current);
+            prepared = Some(current);
         } else {
             bench.clear(current).await;
             *topic = None;
@@ -333,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_failed_record_unclean_check_or_missing_combination_fails_the_whole() {
+    fn failed_record_verification_or_combination_fails_the_benchmark() {
         let report = |failed, is_clean| {
             let mut report = sample::report("t", &[1.0]);
             (report.summary.failed, report.summary.is_clean) = (failed, is_clean);
@@ -349,7 +352,7 @@ mod tests {
         assert_eq!(verdict(fine(), vec![]), Exit::Done);
         assert_eq!(verdict(vec![report(0, None), report(1, None)], vec![]), Exit::Failed);
         assert_eq!(verdict(vec![report(0, Some(false))], vec![]), Exit::Failed);
-        let missing = Missing { settings: sample::settings(), why: "no room".to_owned() };
+        let missing = FailedCombination { settings: sample::settings(), why: "no room".to_owned() };
         assert_eq!(verdict(fine(), vec![missing]), Exit::Failed);
     }
 }

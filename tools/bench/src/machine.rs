@@ -1,4 +1,4 @@
-//! Where a benchmark runs: what a reader must know to judge its figures.
+//! Describes the machine that a benchmark runs on, for its report.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use quire_broker::config::cgroup::Cgroup;
 
 use super::report::Machine;
 
-/// This machine, with the file system under `data` if the broker keeps its data here.
+/// Describes this machine, including the file system of `data` if the broker's data is local.
 pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let installed = memory(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0);
@@ -25,7 +25,7 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     }
 }
 
-/// Memory that could be had without swapping or exceeding a cgroup's limit (bytes).
+/// Returns the memory available without swapping or exceeding a cgroup's limit (bytes).
 pub fn memory_available() -> Option<u64> {
     let of_host = memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")?;
     Some(Cgroup::limiting().iter().map(Cgroup::available_bytes).fold(of_host, u64::min))
@@ -42,20 +42,20 @@ fn cpu(cpuinfo: &str) -> Option<String> {
     Some(name.split_once(':')?.1.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// The bytes of a line such as `MemFree:     1234 kB`.
+/// Parses a line such as `MemFree:     1234 kB` into bytes.
 pub fn memory(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
 }
 
-/// The type of the mount that is nearest above `path`.
+/// Returns the file system type of the innermost mount that contains `path`.
 fn file_system(mountinfo: &str, path: &Path) -> Option<String> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let point = line.split(' ').nth(4)?.replace("\\040", " ");
         let kind = line.split_once(" - ")?.1.split(' ').next()?;
         path.starts_with(&point).then_some((point.len(), kind))
     });
-    // Of two mounts at one place the later one is seen.
+    // Of two mounts at the same point, the later one is visible.
     mounts.max_by_key(|(length, _)| *length).map(|(_, kind)| kind.to_owned())
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_processor_and_the_memory_are_read_by_name() {
+    fn parses_cpu_model_and_memory() {
         let cpuinfo = "processor\t: 0\nmodel name\t: A  Fast(R) CPU\nmodel name\t: other\n";
         assert_eq!(cpu(cpuinfo).as_deref(), Some("A Fast(R) CPU"));
         assert_eq!(cpu("processor : 0"), None);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_mount_has_the_file_system() {
+    fn innermost_mount_determines_the_file_system() {
         let mountinfo = "1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n\
                          2 1 8:2 / /data rw - xfs /dev/b rw\n\
                          3 1 8:3 / /data\\040two rw - btrfs /dev/c rw\n";

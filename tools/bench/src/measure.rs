@@ -1,4 +1,4 @@
-//! What is counted while the load runs: each task fills a meter of its own, the sampler empties them all.
+//! Counters and latency histograms. Each load task has its own meter, and the sampler drains them all.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,50 +8,50 @@ use hdrhistogram::Histogram;
 
 use super::report::{Bucket, Flow, Latency, LatencyKind};
 
-/// Significant digits of latencies: every figure is within 0.1 % of what was measured.
+/// Precision of latency histograms: every value is accurate to 0.1 %.
 const SIGNIFICANT_DIGITS: u8 = 3;
-/// Upper ends of a distribution's bars stand apart by this factor to the power of 1/[`BARS_PER_DOUBLING`].
+/// Buckets of a reported distribution for each doubling of the latency.
 const BARS_PER_DOUBLING: f64 = 8.0;
 
-/// The load's own clock: nanoseconds since it was made. Copies tell the same time.
+/// A monotonic clock in nanoseconds since its creation. Copies show the same time.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock(Instant);
 
 impl Clock {
-    /// A clock that begins now.
+    /// Creates a clock that starts now.
     pub fn start() -> Clock {
         Clock(Instant::now())
     }
 
-    /// The time (nanoseconds).
+    /// Returns the current time (nanoseconds).
     pub fn now_ns(self) -> u64 {
         nanos(self.0.elapsed())
     }
 
-    /// The moment at which it shows `time_ns`.
+    /// Converts a time on this clock to an `Instant`.
     pub fn at(self, time_ns: u64) -> Instant {
         self.0 + Duration::from_nanos(time_ns)
     }
 }
 
-/// A span in nanoseconds; 585 years are enough.
+/// Converts a duration to nanoseconds, saturating at 585 years.
 pub fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// An empty distribution of latencies (nanoseconds), which grows as far as needed.
+/// Creates an empty, auto-resizing latency histogram (nanoseconds).
 pub fn new_histogram() -> Histogram<u64> {
     Histogram::new(SIGNIFICANT_DIGITS).expect("three digits are a valid precision")
 }
 
-/// What was counted since the meter was emptied.
+/// The counts since a meter was last drained.
 #[derive(Debug, Clone)]
 pub struct Tally {
-    /// Records.
+    /// The number of records.
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
-    /// Their latencies (nanoseconds), where they have any.
+    /// Their latencies (nanoseconds), if they were timed.
     pub latencies: Histogram<u64>,
 }
 
@@ -65,17 +65,17 @@ impl Tally {
     /// Counts a record with its latency.
     pub fn count_with(&mut self, bytes: u64, latency_ns: u64) {
         self.count(bytes);
-        self.latencies.record(latency_ns).expect("it grows as far as needed");
+        self.latencies.record(latency_ns).expect("the histogram auto-resizes");
     }
 
-    /// Takes in what another counted.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Tally) {
         self.records += other.records;
         self.bytes += other.bytes;
-        self.latencies.add(&other.latencies).expect("both grow as far as needed");
+        self.latencies.add(&other.latencies).expect("the histogram auto-resizes");
     }
 
-    /// Over this time (seconds).
+    /// Returns the throughput over `seconds`.
     pub fn flow(&self, seconds: f64) -> Flow {
         let per_second = |count: u64| if seconds > 0.0 { count as f64 / seconds } else { 0.0 };
         Flow {
@@ -93,28 +93,28 @@ impl Default for Tally {
     }
 }
 
-/// One task's tally, which the sampler takes away from time to time.
+/// One task's tally, which the sampler drains periodically.
 #[derive(Debug, Default)]
 pub struct Meter(Mutex<Tally>);
 
 impl Meter {
-    /// The tally, to count several records under one lock.
+    /// Locks the tally, so that several records can be counted under one lock.
     pub fn tally(&self) -> MutexGuard<'_, Tally> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was counted since the last time.
+    /// Returns the tally and resets it.
     pub fn take(&self) -> Tally {
         std::mem::take(&mut *self.tally())
     }
 }
 
-/// A percentile (microseconds); `None` without latencies.
+/// Returns a percentile (microseconds); `None` if the histogram is empty.
 pub fn percentile_us(latencies: &Histogram<u64>, percentile: f64) -> Option<f64> {
     (!latencies.is_empty()).then(|| micros(latencies.value_at_percentile(percentile)))
 }
 
-/// The distribution as it is reported; `None` without latencies.
+/// Converts a histogram to its form in reports; `None` if it is empty.
 pub fn latency(kind: LatencyKind, is_corrected: bool, latencies: &Histogram<u64>) -> Option<Latency> {
     if latencies.is_empty() {
         return None;
@@ -136,7 +136,7 @@ pub fn latency(kind: LatencyKind, is_corrected: bool, latencies: &Histogram<u64>
     })
 }
 
-/// Bars from the first with latencies to the last, each 9 % wider than the one before.
+/// Returns the buckets from the first non-empty one to the last, each 9 % wider than the previous.
 fn buckets(latencies: &Histogram<u64>) -> Vec<Bucket> {
     let bar_of = |ns: u64| (micros(ns).max(1.0).log2() * BARS_PER_DOUBLING).ceil() as usize;
     let upper_us = |bar: usize| (bar as f64 / BARS_PER_DOUBLING).exp2();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
+    fn percentiles_match_recorded_latencies() {
         let tally = tally(&(1..=1000).map(|n| n * 1_000_000).collect::<Vec<_>>());
         let latency = latency(LatencyKind::Acknowledgement, true, &tally.latencies).expect("there are some");
         let is_near = |found: f64, expected: f64| (found / expected - 1.0).abs() < 0.002;
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_meter_gives_away_what_it_counted_once() {
+    fn take_resets_the_meter() {
         let meter = Meter::default();
         meter.tally().count_with(7, 9);
         let taken = meter.take();
@@ -200,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_latency_stands_in_one_bar(latencies in proptest::collection::vec(0u64..100_000_000_000, 1..200)) {
+        fn every_latency_is_in_exactly_one_bucket(latencies in proptest::collection::vec(0u64..100_000_000_000, 1..200)) {
             let buckets = buckets(&tally(&latencies).latencies);
             prop_assert_eq!(buckets.iter().map(|bucket| bucket.count).sum::<u64>(), latencies.len() as u64);
             prop_assert!(buckets.iter().is_sorted_by(|a, b| a.upper_us < b.upper_us));

@@ -1,11 +1,11 @@
-//! What records hold: a stamp, and bytes that do not compress, both known to whoever reads the record again.
+//! Record contents: a stamp followed by incompressible bytes, both of which a consumer can verify.
 //!
 //! ```text
-//! value   producer u32 | phase u32 | sequence u64 | time u64 (ns) | bytes of the slot that the sequence leads to …
+//! value   producer u32 | phase u32 | sequence u64 | time u64 (ns) | random bytes of the sequence's slot …
 //! ```
-//! All fields are little-endian. Sizes, keys and slots follow from seed, producer and sequence, so that a record can be
-//! checked to its last byte without keeping any. Values are lent to the producer and taken back: making a record costs
-//! the writing of its stamp, whatever its size.
+//! All fields are little-endian. Size, key and slot (a block of random bytes) derive from seed, producer and sequence, so every
+//! byte can be verified without storing records. Buffers are reused once the producer releases them, so generating a record
+//! costs only the write of its stamp.
 
 use std::sync::Arc;
 
@@ -15,37 +15,38 @@ use quire_command::random::{hash, incompressible};
 
 use super::size::RecordSize;
 
-/// Length of the stamp (bytes); shorter records have none.
+/// Length of the stamp (bytes). Shorter values have none.
 pub const STAMP_LEN: usize = 24;
-/// Bytes of different slots where nothing is compressed: small enough to stay in the processor's cache.
+/// Total size of the slots without compression: small enough to stay in the CPU cache.
 const SLOTS_BYTES: usize = 256 * 1024;
-/// Most bytes of slots where something is.
+/// Limit on the total size of the slots with compression.
 const SLOTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 const SLOTS_MIN: usize = 4;
 const SLOTS_MAX: usize = 65_536;
 
-/// What a record is there for.
+/// The phase of the benchmark in which a record was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Phase {
-    /// To be there before anything is measured.
+    /// Filling the topic before any measurement.
     Prefill = 0,
-    /// To warm up.
+    /// The warm-up.
     WarmUp = 1,
-    /// To be measured.
+    /// The measurement.
     Measured = 2,
 }
 
-/// What a record says of itself.
+/// The header at the start of a record's value, which identifies and timestamps it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The number of its producer.
+    /// The index of its producer.
     pub producer: u32,
-    /// What it is there for.
+    /// The phase in which it was sent.
     pub phase: Phase,
-    /// Its number among those of its producer, from 0.
+    /// Its sequence number within its producer, from 0.
     pub sequence: u64,
-    /// When it was due, or handed over where nothing is due, by the load's own clock (nanoseconds).
+    /// Its scheduled send time, or its enqueue time if there is no schedule (nanoseconds on the load's
+    /// clock).
     pub time_ns: u64,
 }
 
@@ -59,7 +60,7 @@ impl Stamp {
         bytes
     }
 
-    /// The stamp at the start of a value; `None` if there is none.
+    /// Decodes the stamp at the start of a value; `None` if there is none.
     pub fn decode(value: &[u8]) -> Option<Stamp> {
         let bytes: &[u8; STAMP_LEN] = value.first_chunk()?;
         let (words, _) = bytes.as_chunks::<8>();
@@ -74,37 +75,37 @@ impl Stamp {
     }
 }
 
-/// What the contents of a run's records follow from.
+/// The parameters that determine record contents.
 #[derive(Debug, Clone)]
 pub struct ContentSettings {
-    /// Where everything random comes from.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// How large values are.
+    /// The distribution of value sizes.
     pub size: RecordSize,
-    /// Different keys; 0 for records without one.
+    /// Distinct keys; 0 for records without a key.
     pub keys: u64,
-    /// How batches are compressed: within one of them no bytes repeat.
+    /// The batch compression. With compression, no bytes may repeat within a batch.
     pub compression: Compression,
     /// Largest batch (bytes).
     pub batch_bytes: usize,
-    /// Partitions among which a producer's records may be dealt out.
+    /// The number of partitions over which a producer spreads its records.
     pub partitions: u32,
 }
 
-/// The contents of a run's records.
+/// Derives the key, size and bytes of every record of a run.
 #[derive(Debug)]
 pub struct Contents {
     seed: u64,
     size: RecordSize,
     keys: Vec<Bytes>,
-    /// Slots one after the other, each as long as the largest value.
+    /// The slots, concatenated. Each is a block of random bytes as long as the largest value.
     slots: Vec<u8>,
     slot_bytes: usize,
     slot_count: u64,
 }
 
 impl Contents {
-    /// Draws everything that records are made of.
+    /// Generates the keys and slots.
     pub fn new(settings: &ContentSettings) -> Contents {
         let slot_bytes = settings.size.max();
         let wanted = match settings.compression {
@@ -124,12 +125,12 @@ impl Contents {
         }
     }
 
-    /// Whether every record carries a stamp, and so can be checked and timed by whoever reads it.
+    /// Returns whether every value has room for a stamp, so that a consumer can verify and time it.
     pub fn are_stamped(&self) -> bool {
         self.size.min() >= STAMP_LEN
     }
 
-    /// The length of a record's value (bytes).
+    /// Returns the length of a record's value (bytes).
     pub fn value_len(&self, producer: u32, sequence: u64) -> usize {
         match self.size.is_fixed() {
             true => self.slot_bytes,
@@ -137,7 +138,7 @@ impl Contents {
         }
     }
 
-    /// A record's key.
+    /// Returns a record's key.
     pub fn key(&self, producer: u32, sequence: u64) -> Option<&Bytes> {
         if self.keys.is_empty() {
             return None;
@@ -146,7 +147,7 @@ impl Contents {
         self.keys.get((random % self.keys.len() as u64) as usize)
     }
 
-    /// Whether this is the record that its stamp says, to the last byte.
+    /// Returns whether key and value are exactly those that the stamp implies.
     pub fn is_intact(&self, stamp: Stamp, key: Option<&[u8]>, value: &[u8]) -> bool {
         let Stamp { producer, sequence, .. } = stamp;
         value.len() == self.value_len(producer, sequence)
@@ -154,7 +155,7 @@ impl Contents {
             && value[STAMP_LEN..] == self.slot(self.slot_of(producer, sequence))[STAMP_LEN..value.len()]
     }
 
-    /// Producers begin at different slots.
+    /// Producers start at different slots.
     fn slot_of(&self, producer: u32, sequence: u64) -> usize {
         (sequence.wrapping_add(u64::from(producer).wrapping_mul(7)) % self.slot_count) as usize
     }
@@ -164,23 +165,23 @@ impl Contents {
     }
 }
 
-/// Makes the records of one producer.
+/// Generates the records of one producer.
 #[derive(Debug)]
-pub struct RecordMaker {
+pub struct RecordGenerator {
     contents: Arc<Contents>,
-    /// Each slot's bytes, lent out while a producer holds them.
+    /// Each slot's buffer, which is shared with the producer while it holds the record.
     slots: Vec<Bytes>,
 }
 
-impl RecordMaker {
-    /// A maker with its own copy of every slot.
-    pub fn new(contents: Arc<Contents>) -> RecordMaker {
+impl RecordGenerator {
+    /// Creates a generator with its own copy of every slot.
+    pub fn new(contents: Arc<Contents>) -> RecordGenerator {
         let copy = |slot: u64| writable(contents.slot(slot as usize)).freeze();
-        RecordMaker { slots: (0..contents.slot_count).map(copy).collect(), contents }
+        RecordGenerator { slots: (0..contents.slot_count).map(copy).collect(), contents }
     }
 
-    /// The record with this stamp, and the bytes of its key and value.
-    pub fn make(&mut self, stamp: Stamp) -> (Record, u64) {
+    /// Returns the record for `stamp`, and the size of its key and value in bytes.
+    pub fn generate(&mut self, stamp: Stamp) -> (Record, u64) {
         let Stamp { producer, sequence, .. } = stamp;
         let slot = self.contents.slot_of(producer, sequence);
         let length = self.contents.value_len(producer, sequence);
@@ -195,7 +196,7 @@ impl RecordMaker {
             return self.slots[slot].slice(..length);
         }
         let lent = std::mem::take(&mut self.slots[slot]);
-        // Whoever keeps a value for longer keeps it alone.
+        // If the producer still holds the buffer, leave it and allocate a new one.
         let mut bytes = lent.try_into_mut().unwrap_or_else(|_| writable(self.contents.slot(slot)));
         bytes[..STAMP_LEN].copy_from_slice(&stamp.encode());
         let whole = bytes.freeze();
@@ -205,7 +206,8 @@ impl RecordMaker {
     }
 }
 
-/// A copy that is frozen and taken back without moving: shared from the start, which costs an allocation only once.
+/// Returns a copy that is already in `BytesMut`'s shared representation, so that freezing and reclaiming it
+/// allocates nothing.
 fn writable(bytes: &[u8]) -> BytesMut {
     let mut copy = BytesMut::from(bytes);
     drop(copy.split_off(bytes.len()));
@@ -232,13 +234,13 @@ mod tests {
     }
 
     fn is_intact(contents: &Contents, record: &Record) -> bool {
-        let value = record.value.as_deref().expect("it has one");
-        let stamp = Stamp::decode(value).expect("it has one");
+        let value = record.value.as_deref().expect("the record has a value");
+        let stamp = Stamp::decode(value).expect("the record has a value");
         contents.is_intact(stamp, record.key.as_deref(), value)
     }
 
     #[test]
-    fn a_stamp_is_read_as_it_was_written() {
+    fn stamp_round_trips() {
         for phase in [Phase::Prefill, Phase::WarmUp, Phase::Measured] {
             let stamp = Stamp { phase, ..stamp(u64::MAX - 1) };
             assert_eq!(Stamp::decode(&stamp.encode()), Some(stamp));
@@ -248,20 +250,20 @@ mod tests {
     }
 
     #[test]
-    fn every_record_is_intact_and_any_other_byte_is_seen() {
+    fn records_are_intact_and_any_change_is_detected() {
         for (size, keys) in [("1KiB", 0), ("24..3000", 10), ("24", 1), ("100:9,70000:1", 0)] {
             let contents = Arc::new(Contents::new(&settings(size, keys)));
-            let mut maker = RecordMaker::new(Arc::clone(&contents));
+            let mut generator = RecordGenerator::new(Arc::clone(&contents));
             for sequence in 0..1000 {
-                let (record, bytes) = maker.make(stamp(sequence));
+                let (record, bytes) = generator.generate(stamp(sequence));
                 assert!(is_intact(&contents, &record), "{size}: {sequence}");
                 let lengths = [&record.key, &record.value].map(|part| part.as_ref().map_or(0, Bytes::len));
                 assert_eq!(bytes as usize, lengths[0] + lengths[1]);
             }
         }
         let contents = Arc::new(Contents::new(&settings("100..200", 10)));
-        let (record, _) = RecordMaker::new(Arc::clone(&contents)).make(stamp(1));
-        let value = record.value.clone().expect("it has one").to_vec();
+        let (record, _) = RecordGenerator::new(Arc::clone(&contents)).generate(stamp(1));
+        let value = record.value.clone().expect("the record has a value").to_vec();
         for at in 24..value.len() {
             let mut altered = value.clone();
             altered[at] ^= 1;
@@ -275,36 +277,36 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_still_held_is_not_written_over() {
+    fn held_value_is_not_overwritten() {
         let contents = Arc::new(Contents::new(&settings("64KiB", 0)));
-        let mut maker = RecordMaker::new(Arc::clone(&contents));
-        let held: Vec<_> = (0..20).map(|sequence| maker.make(stamp(sequence)).0).collect();
+        let mut generator = RecordGenerator::new(Arc::clone(&contents));
+        let held: Vec<_> = (0..20).map(|sequence| generator.generate(stamp(sequence)).0).collect();
         for (sequence, record) in held.iter().enumerate() {
-            let value = record.value.as_deref().expect("it has one");
+            let value = record.value.as_deref().expect("the record has a value");
             assert_eq!(Stamp::decode(value).map(|stamp| stamp.sequence), Some(sequence as u64));
             assert!(is_intact(&contents, record));
         }
     }
 
     #[test]
-    fn a_value_that_came_back_is_used_again_without_a_copy() {
+    fn released_buffer_is_reused_without_a_copy() {
         let contents = Arc::new(Contents::new(&settings("64KiB", 0)));
-        let mut maker = RecordMaker::new(Arc::clone(&contents));
+        let mut generator = RecordGenerator::new(Arc::clone(&contents));
         let address = |record: Record| record.value.map(|value| value.as_ptr() as usize);
-        let first = address(maker.make(stamp(0)).0);
-        assert_eq!(first, address(maker.make(stamp(contents.slot_count)).0));
+        let first = address(generator.generate(stamp(0)).0);
+        assert_eq!(first, address(generator.generate(stamp(contents.slot_count)).0));
     }
 
     #[test]
-    fn records_too_small_for_a_stamp_are_bytes_alone() {
+    fn small_records_have_no_stamp() {
         let contents = Arc::new(Contents::new(&settings("8", 0)));
         assert!(!contents.are_stamped());
-        let (record, bytes) = RecordMaker::new(contents).make(stamp(0));
+        let (record, bytes) = RecordGenerator::new(contents).generate(stamp(0));
         assert_eq!((record.value.map(|value| value.len()), bytes), (Some(8), 8));
     }
 
     #[test]
-    fn what_is_compressed_repeats_in_no_batch() {
+    fn compression_gets_enough_slots_to_avoid_repeats() {
         let settings =
             ContentSettings { compression: Compression::Zstd, partitions: 8, ..settings("1KiB", 0) };
         let contents = Contents::new(&settings);

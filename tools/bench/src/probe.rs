@@ -1,4 +1,4 @@
-//! What a broker says of itself at its admin address, and what the system says of its process.
+//! Reads a broker's resource usage from its metrics endpoint and from the operating system.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::process::{self, Usage};
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Where a broker serves its metrics: `http://HOST:PORT`.
+/// The address of a broker's admin server: `http://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminUrl(String);
 
@@ -32,23 +32,23 @@ impl FromStr for AdminUrl {
     }
 }
 
-/// What brokers had done and held at one time, all of them together. What is not known is `None`.
+/// Resource usage at one instant, summed over the brokers. Unknown values are `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct BrokerSample {
-    /// Processor seconds so far.
+    /// CPU seconds so far.
     pub cpu_seconds: Option<f64>,
     /// Resident memory (bytes).
     pub memory_bytes: Option<u64>,
-    /// Of it, what is no file (bytes).
+    /// Resident memory that no file backs (bytes).
     pub anonymous_bytes: Option<u64>,
-    /// Syncs of logs so far.
+    /// Log syncs so far.
     pub syncs: Option<u64>,
     /// Batches acknowledged so far.
     pub batches: Option<u64>,
 }
 
 impl BrokerSample {
-    /// Both together; what is not known of one is not known of both.
+    /// Adds two samples. A value that either lacks is unknown in the sum.
     fn plus(self, other: BrokerSample) -> BrokerSample {
         fn sum<T: std::ops::Add<Output = T>>(one: Option<T>, other: Option<T>) -> Option<T> {
             Some(one? + other?)
@@ -63,25 +63,25 @@ impl BrokerSample {
     }
 }
 
-/// The ways to look at the brokers under load.
+/// Samples all brokers under load.
 #[derive(Debug, Clone, Default)]
 pub struct Probe {
     brokers: Vec<BrokerProbe>,
 }
 
 impl Probe {
-    /// Of these brokers.
+    /// Creates a probe for `brokers`.
     pub fn new(brokers: Vec<BrokerProbe>) -> Probe {
         Probe { brokers }
     }
 
-    /// Looks at all of them now. Blocks for as long as they take to answer.
+    /// Samples every broker. Blocks until they respond, so it must not be called on an async runtime.
     pub fn sample(&self) -> BrokerSample {
         let samples = self.brokers.iter().map(BrokerProbe::sample);
         samples.reduce(BrokerSample::plus).unwrap_or_default()
     }
 
-    /// What the system says of their processes together, if they run on this machine and are known.
+    /// Returns the summed usage of the brokers' processes, if all of them have a known local process.
     pub fn usage(&self) -> Option<Usage> {
         let usage = |broker: &BrokerProbe| broker.process.and_then(process::usage_of_process);
         let mut usages = self.brokers.iter().map(usage);
@@ -90,10 +90,10 @@ impl Probe {
     }
 }
 
-/// The ways to look at one broker.
+/// The sources of one broker's resource usage.
 #[derive(Debug, Clone, Default)]
 pub struct BrokerProbe {
-    /// Its process, if it runs on this machine and is known.
+    /// Its process id, if it runs on this machine and the id is known.
     pub process: Option<u32>,
     /// Its admin server.
     pub admin: Option<AdminUrl>,
@@ -130,10 +130,10 @@ impl BrokerProbe {
     }
 }
 
-/// The broker's `/metrics`.
+/// Fetches the broker's `/metrics`. Blocks, so it must not be called on an async runtime.
 ///
 /// # Errors
-/// If nobody answers there, or something else than a page of metrics.
+/// If the request fails or the status is not 200.
 pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
     let AdminUrl(authority) = admin;
     let failed = |error: std::io::Error| format!("http://{authority}/metrics: {error}");
@@ -145,7 +145,7 @@ pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
     }
 }
 
-/// The value of a metric without labels.
+/// Returns the value of a metric without labels.
 fn metric(page: &str, name: &str) -> Option<f64> {
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     value.trim().parse().ok()
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_are_taken_together_and_what_one_does_not_tell_is_not_known() {
+    fn sum_is_unknown_where_one_broker_lacks_a_value() {
         let one = BrokerSample { cpu_seconds: Some(1.5), syncs: Some(3), ..BrokerSample::default() };
         let other = BrokerSample { cpu_seconds: Some(0.5), batches: Some(7), ..BrokerSample::default() };
         let both = BrokerSample { cpu_seconds: Some(2.0), ..BrokerSample::default() };

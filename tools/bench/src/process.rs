@@ -1,20 +1,20 @@
-//! What the system says of a process: processor time and memory.
+//! Reads a process's CPU time and memory from `/proc`.
 
 use std::fs;
 
-/// What a process used so far, and what it holds.
+/// A process's CPU time so far and its current memory.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Usage {
-    /// Processor seconds, user and system.
+    /// CPU seconds, user and system.
     pub cpu_seconds: f64,
     /// Resident memory (bytes), mapped files included.
     pub memory_bytes: u64,
-    /// Resident memory without files of the page cache (bytes), where the system tells.
+    /// Resident memory without the page cache (bytes), if the system reports it.
     pub anonymous_bytes: Option<u64>,
 }
 
 impl Usage {
-    /// Both together.
+    /// Returns the sum of both.
     pub fn plus(self, other: Usage) -> Usage {
         Usage {
             cpu_seconds: self.cpu_seconds + other.cpu_seconds,
@@ -24,12 +24,12 @@ impl Usage {
     }
 }
 
-/// What this process uses; `None` where the system does not tell.
+/// Returns this process's usage; `None` if the system does not report it.
 pub fn usage_of_self() -> Option<Usage> {
     usage_of("self")
 }
 
-/// The same of another process, by its id.
+/// Returns the usage of the process with this id.
 pub fn usage_of_process(id: u32) -> Option<Usage> {
     usage_of(&id.to_string())
 }
@@ -44,14 +44,14 @@ fn usage_of(process: &str) -> Option<Usage> {
     })
 }
 
-/// User and system time; the process's name before them may hold anything.
+/// Returns user plus system time. The process name, which precedes them, may contain any character.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let (user, system) = (fields.next()?.parse::<u64>().ok()?, fields.next()?.parse::<u64>().ok()?);
     Some(user + system)
 }
 
-/// The bytes of a line such as `VmRSS:     1234 kB`.
+/// Parses a line such as `VmRSS:     1234 kB` into bytes.
 fn kibibytes(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
@@ -62,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_behind_a_name_that_holds_anything() {
+    fn cpu_ticks_parses_any_process_name() {
         let stat = "42 (a ) b 7) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 3 0 99 1 2";
         assert_eq!(cpu_ticks(stat), Some(300));
         assert_eq!(cpu_ticks("42 (short) S 1"), None);
     }
 
     #[test]
-    fn memory_is_read_by_its_name() {
+    fn kibibytes_finds_a_field_by_name() {
         let status = "Name:\tquire\nVmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t    8 kB\n";
         assert_eq!((kibibytes(status, "VmRSS:"), kibibytes(status, "RssAnon:")), (Some(12_288), Some(8_192)));
         assert_eq!(kibibytes(status, "RssFile:"), None);
@@ -77,8 +77,8 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process_uses_something() {
-        let usage = usage_of_self().expect("the system tells");
+    fn own_usage_is_reported() {
+        let usage = usage_of_self().expect("/proc is readable");
         assert!(
             usage.memory_bytes > 0 && usage.anonymous_bytes.is_some_and(|bytes| bytes <= usage.memory_bytes)
         );

@@ -1,4 +1,4 @@
-//! What a run looks like while it lasts: one line on a terminal, nothing elsewhere.
+//! The progress line of a running benchmark. It is drawn only on a terminal.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,34 +8,34 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output::thousands;
 
 use super::quantity::{self, LATENCY};
-use super::timeline::Moment;
+use super::timeline::Tick;
 
 const FRAMES_PER_SECOND: u8 = 10;
-/// Moments that the sparkline shows.
-const MOMENTS: usize = 24;
-/// Moments over which the rate is smoothed: a second's.
-const SMOOTHED: usize = 5;
+/// Sampling intervals in the sparkline.
+const SPARKLINE_TICKS: usize = 24;
+/// Sampling intervals over which the rate is averaged: one second.
+const RATE_TICKS: usize = 5;
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// How far a repetition goes.
+/// The length of a repetition.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Goal {
-    /// So long.
+    /// A duration.
     Time(Duration),
-    /// So many records.
+    /// A number of records.
     Records(u64),
 }
 
-/// The line. It vanishes when dropped.
+/// The progress line. Dropping it clears it.
 #[derive(Debug)]
 pub struct ProgressLine {
     bar: ProgressBar,
     goal: Goal,
-    recent: Arc<Mutex<VecDeque<Moment>>>,
+    recent: Arc<Mutex<VecDeque<Tick>>>,
 }
 
 impl ProgressLine {
-    /// A line with this name in front.
+    /// Creates a line with `name` as its prefix.
     pub fn new(name: &str, goal: Goal) -> ProgressLine {
         let length = match goal {
             Goal::Time(time) => time.as_millis() as u64,
@@ -48,14 +48,14 @@ impl ProgressLine {
         ProgressLine { bar, goal, recent: Arc::default() }
     }
 
-    /// Says what is done before anything can be counted.
-    pub fn say(&self, what: &str) {
+    /// Shows a status message, for the steps before the measurement.
+    pub fn set_status(&self, what: &str) {
         self.bar.set_message(what.to_owned());
         self.bar.tick();
     }
 
-    /// What tells it of every moment.
-    pub fn watch(&self) -> impl FnMut(&Moment) + Send + 'static {
+    /// Returns the callback through which the sampler updates the line.
+    pub fn watch(&self) -> impl FnMut(&Tick) + Send + 'static {
         let (bar, goal, recent) = (self.bar.clone(), self.goal, Arc::clone(&self.recent));
         move |moment| {
             if bar.is_hidden() {
@@ -63,7 +63,7 @@ impl ProgressLine {
             }
             let mut recent = recent.lock().unwrap_or_else(PoisonError::into_inner);
             recent.push_back(*moment);
-            if recent.len() > MOMENTS {
+            if recent.len() > SPARKLINE_TICKS {
                 recent.pop_front();
             }
             bar.set_position(match goal {
@@ -87,9 +87,9 @@ fn style() -> ProgressStyle {
 }
 
 /// `412,033/s   p99 8.1 ms   ▂▃▅▇▆▇▇   3.2 / 5 s`
-fn message(recent: &[Moment], goal: Goal) -> String {
+fn message(recent: &[Tick], goal: Goal) -> String {
     let Some(now) = recent.last() else { return String::new() };
-    let last = &recent[recent.len().saturating_sub(SMOOTHED)..];
+    let last = &recent[recent.len().saturating_sub(RATE_TICKS)..];
     let p99 = last
         .iter()
         .filter_map(|moment| moment.p99_us)
@@ -103,28 +103,28 @@ fn message(recent: &[Moment], goal: Goal) -> String {
     format!("{:>11}/s{p99}   {}   {far}", thousands(rate(last) as u64), sparkline(recent))
 }
 
-fn rate(moments: &[Moment]) -> f64 {
+fn rate(moments: &[Tick]) -> f64 {
     let records: u64 = moments.iter().map(|moment| moment.records).sum();
     let seconds: f64 = moments.iter().map(|moment| moment.took.as_secs_f64()).sum();
     if seconds > 0.0 { records as f64 / seconds } else { 0.0 }
 }
 
-/// Rates as columns, the highest of them full.
-fn sparkline(moments: &[Moment]) -> String {
+/// Draws rates as columns, scaled to the highest.
+fn sparkline(moments: &[Tick]) -> String {
     let rates: Vec<f64> = moments.iter().map(|moment| rate(std::slice::from_ref(moment))).collect();
     let most = rates.iter().copied().fold(0.0, f64::max);
     let column = |rate: f64| if most > 0.0 { (rate / most * 7.0).round() as usize } else { 0 };
     let drawn: String = rates.iter().map(|rate| LEVELS[column(*rate).min(7)]).collect();
-    format!("{drawn:<MOMENTS$}")
+    format!("{drawn:<SPARKLINE_TICKS$}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn moment(number: u32, records: u64, p99_us: Option<f64>) -> Moment {
+    fn moment(number: u32, records: u64, p99_us: Option<f64>) -> Tick {
         let took = Duration::from_millis(200);
-        Moment { elapsed: took * number, took, records, records_so_far: records * u64::from(number), p99_us }
+        Tick { elapsed: took * number, took, records, records_so_far: records * u64::from(number), p99_us }
     }
 
     #[test]

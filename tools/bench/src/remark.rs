@@ -1,4 +1,4 @@
-//! What has to be said beside figures, or they would be taken for what they are not.
+//! Warnings that are shown with results which could otherwise be misread.
 
 use quire_protocol::limits;
 
@@ -6,26 +6,26 @@ use super::figure::{latency_of, median_run};
 use super::quantity;
 use super::report::{LatencyKind, Report, Run, Scenario, Settings};
 
-/// The share of its rate below which a schedule counts as not kept.
+/// A run below this fraction of its target rate has fallen behind its schedule.
 const RATE_SHARE_MIN: f64 = 0.98;
-/// Seconds from which on a run has two halves to tell apart.
+/// Shortest run whose two halves are compared (seconds).
 const SECONDS_MIN: usize = 4;
-/// A half with less than this share of the other's throughput was not the same state of things.
+/// Throughput is unsteady if one half of a run reaches less than this fraction of the other.
 const HALF_SHARE_MIN: f64 = 0.75;
 
-/// What has to be said of these reports, a sentence each.
+/// Returns the warnings for these reports, one sentence each.
 pub fn of(reports: &[Report]) -> Vec<String> {
-    let said = [unacknowledged(reports), behind(reports), unsteady(reports), queued(reports)];
-    said.into_iter().flatten().collect()
+    let warnings = [unacknowledged(reports), behind(reports), unsteady(reports), queued(reports)];
+    warnings.into_iter().flatten().collect()
 }
 
-/// Whether less came through than the schedule wanted sent, in any repetition.
+/// Returns whether any repetition missed the target rate.
 pub fn is_behind(report: &Report) -> bool {
     report.settings.rate.is_some_and(|rate| slowest(report) < rate * RATE_SHARE_MIN)
 }
 
-/// Whether a record's latency has the wait for those before it: flat out, and nothing but memory bounds how many there
-/// are.
+/// Returns whether latencies include queueing in the producer, because only its memory limits the records in
+/// flight.
 pub fn is_queued(settings: &Settings) -> bool {
     settings.scenario != Scenario::Consume && settings.rate.is_none() && settings.in_flight.is_none()
 }
@@ -54,7 +54,8 @@ fn behind(reports: &[Report]) -> Option<String> {
     ))
 }
 
-/// A mean over a burst and what comes after it is neither.
+/// Warns if throughput changed during the run, because the mean then describes neither the burst nor the
+/// sustained rate.
 fn unsteady(reports: &[Report]) -> Option<String> {
     let halves: Vec<_> = reports.iter().filter_map(halves).collect();
     let is_unsteady =
@@ -75,7 +76,7 @@ fn unsteady(reports: &[Report]) -> Option<String> {
     Some(format!("the throughput was not steady: {which}; a longer --duration shows the sustained rate"))
 }
 
-/// Records a second in the first and in the second half of the median repetition, by whole seconds.
+/// Returns the records per second in each half of the median repetition, split at a whole second.
 fn halves(report: &Report) -> Option<(f64, f64)> {
     let timeline = &report.runs.get(median_run(report))?.timeline;
     let half = (timeline.len() >= SECONDS_MIN).then_some(timeline.len() / 2)?;
@@ -90,7 +91,7 @@ fn halves(report: &Report) -> Option<(f64, f64)> {
     Some((rate(0, half), rate(half, timeline.len())))
 }
 
-/// Little's law: what is in flight is the throughput times the mean latency.
+/// Estimates the bytes in flight by Little's law: throughput times mean latency.
 fn queued(reports: &[Report]) -> Option<String> {
     let queued = reports.iter().filter(|report| is_queued(&report.settings));
     let mut bytes: Vec<f64> =
@@ -127,10 +128,10 @@ mod tests {
     fn records_in_flight_are_throughput_times_latency() {
         // 100,000 records/s of 1 KiB, 600 µs each.
         let report = sample::report("T", &[100_000.0]);
-        let [said] = <[String; 1]>::try_from(of(std::slice::from_ref(&report))).expect("one sentence");
-        assert!(said.starts_with("flat out: 60 KiB of records were in flight on average"), "{said}");
-        let said = of(&[report.clone(), sample::report("T", &[200_000.0])]);
-        assert!(said[0].starts_with("flat out: 60 KiB to 120 KiB of records"), "{said:?}");
+        let [warnings] = <[String; 1]>::try_from(of(std::slice::from_ref(&report))).expect("one sentence");
+        assert!(warnings.starts_with("flat out: 60 KiB of records were in flight on average"), "{warnings}");
+        let warnings = of(&[report.clone(), sample::report("T", &[200_000.0])]);
+        assert!(warnings[0].starts_with("flat out: 60 KiB to 120 KiB of records"), "{warnings:?}");
         let mut bounded = report.clone();
         bounded.settings.in_flight = Some(64);
         let mut reading = report;
@@ -139,20 +140,20 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_that_was_not_kept_is_told() {
+    fn warns_of_a_missed_rate() {
         let mut kept = sample::report("T", &[10_000.0, 9_900.0]);
         kept.settings.rate = Some(10_000.0);
         assert!(of(&[kept.clone()]).is_empty());
         let mut late = sample::report("T", &[9_990.0, 9_500.0]);
         late.settings.rate = Some(10_000.0);
-        let said = of(&[late.clone()]);
-        assert!(said[0].contains("not kept: 9.50k of 10.0k records/s came through"), "{said:?}");
-        let said = of(&[late, kept]);
-        assert!(said[0].contains("1 of 2 benchmarks fell behind"), "{said:?}");
+        let warnings = of(&[late.clone()]);
+        assert!(warnings[0].contains("not kept: 9.50k of 10.0k records/s came through"), "{warnings:?}");
+        let warnings = of(&[late, kept]);
+        assert!(warnings[0].contains("1 of 2 benchmarks fell behind"), "{warnings:?}");
     }
 
     #[test]
-    fn a_burst_that_does_not_last_is_told() {
+    fn warns_of_unsteady_throughput() {
         let mut report = sample::report("T", &[100.0]);
         report.settings.rate = Some(100.0);
         let seconds = |records: [u64; 5]| {
@@ -167,18 +168,21 @@ mod tests {
         report.runs[0].timeline = seconds([100, 90, 80, 80, 90]);
         assert!(of(std::slice::from_ref(&report)).is_empty());
         report.runs[0].timeline = seconds([400, 200, 100, 100, 100]);
-        let said = of(std::slice::from_ref(&report));
-        assert!(said[0].contains("not steady: 300 records/s in the first half"), "{said:?}");
-        assert!(said[0].contains(", 100 in the second"), "{said:?}");
+        let warnings = of(std::slice::from_ref(&report));
+        assert!(warnings[0].contains("not steady: 300 records/s in the first half"), "{warnings:?}");
+        assert!(warnings[0].contains(", 100 in the second"), "{warnings:?}");
         assert!(of(&[report.clone(), report])[0].contains("in 2 of 2 benchmarks"));
     }
 
     #[test]
-    fn what_nobody_acknowledged_is_not_called_so() {
+    fn warns_of_acks_none() {
         let mut report = sample::report("T", &[1.0]);
         report.settings.acks = "none".to_owned();
         report.settings.rate = Some(1.0);
-        let said = of(&[report]);
-        assert!(said.len() == 1 && said[0].starts_with("acks none: no broker answers"), "{said:?}");
+        let warnings = of(&[report]);
+        assert!(
+            warnings.len() == 1 && warnings[0].starts_with("acks none: no broker answers"),
+            "{warnings:?}"
+        );
     }
 }

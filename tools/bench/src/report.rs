@@ -1,7 +1,7 @@
-//! What a benchmark found: the one object that `--json` prints, `--report` draws and `compare` reads again.
+//! The result of a benchmark: the object that `--json` prints, `--report` draws and `compare` reads.
 //!
-//! Everything a reader needs to judge a figure is in it: settings, machine, every repetition, and every second of each.
-//! Fields are added, never renamed or taken away; [`FORMAT`] changes only if that rule has to be broken.
+//! It holds the settings, the machine, every repetition and every second of each. Fields may be added, but
+//! never renamed or removed; [`FORMAT`] changes only if that rule has to be broken.
 
 use std::collections::BTreeMap;
 
@@ -17,105 +17,106 @@ pub struct Report {
     pub format: u32,
     /// Quire's version.
     pub version: String,
-    /// When the first repetition began (milliseconds since 1970 UTC).
+    /// When the first repetition started (milliseconds since 1970 UTC).
     pub started_at: i64,
-    /// What was measured, with every setting that decides the figure.
+    /// A one-line description with every setting that affects the result.
     pub title: String,
-    /// What was asked for.
+    /// The requested settings.
     pub settings: Settings,
-    /// Where it ran.
+    /// The machine that it ran on.
     pub machine: Machine,
-    /// Every repetition, in order; nothing is left out.
+    /// Every repetition, in order.
     pub runs: Vec<Run>,
-    /// Over all repetitions.
+    /// Medians and ranges over all repetitions.
     pub summary: Summary,
 }
 
-/// What is done to the broker.
+/// The kind of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scenario {
-    /// Producers alone.
+    /// Producers only.
     Produce,
-    /// Consumers alone, over records written before.
+    /// Consumers only, reading a prefilled topic.
     Consume,
-    /// Producers, and consumers that wait for what is produced.
+    /// Producers, and consumers that tail the topic.
     EndToEnd,
-    /// Producers, and consumers that read from the beginning meanwhile.
+    /// Producers, and consumers that catch up from the log start.
     Mixed,
 }
 
-/// What was asked for.
+/// The settings of a benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// What is done.
+    /// The kind of load.
     pub scenario: Scenario,
-    /// The address of the broker that was there, or `None` for one started for the benchmark.
+    /// The address of the running cluster, or `None` if the benchmark started its own brokers.
     pub broker: Option<String>,
-    /// Producers, each with a connection and a task of its own.
+    /// Producers, each with its own connection and task.
     pub producers: u32,
-    /// Consumers, likewise.
+    /// Consumers, each with its own connection and task.
     pub consumers: u32,
     /// Partitions of the topic.
     pub partitions: u32,
     /// Replicas of each partition.
     pub replicas: u32,
-    /// The topic's other settings, as far as they were given.
+    /// Other topic settings that were given.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topic_config: BTreeMap<String, String>,
     /// The topic's `sync`: `always` or `interval`.
     pub sync: String,
     /// The cipher of the connections, such as `AES_128_GCM`.
     pub cipher: String,
-    /// The size of a record's value as it was asked for: `1024`, `100..2000` (uniform), `100:9,10000:1` (weighted).
+    /// The requested value size: `1024`, `100..2000` (uniform), `100:9,10000:1` (weighted).
     pub record_size: String,
-    /// Its mean (bytes).
+    /// The mean value size (bytes).
     pub record_size_mean: f64,
-    /// Different keys; 0 for records without one.
+    /// Distinct keys; 0 for records without a key.
     pub keys: u64,
     /// Largest batch (bytes).
     pub batch_bytes: u64,
     /// How long a batch waits for more records (milliseconds).
     pub linger_ms: f64,
-    /// Unacknowledged records a producer may have; `None` for what its memory holds.
+    /// Limit on a producer's unacknowledged records; `None` if only its memory limits them.
     pub in_flight: Option<u32>,
     /// Compression of batches: `none`, `lz4`, `zstd`, …
     pub compression: String,
     /// `all`, `leader` or `none`.
     pub acks: String,
-    /// Records a second over all producers, sent on schedule whatever the broker does; `None` for flat out.
+    /// Records per second over all producers, sent on schedule even if the broker stalls; `None` for
+    /// unthrottled.
     pub rate: Option<f64>,
     /// How long a repetition is measured (seconds), unless [`Settings::count`] ends it.
     pub duration_seconds: Option<f64>,
-    /// Records of a repetition.
+    /// Records per repetition.
     pub count: Option<u64>,
-    /// Records that were written before the measurement, for consumers to read; 0 where there were none.
+    /// Records written before the measurement for consumers to read; 0 for none.
     #[serde(default)]
     pub prefill: u64,
-    /// Memory made ready for the page cache before each repetition (bytes).
+    /// Memory pre-faulted for the page cache before each repetition (bytes).
     pub page_cache_warm_up_bytes: u64,
-    /// Load before each measured part, not measured (seconds).
+    /// Unmeasured load before each measurement (seconds).
     pub warm_up_seconds: f64,
     /// Whether every record's content, order and presence is checked.
     pub verify: bool,
-    /// Repetitions.
+    /// The number of repetitions.
     pub repeat: u32,
-    /// The seed that record contents, keys and sizes come from.
+    /// The seed of record contents, keys and sizes.
     pub seed: u64,
 }
 
-/// Where it ran.
+/// The machine that a benchmark ran on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Machine {
-    /// The processor's name.
+    /// The CPU model.
     pub cpu: String,
-    /// Processors that this process may use.
+    /// Cores that this process may use.
     pub cores: u32,
     /// Main memory (bytes).
     pub memory_bytes: u64,
     /// The operating system and its version.
     pub os: String,
-    /// The file system under the broker's data, where it is known: `ext4`.
+    /// The file system of the broker's data, such as `ext4`, if known.
     pub file_system: Option<String>,
     /// Whether client and broker share this machine's cores.
     pub is_shared: bool,
@@ -124,208 +125,209 @@ pub struct Machine {
 /// One repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// How long the measured part took (seconds).
+    /// The length of the measurement (seconds).
     pub seconds: f64,
-    /// What was acknowledged to producers, if there were any.
+    /// Acknowledged throughput, if there were producers.
     pub produced: Option<Flow>,
-    /// What consumers had in their hands, if there were any.
+    /// Consumed throughput, if there were consumers.
     pub consumed: Option<Flow>,
-    /// Latencies, one of each kind that the scenario has.
+    /// One distribution for each kind of latency in the scenario.
     pub latencies: Vec<Latency>,
-    /// What happened in each second of it.
+    /// One entry per second.
     pub timeline: Vec<Second>,
-    /// Processor time and memory of the process that made the load.
+    /// CPU time and memory of the load generator.
     pub client: Process,
-    /// The same of the broker, where it could be read.
+    /// CPU time and memory of the brokers, if they could be read.
     pub broker: Option<Process>,
-    /// The broker's syncs of logs, where they could be read.
+    /// The brokers' log syncs, if they could be read.
     pub syncs: Option<u64>,
-    /// Those for each acknowledged record.
+    /// Syncs per acknowledged record.
     pub syncs_per_record: Option<f64>,
-    /// Those for each acknowledged batch.
+    /// Syncs per acknowledged batch.
     pub syncs_per_batch: Option<f64>,
-    /// Records that were refused or timed out.
+    /// Records that were rejected or timed out.
     pub failed: u64,
-    /// What the check of every record found, if it was asked for.
+    /// The result of `--verify`.
     pub verification: Option<Verification>,
 }
 
-/// Records over time.
+/// Totals and throughput of a repetition.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Flow {
-    /// Records.
+    /// The number of records.
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
-    /// Records a second.
+    /// Records per second.
     pub records_per_second: f64,
-    /// Bytes a second.
+    /// Bytes per second.
     pub bytes_per_second: f64,
 }
 
-/// What a latency is measured between.
+/// The event at which a latency ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LatencyKind {
-    /// Until the producer holds the acknowledgement.
+    /// The producer receives the acknowledgement.
     Acknowledgement,
-    /// Until a consumer has the record in its hands.
+    /// A consumer receives the record.
     EndToEnd,
 }
 
 /// A distribution of latencies (microseconds).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// What was measured.
+    /// The event at which the latencies end.
     pub kind: LatencyKind,
-    /// Whether it begins when the schedule wanted the record sent, however late it was (no coordinated omission); else
-    /// when it was sent.
+    /// Whether latencies start at the scheduled send time, which corrects coordinated omission, or at the
+    /// actual one.
     pub is_corrected: bool,
     /// Records measured.
     pub count: u64,
-    /// The smallest.
+    /// The minimum.
     pub min_us: f64,
     /// The mean.
     pub mean_us: f64,
     /// The median.
     pub p50_us: f64,
-    /// 90 % are at most this.
+    /// The 90th percentile.
     pub p90_us: f64,
-    /// 99 %.
+    /// The 99th percentile.
     pub p99_us: f64,
-    /// 99.9 %.
+    /// The 99.9th percentile.
     pub p999_us: f64,
-    /// 99.99 %.
+    /// The 99.99th percentile.
     pub p9999_us: f64,
-    /// The largest.
+    /// The maximum.
     pub max_us: f64,
-    /// Ascending: how many latencies were at most `upper_us` and more than the bucket before.
+    /// The histogram, ascending. A bucket counts latencies above the previous bucket's `upper_us`, up to its
+    /// own.
     pub buckets: Vec<Bucket>,
 }
 
-/// One bar of a distribution.
+/// One bucket of a latency histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Bucket {
-    /// The bucket's upper end (microseconds), inclusive.
+    /// The inclusive upper bound (microseconds).
     pub upper_us: f64,
-    /// Latencies in it.
+    /// The number of latencies in the bucket.
     pub count: u64,
 }
 
 /// One second of a repetition.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
-    /// Seconds since the measured part began, at this one's end; the last may be shorter than the others.
+    /// The end of this interval, in seconds since the measurement started. The last interval may be shorter.
     pub at: f64,
-    /// Records acknowledged in it.
+    /// Records acknowledged.
     pub produced_records: u64,
-    /// Bytes of those.
+    /// Bytes acknowledged.
     pub produced_bytes: u64,
-    /// Records consumed in it.
+    /// Records consumed.
     pub consumed_records: u64,
-    /// Bytes of those.
+    /// Bytes consumed.
     pub consumed_bytes: u64,
     /// Median acknowledgement latency (microseconds).
     pub acknowledgement_p50_us: Option<f64>,
-    /// 99th percentile of it.
+    /// The p99 acknowledgement latency (microseconds).
     pub acknowledgement_p99_us: Option<f64>,
-    /// Median latency end to end (microseconds).
+    /// Median end-to-end latency (microseconds).
     pub end_to_end_p50_us: Option<f64>,
-    /// 99th percentile of it.
+    /// The p99 end-to-end latency (microseconds).
     pub end_to_end_p99_us: Option<f64>,
-    /// Processor seconds that the load's process used in it.
+    /// CPU seconds of the load generator.
     pub client_cpu_seconds: f64,
-    /// Those of the broker.
+    /// CPU seconds of the brokers.
     pub broker_cpu_seconds: Option<f64>,
     /// The broker's resident memory (bytes).
     pub broker_memory_bytes: Option<u64>,
-    /// Syncs in it.
+    /// The brokers' log syncs.
     pub syncs: Option<u64>,
 }
 
-/// What a process cost.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Process {
-    /// Processor seconds, user and system.
+    /// CPU seconds, user and system.
     pub cpu_seconds: f64,
-    /// Processor seconds for 10⁹ bytes of records moved; `None` where none were.
+    /// CPU seconds per 10⁹ bytes produced or consumed; `None` if there were none.
     pub cpu_seconds_per_gb: Option<f64>,
-    /// Largest resident memory seen (bytes), mapped files included.
+    /// Peak resident memory (bytes), mapped files included.
     pub memory_bytes_max: u64,
-    /// Largest resident memory seen without files of the page cache (bytes), where the system tells.
+    /// Peak resident memory without the page cache (bytes), if the system reports it.
     pub anonymous_bytes_max: Option<u64>,
 }
 
-/// What the check of every record found.
+/// The result of reading back and checking every record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verification {
     /// Records read back.
     pub records: u64,
-    /// Acknowledged and not there.
+    /// Acknowledged records that are missing.
     pub lost: u64,
-    /// There more than once.
+    /// Extra copies of records.
     pub duplicated: u64,
-    /// Not in the order in which their producer sent them.
+    /// Records out of their producer's send order.
     pub reordered: u64,
-    /// With other bytes than were sent.
+    /// Records whose bytes differ from those sent.
     pub altered: u64,
-    /// Links of the chain that were recomputed and held.
+    /// Links of the hash chain that were recomputed and matched.
     pub chain_links: u64,
-    /// Whether all of it is as it must be.
+    /// Whether every check passed.
     pub is_clean: bool,
 }
 
-/// Over all repetitions: each figure's median, and its spread.
+/// The median and range of each figure over all repetitions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Records acknowledged a second.
+    /// Records acknowledged per second.
     pub produced_records_per_second: Option<Spread>,
-    /// Bytes acknowledged a second.
+    /// Bytes acknowledged per second.
     pub produced_bytes_per_second: Option<Spread>,
-    /// Records consumed a second.
+    /// Records consumed per second.
     pub consumed_records_per_second: Option<Spread>,
-    /// Bytes consumed a second.
+    /// Bytes consumed per second.
     pub consumed_bytes_per_second: Option<Spread>,
     /// Acknowledgement latency.
     pub acknowledgement: Option<LatencySummary>,
-    /// Latency end to end.
+    /// End-to-end latency.
     pub end_to_end: Option<LatencySummary>,
-    /// Client processor seconds for 10⁹ bytes.
+    /// Client CPU seconds per 10⁹ bytes.
     pub client_cpu_seconds_per_gb: Option<Spread>,
-    /// Broker processor seconds for 10⁹ bytes.
+    /// Broker CPU seconds per 10⁹ bytes.
     pub broker_cpu_seconds_per_gb: Option<Spread>,
-    /// The broker's largest resident memory (bytes).
+    /// The broker's peak resident memory (bytes).
     pub broker_memory_bytes_max: Option<Spread>,
-    /// Syncs for each acknowledged record.
+    /// Syncs per acknowledged record.
     pub syncs_per_record: Option<Spread>,
-    /// Syncs for each acknowledged batch.
+    /// Syncs per acknowledged batch.
     pub syncs_per_batch: Option<Spread>,
-    /// Records that were refused or timed out, over all repetitions.
+    /// Records that were rejected or timed out, over all repetitions.
     pub failed: u64,
-    /// Whether every repetition was verified and clean; `None` if that was not asked for.
+    /// Whether every repetition passed verification; `None` without `--verify`.
     pub is_clean: Option<bool>,
 }
 
 /// A latency's percentiles over all repetitions (microseconds).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct LatencySummary {
-    /// The median's.
+    /// The median latency.
     pub p50_us: Spread,
-    /// The 99th percentile's.
+    /// The 99th percentile.
     pub p99_us: Spread,
-    /// The 99.9th percentile's.
+    /// The 99.9th percentile.
     pub p999_us: Spread,
-    /// The largest's.
+    /// The maximum.
     pub max_us: Spread,
 }
 
-/// A figure over several repetitions.
+/// The median and range of a figure over several repetitions.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The middle one; of an even number, the mean of the two in the middle.
+    /// The median; for an even count, the mean of the middle two.
     pub median: f64,
-    /// The smallest.
+    /// The minimum.
     pub min: f64,
-    /// The largest.
+    /// The maximum.
     pub max: f64,
 }

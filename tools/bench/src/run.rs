@@ -1,4 +1,4 @@
-//! One repetition: a topic of its own, connections, load before the measurement, and the measurement.
+//! One repetition: creating a topic, connecting, warming up and measuring.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,38 +13,38 @@ use tokio::task::JoinSet;
 use super::args::Plan;
 use super::broker::Target;
 use super::load::consume::{Arrivals, Counting, LoadConsumer, partitions_of};
-use super::load::produce::{Limit, LoadProducer, LoadProducerParts, Pace, Part, due_before, share};
-use super::load::reading::Reading;
+use super::load::produce::{Limit, LoadProducer, LoadProducerParts, Pace, PhasePlan, due_before, share};
+use super::load::reading::ConsumerTasks;
 use super::measure::{Clock, Meter, latency, nanos};
-use super::pacer::{Gate, Pacer};
-use super::payload::{Contents, Phase, RecordMaker};
+use super::pacer::{DueSignal, Pacer};
+use super::payload::{Contents, Phase, RecordGenerator};
 use super::progress::ProgressLine;
 use super::report::{LatencyKind, Process, Run, Scenario};
 use super::timeline::{Memory, Sampler, Samples, Sources};
-use super::verify::{self, Ledger};
+use super::verify::{self, SentRecords};
 
-/// What every repetition of a plan shares.
+/// The state that all repetitions of a plan share.
 #[derive(Debug)]
 pub struct Bench<'a> {
-    /// What to do.
+    /// The plan to run.
     pub plan: &'a Plan,
-    /// Whom it is done to.
+    /// The brokers under load.
     pub target: &'a Target,
-    /// What records hold.
+    /// The generator of record contents.
     pub contents: Arc<Contents>,
-    /// The load's clock.
+    /// The clock for schedules and latencies.
     pub clock: Clock,
 }
 
-/// A topic, and what was written to it before.
+/// A created and prefilled topic, with its connected producers.
 #[derive(Debug)]
-pub struct Stage {
+pub struct PreparedTopic {
     topic: Arc<str>,
-    /// Who wrote what is there already; they go on with their sequences.
+    /// The producers that prefilled the topic. Their sequence numbers continue.
     producers: Vec<LoadProducer>,
 }
 
-impl Stage {
+impl PreparedTopic {
     /// The topic's name.
     pub fn topic(&self) -> &str {
         &self.topic
@@ -52,11 +52,11 @@ impl Stage {
 }
 
 impl Bench<'_> {
-    /// Makes a topic, connects producers, and writes what is to be there before.
+    /// Creates a topic, connects the producers and prefills the topic.
     ///
     /// # Errors
-    /// If the broker refuses the topic, cannot be reached, or does not take every record.
-    pub async fn prepare(&self, topic: &str, progress: &ProgressLine) -> Result<Stage, Failure> {
+    /// If the broker is unreachable, or rejects the topic or a record.
+    pub async fn prepare(&self, topic: &str, progress: &ProgressLine) -> Result<PreparedTopic, Failure> {
         let client = self.connect().await?;
         let created = client.admin().create_topic(self.new_topic(topic)).await;
         client.close().await;
@@ -67,44 +67,48 @@ impl Bench<'_> {
             producers.push(self.connect_producer(number, &topic).await?);
         }
         if self.plan.prefill > 0 {
-            progress.say("prefilling the topic");
+            progress.set_status("prefilling the topic");
             producers = self.prefill(producers).await?;
         }
-        Ok(Stage { topic, producers })
+        Ok(PreparedTopic { topic, producers })
     }
 
-    /// Runs one repetition on a stage, which can be used again.
+    /// Runs one repetition. The topic can be used again afterwards.
     ///
     /// # Errors
     /// If the broker cannot be reached or read.
-    pub async fn repeat(&self, stage: &mut Stage, progress: &ProgressLine) -> Result<Run, Failure> {
-        let producers = std::mem::take(&mut stage.producers);
+    pub async fn repeat(
+        &self,
+        prepared: &mut PreparedTopic,
+        progress: &ProgressLine,
+    ) -> Result<Run, Failure> {
+        let producers = std::mem::take(&mut prepared.producers);
         let measured = match self.plan.settings.scenario {
-            Scenario::Consume => self.consume(&stage.topic, producers, progress).await?,
-            _ => self.produce(&stage.topic, producers, progress).await?,
+            Scenario::Consume => self.consume(&prepared.topic, producers, progress).await?,
+            _ => self.produce(&prepared.topic, producers, progress).await?,
         };
-        stage.producers = measured.producers;
+        prepared.producers = measured.producers;
         let mut run = self.run(measured.samples, measured.seconds, measured.failed);
         if self.plan.settings.verify {
-            progress.say("reading everything back");
+            progress.set_status("reading everything back");
             let client = self.connect().await?;
-            let ledger = Ledger::of(&stage.producers);
-            let found = verify::read_back(&client, &stage.topic, &self.contents, &ledger).await;
+            let sent = SentRecords::of(&prepared.producers);
+            let found = verify::read_back(&client, &prepared.topic, &self.contents, &sent).await;
             client.close().await;
             run.verification = Some(found?);
         }
         Ok(run)
     }
 
-    /// Takes leave of the broker, and removes the topic.
-    pub async fn clear(&self, stage: Stage) {
-        for producer in stage.producers {
+    /// Closes the producers and deletes the topic.
+    pub async fn clear(&self, prepared: PreparedTopic) {
+        for producer in prepared.producers {
             producer.close().await;
         }
-        self.delete_topic(&stage.topic).await;
+        self.delete_topic(&prepared.topic).await;
     }
 
-    /// Removes a topic; a broker that cannot is told of in the log and left with it.
+    /// Deletes a topic. A failure is only logged.
     pub async fn delete_topic(&self, topic: &str) {
         let deleted = async {
             let client = self.connect().await?;
@@ -155,7 +159,7 @@ impl Bench<'_> {
             client,
             producer,
             topic: Arc::clone(topic),
-            maker: RecordMaker::new(Arc::clone(&self.contents)),
+            generator: RecordGenerator::new(Arc::clone(&self.contents)),
             in_flight_max: self.plan.settings.in_flight.map_or(usize::MAX, |records| records as usize),
             clock: self.clock,
             meter: Arc::new(Meter::default()),
@@ -183,19 +187,19 @@ impl Bench<'_> {
     }
 
     async fn prefill(&self, producers: Vec<LoadProducer>) -> Result<Vec<LoadProducer>, Failure> {
-        let part = |number| Part {
+        let part = |number| PhasePlan {
             phase: Phase::Prefill,
             pace: Pace::FlatOut,
             limit: Limit::Records(share(self.plan.prefill, self.plan.settings.producers, number)),
         };
-        let producers = run_part(producers, part).await?;
-        match producers.iter().find_map(|producer| producer.account().first_failure.clone()) {
+        let producers = run_phase(producers, part).await?;
+        match producers.iter().find_map(|producer| producer.outcomes().first_failure.clone()) {
             Some(failure) => Err(Failure::from(failure).context("prefilling the topic")),
             None => Ok(producers),
         }
     }
 
-    /// The load before the measurement; what it counts is thrown away.
+    /// Runs the warm-up load, whose counts are discarded.
     async fn warm_up(
         &self,
         producers: Vec<LoadProducer>,
@@ -204,12 +208,12 @@ impl Bench<'_> {
         if self.plan.warm_up.is_zero() {
             return Ok(producers);
         }
-        progress.say("warming up");
-        self.part(producers, Phase::WarmUp, Some(self.plan.warm_up)).await
+        progress.set_status("warming up");
+        self.run_load(producers, Phase::WarmUp, Some(self.plan.warm_up)).await
     }
 
-    /// A part of the load, as long as this or as the plan says.
-    async fn part(
+    /// Runs one phase of the load, for `length` or else for the plan's duration or count.
+    async fn run_load(
         &self,
         producers: Vec<LoadProducer>,
         phase: Phase,
@@ -222,11 +226,15 @@ impl Bench<'_> {
                 Some(length) => Limit::Until(start_ns + nanos(length)),
                 None => self.plan.flat_out_limit(number, start_ns),
             };
-            return run_part(producers, |number| Part { phase, pace: Pace::FlatOut, limit: limit(number) })
-                .await;
+            return run_phase(producers, |number| PhasePlan {
+                phase,
+                pace: Pace::FlatOut,
+                limit: limit(number),
+            })
+            .await;
         };
         let schedule = Schedule::new(rate, count);
-        let gates: Vec<_> = (0..count).map(|_| Arc::new(Gate::default())).collect();
+        let gates: Vec<_> = (0..count).map(|_| Arc::new(DueSignal::default())).collect();
         let _pacer = Pacer::start(schedule, self.clock.at(start_ns), gates.clone())?;
         let length = length.or(self.plan.duration);
         let part = |number: u32| {
@@ -235,25 +243,29 @@ impl Bench<'_> {
                 None => share(self.plan.settings.count.unwrap_or(0), count, number),
             };
             let gate = Arc::clone(&gates[number as usize]);
-            Part { phase, pace: Pace::Scheduled { schedule, start_ns, gate }, limit: Limit::Records(records) }
+            PhasePlan {
+                phase,
+                pace: Pace::Scheduled { schedule, start_ns, gate },
+                limit: Limit::Records(records),
+            }
         };
-        run_part(producers, part).await
+        run_phase(producers, part).await
     }
 
-    /// Produce, end to end, mixed.
+    /// Measures the produce, end-to-end and mixed scenarios.
     async fn produce(
         &self,
         topic: &Arc<str>,
         producers: Vec<LoadProducer>,
         progress: &ProgressLine,
-    ) -> Result<Measured, Failure> {
+    ) -> Result<Measurement, Failure> {
         let scenario = self.plan.settings.scenario;
         let arrivals = Arc::new(Arrivals::default());
         let consumers = match scenario {
             Scenario::Produce => Vec::new(),
             _ => self.connect_consumers(topic, &arrivals).await?,
         };
-        let mut reading = Reading::default();
+        let mut reading = ConsumerTasks::default();
         if scenario == Scenario::EndToEnd {
             reading.follow(&consumers, Counting::Measured).await?;
         }
@@ -263,47 +275,47 @@ impl Bench<'_> {
         if scenario == Scenario::Mixed {
             reading.follow(&consumers, Counting::Every).await?;
         }
-        let before = Standing::of(&producers);
+        let before = ProducerTotals::of(&producers);
         let producers = tokio::select! {
-            producers = self.part(producers, Phase::Measured, None) => producers?,
+            producers = self.run_load(producers, Phase::Measured, None) => producers?,
             failed = reading.failed() => return Err(failed),
         };
-        let after = Standing::of(&producers);
+        let after = ProducerTotals::of(&producers);
         let mut failed = after.failed - before.failed;
         if scenario == Scenario::EndToEnd {
-            let acknowledged = after.handed_over - before.handed_over - failed;
+            let acknowledged = after.enqueued - before.enqueued - failed;
             failed += reading.await_arrivals(&arrivals, acknowledged).await?;
         }
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
         reading.end().await?;
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
         let samples = sampler.finish(self.clock.at(end_ns));
-        tell_failure(&producers);
+        print_first_failure(&producers);
         close(consumers).await;
-        Ok(Measured { samples, seconds: seconds(end_ns - start_ns), failed, producers })
+        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
     }
 
-    /// Consume alone.
+    /// Measures the consume scenario.
     async fn consume(
         &self,
         topic: &Arc<str>,
         producers: Vec<LoadProducer>,
         progress: &ProgressLine,
-    ) -> Result<Measured, Failure> {
+    ) -> Result<Measurement, Failure> {
         let arrivals = Arc::new(Arrivals::default());
         let consumers = self.connect_consumers(topic, &arrivals).await?;
         if !self.plan.warm_up.is_zero() {
-            progress.say("warming up");
-            let mut reading = Reading::default();
-            reading.read_on(&consumers);
+            progress.set_status("warming up");
+            let mut reading = ConsumerTasks::default();
+            reading.read_repeatedly(&consumers);
             reading.until(self.plan.warm_up).await?;
         }
         let sampler = self.sample(&[], &consumers, progress)?;
         let (start_ns, before) = (self.clock.now_ns(), arrivals.count());
-        let mut reading = Reading::default();
+        let mut reading = ConsumerTasks::default();
         let failed = match self.plan.duration {
             Some(duration) => {
-                reading.read_on(&consumers);
+                reading.read_repeatedly(&consumers);
                 reading.until(duration).await?;
                 0
             }
@@ -316,7 +328,7 @@ impl Bench<'_> {
         let end_ns = arrivals.last_ns().max(start_ns + 1);
         let samples = sampler.finish(self.clock.at(end_ns));
         close(consumers).await;
-        Ok(Measured { samples, seconds: seconds(end_ns - start_ns), failed, producers })
+        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
     }
 
     fn sample(
@@ -333,7 +345,7 @@ impl Bench<'_> {
         Sampler::start(sources, progress.watch())
     }
 
-    /// What was measured, as it is reported.
+    /// Converts samples into a repetition's report.
     fn run(&self, samples: Samples, seconds: f64, failed: u64) -> Run {
         let settings = &self.plan.settings;
         let is_produced = settings.scenario != Scenario::Consume;
@@ -371,8 +383,8 @@ impl Bench<'_> {
     }
 }
 
-/// What a measurement left.
-struct Measured {
+/// The raw result of a measurement.
+struct Measurement {
     samples: Samples,
     seconds: f64,
     failed: u64,
@@ -392,35 +404,35 @@ fn process(cpu_seconds: f64, memory: Memory, moved: u64) -> Process {
     }
 }
 
-/// Where producers stand together.
+/// Counters summed over all producers.
 #[derive(Debug, Clone, Copy)]
-struct Standing {
-    handed_over: u64,
+struct ProducerTotals {
+    enqueued: u64,
     failed: u64,
     last_ns: u64,
 }
 
-impl Standing {
-    fn of(producers: &[LoadProducer]) -> Standing {
-        Standing {
-            handed_over: producers.iter().map(LoadProducer::next_sequence).sum(),
-            failed: producers.iter().map(|producer| producer.account().failed.len() as u64).sum(),
-            last_ns: producers.iter().map(|producer| producer.account().last_ns).max().unwrap_or(0),
+impl ProducerTotals {
+    fn of(producers: &[LoadProducer]) -> ProducerTotals {
+        ProducerTotals {
+            enqueued: producers.iter().map(LoadProducer::next_sequence).sum(),
+            failed: producers.iter().map(|producer| producer.outcomes().failed.len() as u64).sum(),
+            last_ns: producers.iter().map(|producer| producer.outcomes().last_ns).max().unwrap_or(0),
         }
     }
 }
 
-/// Says why records failed, once for all of them.
-fn tell_failure(producers: &[LoadProducer]) {
-    if let Some(failure) = producers.iter().find_map(|producer| producer.account().first_failure.as_ref()) {
+/// Prints the error of the first failed record.
+fn print_first_failure(producers: &[LoadProducer]) {
+    if let Some(failure) = producers.iter().find_map(|producer| producer.outcomes().first_failure.as_ref()) {
         output::note(&format!("the first record that failed: {failure}"));
     }
 }
 
-/// Every producer does its part, all at once.
-async fn run_part(
+/// Runs a phase on all producers concurrently.
+async fn run_phase(
     producers: Vec<LoadProducer>,
-    part: impl Fn(u32) -> Part,
+    part: impl Fn(u32) -> PhasePlan,
 ) -> Result<Vec<LoadProducer>, Failure> {
     let mut tasks = JoinSet::new();
     for (number, mut producer) in producers.into_iter().enumerate() {

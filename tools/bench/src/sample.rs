@@ -1,11 +1,11 @@
-//! Reports for tests.
+//! Test fixtures.
 
 use super::report::{
     Bucket, FORMAT, Flow, Latency, LatencyKind, Machine, Process, Report, Run, Scenario, Second, Settings,
     Summary, Verification,
 };
 
-/// Settings of a produce of three seconds, five times.
+/// Returns the settings of a produce benchmark with five repetitions of three seconds.
 pub fn settings() -> Settings {
     Settings {
         scenario: Scenario::Produce,
@@ -37,7 +37,7 @@ pub fn settings() -> Settings {
     }
 }
 
-/// A report with one repetition for each rate (records a second).
+/// Returns a report with one repetition for each rate (records per second).
 pub fn report(title: &str, rates: &[f64]) -> Report {
     Report {
         format: FORMAT,
@@ -58,7 +58,7 @@ pub fn report(title: &str, rates: &[f64]) -> Report {
     }
 }
 
-/// One of three seconds.
+/// Returns a repetition of three seconds.
 pub fn run(rate: f64) -> Run {
     let process = Process {
         cpu_seconds: 1.5,

@@ -1,4 +1,4 @@
-//! What was asked for and where it ran, named for people; and what of it differs between reports.
+//! Formats a report's settings and machine for display, and finds the differences between reports.
 
 use quire_command::output;
 use quire_protocol::limits;
@@ -6,10 +6,10 @@ use quire_protocol::limits;
 use super::quantity;
 use super::report::{Machine, Report, Scenario, Settings};
 
-/// A name and its value for people.
+/// A name and its formatted value.
 pub type Row = (&'static str, String);
 
-/// Every setting, in the order in which one asks for them.
+/// Returns a row for every setting.
 pub fn settings(settings: &Settings) -> Vec<Row> {
     let flat_out = || "flat out".to_owned();
     let of_rate = |rate: f64| format!("{} records/s", quantity::count(rate));
@@ -47,7 +47,7 @@ fn topic_settings(settings: &Settings) -> String {
     if given.is_empty() { "as by default".to_owned() } else { given.join(", ") }
 }
 
-/// The benchmark's own.
+/// Describes the brokers that the benchmark started.
 fn started(replicas: u32) -> String {
     match replicas {
         1 => "started for the benchmark".to_owned(),
@@ -55,7 +55,7 @@ fn started(replicas: u32) -> String {
     }
 }
 
-/// Everything known of the machine.
+/// Returns the rows that describe a machine.
 pub fn machine(machine: &Machine) -> Vec<Row> {
     vec![
         ("Processor", machine.cpu.clone()),
@@ -76,7 +76,7 @@ pub fn machine(machine: &Machine) -> Vec<Row> {
     ]
 }
 
-/// The command line that asks for the same again.
+/// Returns the command line that reproduces these settings.
 pub fn command(settings: &Settings) -> String {
     let mut words = vec!["quire bench".to_owned(), scenario(settings.scenario).to_owned()];
     let mut flag = |name: &str, value: &dyn std::fmt::Display| {
@@ -111,8 +111,8 @@ pub fn command(settings: &Settings) -> String {
         (None, Some(count), _) => flag("count", &count),
         (None, None, _) => {}
     }
-    let is_told = settings.scenario == Scenario::Consume && settings.duration_seconds.is_none();
-    if settings.prefill > 0 && !is_told {
+    let has_prefill_flag = settings.scenario == Scenario::Consume && settings.duration_seconds.is_none();
+    if settings.prefill > 0 && !has_prefill_flag {
         flag("prefill", &settings.prefill);
     }
     flag("warm-up", &format!("{}s", settings.warm_up_seconds));
@@ -138,7 +138,7 @@ fn written_before(settings: &Settings) -> String {
     }
 }
 
-/// A scenario as the command line names it.
+/// Returns a scenario's subcommand name.
 pub fn scenario(scenario: Scenario) -> &'static str {
     match scenario {
         Scenario::Produce => "produce",
@@ -148,13 +148,13 @@ pub fn scenario(scenario: Scenario) -> &'static str {
     }
 }
 
-/// The settings whose values are not the same in all reports, each with one value a report.
+/// Returns the settings that differ between reports, each with one value per report.
 pub fn differing(reports: &[Report]) -> Vec<(&'static str, Vec<String>)> {
     let columns: Vec<_> = reports.iter().map(|report| settings(&report.settings)).collect();
     differing_rows(&columns)
 }
 
-/// What makes the figures of these reports hard to set side by side; empty where nothing does.
+/// Returns the reasons why these reports are hard to compare, if any.
 pub fn warnings(reports: &[Report]) -> Vec<String> {
     let columns: Vec<_> = reports.iter().map(|report| machine(&report.machine)).collect();
     let machines: Vec<_> =
@@ -183,7 +183,7 @@ pub fn warnings(reports: &[Report]) -> Vec<String> {
     warnings
 }
 
-/// The names, kept out of `columns` where every column says the same.
+/// Returns the rows whose value is not the same in all `columns`.
 fn differing_rows(columns: &[Vec<Row>]) -> Vec<(&'static str, Vec<String>)> {
     let Some(first) = columns.first() else { return Vec::new() };
     let values = |index: usize| columns.iter().filter_map(move |rows| Some(rows.get(index)?.1.clone()));
@@ -202,7 +202,7 @@ fn in_flight(records: u32) -> String {
     output::counted(u64::from(records), "record")
 }
 
-/// What bounds a producer that nothing else does.
+/// Describes the default in-flight limit, which is the producer's memory.
 fn in_memory() -> String {
     format!("what {} hold", quantity::memory(limits::PRODUCER_MEMORY_BYTES_DEFAULT as f64))
 }
@@ -229,7 +229,7 @@ mod tests {
     use crate::{BenchCommand, sample};
 
     #[test]
-    fn the_command_asks_for_the_same_again() {
+    fn command_lists_every_setting() {
         let settings = Settings { rate: Some(10_000.0), in_flight: Some(64), ..sample::settings() };
         assert_eq!(
             command(&settings),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_is_read_as_the_settings_it_was_made_from() {
+    fn command_round_trips_to_the_same_settings() {
         for line in [
             "produce --page-cache-warm-up 1GiB",
             "produce --producers 3 --partitions 7 --sync interval --cipher chacha20-poly1305 --acks leader \
@@ -270,13 +270,13 @@ mod tests {
             "mixed --prefill 3000 --count 2000 --no-page-cache-warm-up",
             "mixed --cluster --replicas 3 --config retention.bytes=1000 --duration 7",
         ] {
-            let asked = asked_for(&format!("quire bench {line}"));
-            assert_eq!(asked_for(&command(&asked)), asked, "{line}");
+            let parsed = parse_settings(&format!("quire bench {line}"));
+            assert_eq!(parse_settings(&command(&parsed)), parsed, "{line}");
         }
     }
 
-    /// The settings that a command line asks for; none of its words needs a shell's quotes.
-    fn asked_for(line: &str) -> Settings {
+    /// Returns the settings that a command line gives.
+    fn parse_settings(line: &str) -> Settings {
         let (scenario, args) = match sample::parse(line) {
             BenchCommand::Produce(args) => (Scenario::Produce, args),
             BenchCommand::Consume(args) => (Scenario::Consume, args),
@@ -290,14 +290,14 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_a_foreign_report_is_safe_to_paste() {
+    fn command_quotes_values_for_the_shell() {
         let settings = Settings { sync: "always; rm -r '$HOME'".to_owned(), ..sample::settings() };
         let command = command(&settings);
         assert!(command.contains(r"--sync 'always; rm -r '\''$HOME'\'''"), "{command}");
     }
 
     #[test]
-    fn only_what_differs_is_told_apart() {
+    fn differing_returns_only_changed_settings() {
         let a = sample::report("a", &[1.0]);
         let mut b = a.clone();
         assert!(differing(&[a.clone(), b.clone()]).is_empty());
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_versions_and_instants_are_warned_of() {
+    fn warns_of_different_machines_versions_sizes_and_latency_starts() {
         let a = sample::report("a", &[1.0]);
         let mut b = a.clone();
         assert!(warnings(&[a.clone(), b.clone()]).is_empty());

@@ -1,16 +1,16 @@
-//! How large records are: all alike, or by a distribution.
+//! Record sizes: fixed, or drawn from a distribution.
 
 use std::fmt;
 use std::str::FromStr;
 
 use quire_protocol::{limits, quantity};
 
-/// Largest record that is made (bytes): a batch of it alone stays within what a broker takes.
+/// Largest generated record (bytes). A batch of one such record stays within the broker's limit.
 const SIZE_MAX: u64 = (limits::BATCH_BYTES_MAX - 64 * 1024) as u64;
-/// Most sizes that a weighted distribution names.
+/// Limit on the sizes in a weighted distribution.
 const CHOICES_MAX: usize = 64;
 
-/// The size of a record's value, as it was asked for.
+/// The distribution of value sizes, with the text that it was parsed from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSize {
     text: String,
@@ -20,7 +20,7 @@ pub struct RecordSize {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Distribution {
     Fixed(usize),
-    /// Every size from the first to the second is as likely as any other.
+    /// An inclusive range.
     Uniform(usize, usize),
     /// Sizes with their weights, none of which is 0.
     Weighted {
@@ -30,7 +30,7 @@ enum Distribution {
 }
 
 impl RecordSize {
-    /// The size that belongs to a random number (bytes).
+    /// Maps a random number to a size (bytes).
     pub fn pick(&self, random: u64) -> usize {
         match &self.distribution {
             Distribution::Fixed(size) => *size,
@@ -86,7 +86,7 @@ impl RecordSize {
     }
 }
 
-/// As it was written, a fixed size as bare bytes: `1024`.
+/// Writes a distribution as it was given, and a fixed size in bytes: `1024`.
 impl fmt::Display for RecordSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.distribution {
@@ -96,7 +96,7 @@ impl fmt::Display for RecordSize {
     }
 }
 
-/// A random number spread evenly over `0..bound`.
+/// Maps a random number uniformly to `0..bound`.
 fn below(random: u64, bound: u64) -> u64 {
     ((u128::from(random) * u128::from(bound)) >> 64) as u64
 }
@@ -146,15 +146,13 @@ fn size(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Reads `100`, `64KiB` or `2GB` (bytes).
-///
-/// # Errors
-/// If it is nothing of the kind.
+/// Parses `100`, `64KiB` or `2GB` into bytes.
 pub fn bytes(text: &str) -> Result<u64, String> {
     quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
 }
 
-/// Several sizes of a matrix: `100,1KiB,64KiB`. A weighted distribution, which has commas of its own, stands alone.
+/// The record sizes of a matrix: `100,1KiB,64KiB`. A weighted distribution contains commas, so it cannot be
+/// part of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSizes(pub Vec<RecordSize>);
 
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_has_the_mean_and_the_weights_that_were_asked_for() {
+    fn picked_sizes_match_the_mean_and_weights() {
         for text in ["100..2000", "100:9,10000:1", "7"] {
             let size = size(text);
             let sum: usize = (0..100_000).map(|place| size.pick(hash(1, place))).sum();
@@ -208,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_is_refused_with_the_reason() {
+    fn invalid_sizes_are_rejected_with_a_reason() {
         for (text, part) in [
             ("", "is not a size"),
             ("0", "at least 1 byte"),
@@ -223,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_several_sizes_and_a_weighted_one_is_one() {
+    fn commas_separate_sizes_unless_weighted() {
         let sizes = |text: &str| text.parse::<RecordSizes>().expect(text).0.len();
         assert_eq!((sizes("100,1KiB,1..2"), sizes("100:1,200:1"), sizes("5")), (3, 1, 1));
     }
 
     proptest! {
         #[test]
-        fn a_size_drawn_is_never_outside(random in any::<u64>(), least in 1usize..5000, more in 0usize..5000) {
+        fn picked_size_is_within_the_range(random in any::<u64>(), least in 1usize..5000, more in 0usize..5000) {
             let size = size(&format!("{least}..{}", least + more));
             prop_assert!((least..=least + more).contains(&size.pick(random)));
         }

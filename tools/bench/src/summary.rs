@@ -1,8 +1,8 @@
-//! Over all repetitions: medians, with the spread that tells how far to trust them.
+//! Computes the median and range of each figure over all repetitions.
 
 use super::report::{Latency, LatencyKind, LatencySummary, Run, Spread, Summary};
 
-/// Sums up repetitions. A figure that any of them lacks is left out.
+/// Summarizes repetitions. A figure that any of them lacks is omitted.
 pub fn of(runs: &[Run]) -> Summary {
     let every = |figure: &dyn Fn(&Run) -> Option<f64>| -> Option<Spread> {
         spread(&runs.iter().map(figure).collect::<Option<Vec<f64>>>()?)
@@ -40,7 +40,7 @@ fn latencies(runs: &[Run], kind: LatencyKind) -> Option<LatencySummary> {
     })
 }
 
-/// The median of figures, and their ends; `None` of none.
+/// Returns the median, minimum and maximum; `None` for an empty slice.
 pub fn spread(figures: &[f64]) -> Option<Spread> {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
     use crate::report::{Flow, Process, Verification};
 
-    /// A repetition that acknowledged so many records a second.
+    /// Returns a repetition with this produce throughput.
     fn run(records_per_second: f64) -> Run {
         let flow =
             Flow { records: 10, bytes: 100, records_per_second, bytes_per_second: 10.0 * records_per_second };
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_stands_between_the_ends() {
+    fn spread_has_median_min_and_max() {
         assert_eq!(spread(&[]), None);
         assert_eq!(spread(&[3.0]), Some(Spread { median: 3.0, min: 3.0, max: 3.0 }));
         assert_eq!(spread(&[9.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 9.0 }));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_repetition_lacks_is_left_out_and_failures_add_up() {
+    fn missing_figures_are_omitted_and_failures_summed() {
         let summary = of(&[run(5.0), run(7.0), run(6.0)]);
         assert_eq!(summary.produced_records_per_second, Some(Spread { median: 6.0, min: 5.0, max: 7.0 }));
         assert_eq!((summary.consumed_records_per_second, summary.broker_cpu_seconds_per_gb), (None, None));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn one_unclean_repetition_is_one_too_many() {
+    fn summary_is_clean_only_if_every_repetition_is() {
         let verified = |is_clean| Run {
             verification: Some(Verification { is_clean, ..Verification::default() }),
             ..run(1.0)

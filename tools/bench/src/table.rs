@@ -1,12 +1,12 @@
-//! What a terminal shows: a line for each repetition, a table of medians, and one line for each cell of a matrix.
+//! Terminal output: a line per repetition, a table of medians, and a row per combination of a matrix.
 
 use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
 
 use super::quantity::{self, LATENCY};
 use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
-use super::{Missing, remark, title};
+use super::{FailedCombination, remark, title};
 
-/// One repetition in one line.
+/// Formats a repetition as one line.
 pub fn repetition(number: usize, repeat: u32, run: &Run) -> String {
     let is_wide = run.produced.is_some() && run.consumed.is_some();
     let flow = |name: &str, flow: super::report::Flow| {
@@ -30,7 +30,7 @@ pub fn repetition(number: usize, repeat: u32, run: &Run) -> String {
     format!("{number:>3}/{repeat}  {}", parts.join("   "))
 }
 
-/// Everything in the topic is read back, also what was there before `measured` records were produced.
+/// Formats a verification. It covers the whole topic, including records from before the `measured` ones.
 fn verdict(found: &Verification, measured: Option<u64>) -> String {
     let Verification { records, lost, duplicated, reordered, altered, chain_links, is_clean } = found;
     let links = counted(*chain_links, "chain link");
@@ -45,7 +45,7 @@ fn verdict(found: &Verification, measured: Option<u64>) -> String {
     format!("NOT CLEAN: lost {lost} duplicated {duplicated} reordered {reordered} altered {altered}")
 }
 
-/// A report's medians, each with its ends, and what has to be said of them.
+/// Formats a report's medians and ranges, followed by its warnings.
 pub fn summary(report: &Report, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("", Align::Left),
@@ -82,7 +82,7 @@ pub fn summary(report: &Report, palette: Palette) -> String {
     format!("{}{}", table.render(palette), remarks(report, palette))
 }
 
-/// What a table of medians does not show.
+/// Formats the failures and warnings below the table.
 fn remarks(report: &Report, palette: Palette) -> String {
     let mut remarks = String::new();
     if report.summary.failed > 0 {
@@ -109,12 +109,12 @@ fn remarks(report: &Report, palette: Palette) -> String {
     if report.runs.len() == 1 {
         remarks.push_str("one repetition: no spread is known\n");
     }
-    remarks.extend(remark::of(std::slice::from_ref(report)).iter().map(|said| format!("{said}\n")));
+    remarks.extend(remark::of(std::slice::from_ref(report)).iter().map(|text| format!("{text}\n")));
     remarks
 }
 
-/// Every combination in a line, and what has to be said of them.
-pub fn matrix(reports: &[Report], missing: &[Missing], palette: Palette) -> String {
+/// Formats a matrix with one row per combination, followed by the warnings.
+pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palette) -> String {
     let mut table = Table::new(&[
         ("sync", Align::Left),
         ("cipher", Align::Left),
@@ -131,16 +131,16 @@ pub fn matrix(reports: &[Report], missing: &[Missing], palette: Palette) -> Stri
         ("syncs/batch", Align::Right),
     ]);
     reports.iter().for_each(|report| table.row(combination(report)));
-    for Missing { settings, why } in missing {
+    for FailedCombination { settings, why } in missing {
         let figures = std::iter::repeat_n("-".to_owned(), FIGURES_OF_COMBINATION);
-        let said = std::iter::once(format!("! not measured: {why}"));
-        table.row(names(settings).into_iter().chain(figures).chain(said).collect());
+        let text = std::iter::once(format!("! not measured: {why}"));
+        table.row(names(settings).into_iter().chain(figures).chain(text).collect());
     }
-    let remarks = remark::of(reports).into_iter().map(|said| format!("{said}\n"));
+    let remarks = remark::of(reports).into_iter().map(|text| format!("{text}\n"));
     format!("{}{}", table.render(palette), remarks.collect::<String>())
 }
 
-/// What tells a combination from the others.
+/// Returns the cells that identify a combination.
 fn names(settings: &Settings) -> [String; 4] {
     [
         settings.sync.clone(),
@@ -181,7 +181,7 @@ fn combination(report: &Report) -> Vec<String> {
     names(&report.settings).into_iter().chain(figures).chain(wrong.into_iter().flatten()).collect()
 }
 
-/// A latency with three digits, of microseconds.
+/// Formats a latency in microseconds with three digits.
 fn micros(value: f64) -> String {
     quantity::measured(value, LATENCY)
 }
@@ -190,7 +190,7 @@ fn hundredths(value: f64) -> String {
     format!("{value:.2}")
 }
 
-/// A figure that may be far below one.
+/// Formats a value that may be far below 1.
 fn small(value: f64) -> String {
     if value >= 0.1 { format!("{value:.2}") } else { format!("{value:.5}") }
 }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_stand_between_their_ends() {
+    fn summary_shows_median_min_and_max() {
         let shown = summary(&report(), Palette::PLAIN);
         let lines: Vec<&str> = shown.lines().collect();
         let produced: Vec<&str> = lines[1].split_whitespace().collect();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_an_unclean_check_and_what_is_not_known_are_said() {
+    fn failures_and_missing_broker_metrics_are_shown() {
         let mut report = report();
         report.summary.failed = 2;
         report.summary.is_clean = Some(false);
@@ -231,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn a_combination_that_failed_stands_in_the_table_with_its_reason() {
-        let missing = Missing { settings: sample::settings(), why: "the disk is full".to_owned() };
+    fn failed_combination_has_a_row_with_its_error() {
+        let missing = FailedCombination { settings: sample::settings(), why: "the disk is full".to_owned() };
         let table = matrix(&[report()], &[missing], Palette::PLAIN);
         let row: Vec<_> = table.lines().nth(2).expect("it has a row").split_whitespace().collect();
         assert_eq!(row[..6], ["always", "AES-128-GCM", "1", "1", "KiB", "-"], "{table}");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_is_one_line_with_everything_that_went_wrong() {
+    fn repetition_line_shows_failures() {
         let mut run = report().runs.remove(1);
         assert!(repetition(2, 3, &run).starts_with("  2/3  produced     3,000 records/s"));
         run.failed = 1;

@@ -1,5 +1,5 @@
-//! The sampler: a thread of its own empties the meters and looks at both processes, so that no second is missed because
-//! the load is busy.
+//! The sampler, which drains the meters and reads the CPU time and memory of client and broker. It has its
+//! own thread, so that a busy load cannot make it miss a second.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -13,75 +13,75 @@ use super::probe::{BrokerSample, Probe};
 use super::process::{self, Usage};
 use super::report::Second;
 
-/// Looks in a second: memory, and what the progress line shows.
+/// How often memory is sampled and the progress line is updated.
 const TICKS_PER_SECOND: u32 = 5;
-/// An end so soon after a second's belongs to that second.
+/// A final interval shorter than this is merged into the previous second.
 const SECOND_MIN: Duration = Duration::from_millis(50);
 
-/// What is sampled.
+/// The sampler's inputs.
 #[derive(Debug)]
 pub struct Sources {
-    /// Where producers count.
+    /// The producers' meters.
     pub producers: Vec<Arc<Meter>>,
-    /// Where consumers count.
+    /// The consumers' meters.
     pub consumers: Vec<Arc<Meter>>,
-    /// The broker.
+    /// Reads the brokers' resource usage.
     pub probe: Probe,
 }
 
-/// What the progress line shows.
+/// One sampling interval, as the progress line shows it.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment {
-    /// Since the measurement began.
+pub struct Tick {
+    /// Time since the measurement started.
     pub elapsed: Duration,
-    /// How long this moment took.
+    /// The length of this interval.
     pub took: Duration,
-    /// Records acknowledged, or consumed where nothing is produced, in this moment.
+    /// Records acknowledged in this interval, or records consumed if there are no producers.
     pub records: u64,
-    /// Records since the measurement began.
+    /// Records since the measurement started.
     pub records_so_far: u64,
-    /// The 99th percentile of what they took (microseconds).
+    /// The p99 latency in this interval (microseconds).
     pub p99_us: Option<f64>,
 }
 
-/// Everything that was sampled.
+/// The samples of a whole measurement.
 #[derive(Debug)]
 pub struct Samples {
-    /// What was acknowledged.
+    /// Acknowledged records.
     pub produced: Tally,
-    /// What was consumed.
+    /// Consumed records.
     pub consumed: Tally,
-    /// Second by second.
+    /// One entry per second.
     pub seconds: Vec<Second>,
-    /// Processor seconds that this process used.
+    /// CPU seconds that this process used.
     pub client_cpu_seconds: f64,
-    /// Largest memory of this process.
+    /// Peak memory of this process.
     pub client_memory: Memory,
-    /// The broker at the beginning.
+    /// The brokers' counters at the start.
     pub broker_before: BrokerSample,
-    /// The broker at the end.
+    /// The brokers' counters at the end.
     pub broker_after: BrokerSample,
-    /// Largest memory of the broker.
+    /// Peak memory of the brokers.
     pub broker_memory: Memory,
 }
 
-/// The largest memory seen (bytes).
+/// Peak memory (bytes).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Resident.
+    /// Resident memory.
     pub resident: Option<u64>,
-    /// Resident, and no file.
+    /// Resident memory that no file backs.
     pub anonymous: Option<u64>,
 }
 
 impl Memory {
-    fn see(&mut self, resident: Option<u64>, anonymous: Option<u64>) {
+    fn observe(&mut self, resident: Option<u64>, anonymous: Option<u64>) {
         self.resident = self.resident.max(resident);
         self.anonymous = self.anonymous.max(anonymous);
     }
 }
 
-/// The running sampler.
+/// A handle to the sampler thread.
 #[derive(Debug)]
 pub struct Sampler {
     end: mpsc::Sender<Instant>,
@@ -89,30 +89,27 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Empties the meters and starts; `watch` is told of every moment.
-    ///
-    /// # Errors
-    /// If the system gives no more threads.
-    pub fn start(sources: Sources, watch: impl FnMut(&Moment) + Send + 'static) -> Result<Sampler, Failure> {
+    /// Resets the meters and starts sampling. `watch` is called after every interval.
+    pub fn start(sources: Sources, watch: impl FnMut(&Tick) + Send + 'static) -> Result<Sampler, Failure> {
         let (end, ended) = mpsc::channel();
         let (ready, started) = mpsc::channel();
         let body = move || {
             sources.producers.iter().chain(&sources.consumers).for_each(|meter| drop(meter.take()));
-            let sampling = Sampling::begin(sources);
+            let sampling = Sampling::start(sources);
             let _ = ready.send(());
             sampling.run(&ended, watch)
         };
         let thread = Builder::new().name("sampler".into()).spawn(body);
         let thread =
             thread.map_err(|error| Failure::failed(format!("cannot start the sampling thread: {error}")))?;
-        // A sampler that could not begin says so when it is ended.
+        // If the thread panicked while starting, `finish` propagates the panic.
         let _ = started.recv();
         Ok(Sampler { end, thread })
     }
 
-    /// Ends the measurement at this moment; nothing counts any more. Blocks while the broker is looked at.
+    /// Ends the measurement at `end` and returns its samples. Blocks while the brokers' metrics are fetched.
     pub fn finish(self, end: Instant) -> Samples {
-        // A sampler that is gone has panicked, which joining it tells.
+        // Sending fails only if the thread panicked, which the join reports.
         let _ = self.end.send(end);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -123,7 +120,7 @@ struct Sampling {
     start: Instant,
     samples: Samples,
     client_before: Option<Usage>,
-    /// The second under way.
+    /// Counts of the current second.
     produced: Tally,
     consumed: Tally,
     client_then: Option<Usage>,
@@ -131,7 +128,7 @@ struct Sampling {
 }
 
 impl Sampling {
-    fn begin(sources: Sources) -> Sampling {
+    fn start(sources: Sources) -> Sampling {
         let broker = sources.probe.sample();
         let client = process::usage_of_self();
         let samples = Samples {
@@ -156,19 +153,19 @@ impl Sampling {
         }
     }
 
-    fn run(mut self, ended: &mpsc::Receiver<Instant>, mut watch: impl FnMut(&Moment)) -> Samples {
+    fn run(mut self, ended: &mpsc::Receiver<Instant>, mut watch: impl FnMut(&Tick)) -> Samples {
         let tick = Duration::from_secs(1) / TICKS_PER_SECOND;
         let mut then = Duration::ZERO;
         for number in 1.. {
             let due = self.start + tick * number;
             match ended.recv_timeout(due.saturating_duration_since(Instant::now())) {
                 Ok(end) => return self.finish(end),
-                // Nobody wants to know any more.
+                // The `Sampler` was dropped.
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let elapsed = self.start.elapsed();
-            let moment = self.look(elapsed, elapsed.saturating_sub(then));
+            let moment = self.sample_tick(elapsed, elapsed.saturating_sub(then));
             watch(&moment);
             then = elapsed;
             if number.is_multiple_of(TICKS_PER_SECOND) {
@@ -180,7 +177,7 @@ impl Sampling {
 
     fn finish(mut self, end: Instant) -> Samples {
         let elapsed = end.saturating_duration_since(self.start);
-        self.look(elapsed, Duration::ZERO);
+        self.sample_tick(elapsed, Duration::ZERO);
         let then = self.samples.seconds.last().map_or(0.0, |second| second.at);
         let is_sliver = then > 0.0 && elapsed.as_secs_f64() < then + SECOND_MIN.as_secs_f64();
         self.end_second(elapsed);
@@ -193,8 +190,8 @@ impl Sampling {
         self.samples
     }
 
-    /// Empties the meters, and looks how much memory there is.
-    fn look(&mut self, elapsed: Duration, took: Duration) -> Moment {
+    /// Drains the meters and samples memory.
+    fn sample_tick(&mut self, elapsed: Duration, took: Duration) -> Tick {
         let take = |meters: &[Arc<Meter>]| {
             meters.iter().fold(Tally::default(), |mut sum, meter| {
                 sum.add(&meter.take());
@@ -207,25 +204,25 @@ impl Sampling {
         let (records, p99_us) = (shown.records, percentile_us(&timed.latencies, 99.0));
         self.produced.add(&produced);
         self.consumed.add(&consumed);
-        self.see_memory();
+        self.sample_memory();
         let in_second = if self.sources.producers.is_empty() { &self.consumed } else { &self.produced };
         let before =
             if self.sources.producers.is_empty() { &self.samples.consumed } else { &self.samples.produced };
-        Moment { elapsed, took, records, records_so_far: before.records + in_second.records, p99_us }
+        Tick { elapsed, took, records, records_so_far: before.records + in_second.records, p99_us }
     }
 
-    fn see_memory(&mut self) {
+    fn sample_memory(&mut self) {
         if let Some(usage) = process::usage_of_self() {
-            self.samples.client_memory.see(Some(usage.memory_bytes), usage.anonymous_bytes);
+            self.samples.client_memory.observe(Some(usage.memory_bytes), usage.anonymous_bytes);
         }
         if let Some(usage) = self.sources.probe.usage() {
-            self.samples.broker_memory.see(Some(usage.memory_bytes), usage.anonymous_bytes);
+            self.samples.broker_memory.observe(Some(usage.memory_bytes), usage.anonymous_bytes);
         }
     }
 
     fn end_second(&mut self, elapsed: Duration) {
         let (client, broker) = (process::usage_of_self(), self.sources.probe.sample());
-        self.samples.broker_memory.see(broker.memory_bytes, broker.anonymous_bytes);
+        self.samples.broker_memory.observe(broker.memory_bytes, broker.anonymous_bytes);
         let (produced, consumed) = (std::mem::take(&mut self.produced), std::mem::take(&mut self.consumed));
         let client_cpu = client.zip(self.client_then).map(|(now, then)| now.cpu_seconds - then.cpu_seconds);
         let broker_cpu = broker.cpu_seconds.zip(self.broker_then.cpu_seconds).map(|(now, then)| now - then);
@@ -250,7 +247,7 @@ impl Sampling {
     }
 }
 
-/// Counts what came in the last second to the one before, whose latencies speak for both.
+/// Merges the last entry into the previous one, which keeps its own latency percentiles.
 fn join_last_two(seconds: &mut Vec<Second>) {
     let Some(sliver) = seconds.pop() else { return };
     let Some(last) = seconds.last_mut() else { return };
@@ -269,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_right_behind_a_second_is_a_part_of_it() {
+    fn short_last_interval_is_merged() {
         let second =
             |at, produced_records, syncs| Second { at, produced_records, syncs, ..Second::default() };
         let mut seconds = vec![second(1.0, 5, Some(1)), second(2.001, 7, Some(2)), second(1.999, 3, None)];
@@ -278,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_counted_before_is_left_out_and_the_rest_adds_up() {
+    fn sampler_discards_earlier_counts_and_totals_match() {
         let (meter, consumed) = (Arc::new(Meter::default()), Arc::new(Meter::default()));
         meter.tally().count_with(1000, 5);
         let sources = Sources {
@@ -286,14 +283,14 @@ mod tests {
             consumers: vec![Arc::clone(&consumed)],
             probe: Probe::default(),
         };
-        let (tell, told) = mpsc::channel();
-        let watch = move |moment: &Moment| tell.send(*moment).expect("the test listens");
-        let sampler = Sampler::start(sources, watch).expect("threads can be had");
+        let (sender, received) = mpsc::channel();
+        let watch = move |moment: &Tick| sender.send(*moment).expect("the receiver is alive");
+        let sampler = Sampler::start(sources, watch).expect("the thread spawns");
         let mut seen = 0;
         while seen < 3 {
             meter.tally().count_with(10, 2_000_000);
             consumed.tally().count(20);
-            seen += told.recv().expect("the sampler lives").records;
+            seen += received.recv().expect("the sampler is running").records;
         }
         let samples = sampler.finish(Instant::now());
         assert_eq!((samples.produced.records, samples.produced.bytes), (seen, 10 * seen));
@@ -303,6 +300,6 @@ mod tests {
         assert_eq!(in_seconds, seen);
         assert!(samples.seconds.iter().is_sorted_by(|a, b| a.at <= b.at));
         assert!(samples.client_memory.resident.is_some());
-        assert_eq!(samples.broker_memory, Memory::default(), "nobody was looked at");
+        assert_eq!(samples.broker_memory, Memory::default(), "no broker was probed");
     }
 }

@@ -1,4 +1,4 @@
-//! What was measured in one line: every setting that decides the figure.
+//! A benchmark's one-line title, which lists every setting that affects the result.
 
 use quire_command::output::{counted, thousands};
 use quire_protocol::limits;
@@ -6,7 +6,7 @@ use quire_protocol::limits;
 use super::report::{Scenario, Settings};
 use super::{quantity, remark};
 
-/// The settings as a title.
+/// Returns the title for `settings`.
 pub fn of(settings: &Settings) -> String {
     let scenario = match settings.scenario {
         Scenario::Produce => "produce",
@@ -44,7 +44,7 @@ pub fn of(settings: &Settings) -> String {
     format!("{scenario}: {}", parts.join(", "))
 }
 
-/// What bounds the records in flight, where it decides the latency.
+/// Describes the in-flight limit, if it affects the latency.
 fn in_flight(settings: &Settings) -> Option<String> {
     let memory = || quantity::memory(limits::PRODUCER_MEMORY_BYTES_DEFAULT as f64);
     match settings.in_flight {
@@ -53,7 +53,7 @@ fn in_flight(settings: &Settings) -> Option<String> {
     }
 }
 
-/// `1 KiB`, or a distribution as it was written.
+/// Formats a fixed size as `1 KiB`, and leaves a distribution as it was given.
 pub fn size(record_size: &str) -> String {
     record_size.parse().map_or_else(|_| record_size.to_owned(), quantity::memory)
 }
@@ -66,7 +66,7 @@ mod tests {
     use crate::sample;
 
     #[test]
-    fn the_title_has_every_setting_that_decides_the_figure() {
+    fn title_lists_every_relevant_setting() {
         let mut settings = sample::settings();
         settings.linger_ms = 0.0;
         let plain = of(&settings);

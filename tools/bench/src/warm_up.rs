@@ -1,11 +1,10 @@
-//! Memory made ready before each repetition: a virtual machine gives free memory back to its host after a second or two
-//! and pays for every page that it takes again, so that the page cache's first gigabytes are several times slower than
-//! what follows.
+//! Pre-faults memory before each repetition. A virtual machine returns free memory to its host after a second
+//! or two, and faulting it back in makes the first gigabytes of page cache several times slower.
 //!
-//! A process of the benchmark's own takes as much memory into use as the repetition may need, and lets go of it as free
-//! memory falls: what the brokers and the page cache take then was in use a moment before. It is a process of its own so
-//! that its work is nobody's processor time. It holds chunks of huge pages, and frees one after another. To free small pages
-//! would take a tenth of a processor from the measurement, and leave nothing for the page cache's large folios.
+//! A helper process touches as much memory as the repetition may need, and releases it as free memory falls,
+//! so that the brokers and the page cache get recently used pages. As a separate process, it adds nothing to
+//! the measured CPU time. It holds chunks of huge pages: freeing small pages would cost a tenth of a core,
+//! and leave no room for the page cache's large folios.
 
 use std::fs;
 use std::io;
@@ -25,16 +24,16 @@ use tokio::process::{Child, ChildStdin, Command};
 use super::machine;
 
 const CHUNK_BYTES: u64 = 64 * 1024 * 1024;
-/// What is kept free beyond what was free at first: what a repetition may take before the next look (bytes).
+/// Memory kept free beyond the initial free memory: as much as a repetition may allocate between two polls.
 const AHEAD_BYTES: u64 = 256 * 1024 * 1024;
-const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// What is made ready unless told otherwise (bytes), and the part of available memory that it must not exceed.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The default amount to pre-fault. It is capped at 1/`MEMORY_SHARE` of the available memory.
 const DEFAULT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 const MEMORY_SHARE: u64 = 4;
-/// What the process says when it is done.
+/// The line that the helper prints once it holds the memory.
 const READY: &str = "ready\n";
 
-/// What is made ready unless told otherwise (bytes).
+/// Returns the default amount to pre-fault (bytes).
 pub fn default_bytes() -> u64 {
     machine::memory_available().map_or(0, |available| DEFAULT_BYTES.min(available / MEMORY_SHARE))
 }
@@ -47,20 +46,20 @@ pub struct HoldArgs {
     bytes: u64,
 }
 
-/// Memory that was in use a moment before; to be held until the repetition is over.
+/// A handle to the helper process. Keep it until the repetition is over.
 #[derive(Debug)]
 #[must_use = "the memory is given back to the host soon after this is dropped"]
 pub struct WarmMemory {
     /// Killed when dropped.
     _process: Child,
-    /// Its end, however this process ends, ends the other.
+    /// The helper exits when this closes, which happens however this process exits.
     _stdin: ChildStdin,
 }
 
-/// Has so many bytes of memory at hand for what follows.
+/// Starts a helper that pre-faults `bytes` of memory, and waits until it has.
 ///
 /// # Errors
-/// If the process that holds them does not start, or gets no memory.
+/// If the helper does not start or cannot allocate.
 pub async fn memory(bytes: u64) -> Result<WarmMemory, Failure> {
     let failed = |what: &str| {
         Failure::failed(format!("no memory was made ready: {what}"))
@@ -87,16 +86,17 @@ pub async fn memory(bytes: u64) -> Result<WarmMemory, Failure> {
 fn spawn(bytes: u64) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["bench", "hold", "--bytes", &bytes.to_string()]);
-    // In a group of its own: Ctrl-C reaches this process alone.
+    // With its own process group the helper does not receive Ctrl-C.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
 }
 
-/// The process's side: takes memory into use, says so, and lets go of it until standard input ends.
+/// Runs in the helper: touches the memory, reports that it is ready, and releases memory on demand until
+/// standard input closes.
 ///
 /// # Errors
-/// If there is no memory to be had.
+/// If the memory cannot be allocated.
 pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
-    // The rest of the machine goes on.
+    // Leave a quarter for the rest of the machine.
     let bytes = args.bytes.min(machine::memory_available().map_or(u64::MAX, |available| available / 4 * 3));
     let held = tokio::task::spawn_blocking(move || take(bytes)).await;
     let held = held.map_err(io::Error::other).flatten();
@@ -104,11 +104,11 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
     let cgroups = Cgroup::limiting();
     let floor = memory_free(&cgroups).unwrap_or(0) + AHEAD_BYTES;
     output::print(READY)?;
-    // Ends with the process.
+    // The thread is never joined: it ends with the process.
     thread::spawn(move || {
         while !held.is_empty() {
             match memory_free(&cgroups) {
-                Some(free) if free >= floor => thread::sleep(LOOK_EVERY),
+                Some(free) if free >= floor => thread::sleep(POLL_INTERVAL),
                 _ => drop(held.pop()),
             }
         }
@@ -117,7 +117,7 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Takes so many bytes of memory into use, in chunks.
+/// Allocates and touches `bytes` of memory, in chunks.
 fn take(bytes: u64) -> io::Result<Vec<HeldMemory>> {
     let chunk = |start: u64| HeldMemory::take((bytes - start).min(CHUNK_BYTES) as usize);
     (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_is_in_use_and_in_chunks() {
+    fn held_memory_is_touched_and_chunked() {
         let held = take(2 * CHUNK_BYTES + 4096).expect("there is memory");
         let lengths: Vec<_> = held.iter().map(|chunk| chunk.as_ref().len() as u64).collect();
         assert_eq!(lengths, [CHUNK_BYTES, CHUNK_BYTES, 4096]);
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
-    fn the_default_leaves_most_of_the_memory_alone() {
-        let available = machine::memory_available().expect("the system tells");
+    fn default_is_at_most_half_of_available_memory() {
+        let available = machine::memory_available().expect("/proc is readable");
         assert!(default_bytes() > 0 && default_bytes() <= available / 2);
     }
 }

@@ -1,4 +1,4 @@
-//! Carries a plan out: does each thing to the cluster at its time, waits for writes to come back, and tells how long it took.
+//! Executes a plan: injects each fault at its time, waits for writes to resume, and measures the outage.
 
 use std::time::Duration;
 
@@ -7,41 +7,42 @@ use quire_protocol::BrokerId;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, ClusterError, Node};
+use super::journal::Journal;
 use super::plan::{Fault, Step};
-use super::record::Record;
 
-/// How long writes may take to come back everywhere after a fault is over.
+/// How long writes may take to resume on every partition after a fault ends.
 pub const RESUME_TIME_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long the question who leads may take while everything is well.
-const ASK_TIME_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Timeout for looking up a partition's leader.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A fault that was carried out.
+/// The result of an injected fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Done {
-    /// When it began, after the start.
+pub struct FaultOutcome {
+    /// When it started, relative to the start of the drill.
     pub at: Duration,
-    /// In words.
+    /// Its description.
     pub what: String,
-    /// How long writes stood still.
+    /// How long writes were unavailable.
     pub unavailable: Duration,
-    /// Whether they came back everywhere.
+    /// Whether writes resumed on every partition.
     pub has_resumed: bool,
 }
 
-/// Does one step of a plan. Returns when writes have come back, or have not in [`RESUME_TIME_MAX`].
+/// Executes one step of a plan. Returns when writes have resumed, or [`RESUME_TIME_MAX`] after the fault
+/// ended.
 ///
 /// # Errors
-/// If a broker does not do what it is told.
-pub async fn carry_out(
+/// If a broker cannot be signalled, stopped or restarted.
+pub async fn inject(
     step: Step,
     cluster: &mut Cluster,
     client: &Client,
     topic: &str,
-    record: &Record,
+    journal: &Journal,
     announce: impl Fn(&str),
-) -> Result<Done, ClusterError> {
-    sleep(step.at.saturating_sub(record.elapsed())).await;
+) -> Result<FaultOutcome, ClusterError> {
+    sleep(step.at.saturating_sub(journal.elapsed())).await;
     let target = match step.fault {
         Fault::KillLeader { partition, .. }
         | Fault::PauseLeader { partition, .. }
@@ -50,28 +51,28 @@ pub async fn carry_out(
     };
     let what = describe(step.fault, target.as_ref(), cluster.brokers());
     announce(&what);
-    let at = record.fault(&what);
+    let at = journal.fault(&what);
     match (step.fault, target) {
-        (Fault::KillLeader { away, .. }, Some(target)) => {
+        (Fault::KillLeader { downtime, .. }, Some(target)) => {
             node(cluster, target.broker)?.kill()?;
-            sleep(away).await;
+            sleep(downtime).await;
             node(cluster, target.broker)?.start()?;
         }
-        (Fault::PauseLeader { away, .. }, Some(target)) => {
+        (Fault::PauseLeader { downtime, .. }, Some(target)) => {
             node(cluster, target.broker)?.pause()?;
-            sleep(away).await;
+            sleep(downtime).await;
             node(cluster, target.broker)?.resume()?;
         }
-        (Fault::Partition { away, .. }, Some(target)) => {
+        (Fault::Partition { downtime, .. }, Some(target)) => {
             node(cluster, target.broker)?.cut_off_clients();
-            sleep(away).await;
+            sleep(downtime).await;
             node(cluster, target.broker)?.reconnect_clients();
         }
-        (Fault::KillAll { away }, _) => {
+        (Fault::KillAll { downtime }, _) => {
             for node in cluster.nodes_mut() {
                 node.kill()?;
             }
-            sleep(away).await;
+            sleep(downtime).await;
         }
         (Fault::RollingRestart, _) => {
             for node in cluster.nodes_mut() {
@@ -83,20 +84,20 @@ pub async fn carry_out(
         (Fault::KillLeader { .. } | Fault::PauseLeader { .. } | Fault::Partition { .. }, None) => {}
     }
     cluster.heal().await?;
-    record.note("everything runs again");
-    let has_resumed = resumed(record).await;
-    let unavailable = record.end_fault().unwrap_or_default();
-    Ok(Done { at, what, unavailable, has_resumed })
+    journal.note("everything runs again");
+    let has_resumed = resumed(journal).await;
+    let unavailable = journal.end_fault().unwrap_or_default();
+    Ok(FaultOutcome { at, what, unavailable, has_resumed })
 }
 
-/// The broker to do something to, and how many partitions it leads, if anybody could say.
+/// The broker that a fault hits, and how many partitions it leads, if known.
 struct Target {
     broker: BrokerId,
     leads: Option<usize>,
 }
 
 async fn target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> Target {
-    let asked = tokio::time::timeout(ASK_TIME_MAX, client.admin().describe_topic(topic)).await;
+    let asked = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
     let partitions = asked.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
     let index = PartitionIndex(partition);
     let leader = partitions.iter().find(|found| found.partition == index).and_then(|found| found.leader);
@@ -105,7 +106,7 @@ async fn target(client: &Client, topic: &str, partition: u32, cluster: &mut Clus
             let leads = partitions.iter().filter(|found| found.leader == Some(broker)).count();
             Target { broker, leads: Some(leads) }
         }
-        // Nobody says who leads: any broker is as good as another.
+        // The leader is unknown, so any broker will do.
         None => Target { broker: BrokerId(partition % cluster.brokers() + 1), leads: None },
     }
 }
@@ -123,25 +124,25 @@ fn describe(fault: Fault, target: Option<&Target>, brokers: u32) -> String {
         .unwrap_or_else(|| if brokers == 1 { "the broker".into() } else { format!("all {brokers} brokers") });
     match fault {
         Fault::KillLeader { .. } => format!("kill -9 {who}"),
-        Fault::PauseLeader { away, .. } => format!("SIGSTOP {who} for {:.1} s", away.as_secs_f64()),
-        Fault::Partition { away, .. } => {
-            format!("cut clients off {who} for {:.1} s", away.as_secs_f64())
+        Fault::PauseLeader { downtime, .. } => format!("SIGSTOP {who} for {:.1} s", downtime.as_secs_f64()),
+        Fault::Partition { downtime, .. } => {
+            format!("cut clients off {who} for {:.1} s", downtime.as_secs_f64())
         }
         Fault::KillAll { .. } => format!("kill -9 {who}"),
         Fault::RollingRestart => format!("restart {who}"),
     }
 }
 
-/// Waits until every partition has acknowledged something from now on, for [`RESUME_TIME_MAX`] at most; says whether they
-/// did.
-pub async fn resumed(record: &Record) -> bool {
-    let since = record.elapsed();
+/// Waits up to [`RESUME_TIME_MAX`] for a new acknowledgement from every partition, and returns whether all
+/// arrived.
+pub async fn resumed(journal: &Journal) -> bool {
+    let since = journal.elapsed();
     let deadline = since + RESUME_TIME_MAX;
-    while !record.is_all_acknowledging_since(since) {
-        if record.elapsed() > deadline {
+    while !journal.is_all_acknowledging_since(since) {
+        if journal.elapsed() > deadline {
             return false;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }

@@ -1,9 +1,10 @@
-//! Brokers as processes of their own, on this machine, for as long as somebody holds them: started, killed, paused,
-//! ended in order, and started again on the same data and ports.
+//! Runs brokers as local child processes that can be killed, paused, stopped, and restarted with the same
+//! data and ports.
 //!
-//! Nothing outlives its owner. A broker is killed when its [`Node`] is dropped, also by a panic; it runs in a process group
-//! of its own, so that Ctrl-C reaches the owner alone; and its standard input is a pipe from the owner, at whose end it
-//! stops: that end comes even if the owner is killed.
+//! No broker outlives its parent:
+//! - It is killed when its [`Node`] is dropped, even by a panic.
+//! - It has its own process group, so that Ctrl-C reaches only the parent.
+//! - It stops when its standard input closes, which happens even if the parent is killed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,122 +24,122 @@ use tokio::time::sleep;
 
 use super::relay::{Conditions, Direction, UdpRelay};
 
-/// How long a broker may take until it serves.
+/// How long a broker may take to become ready.
 pub const START_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long a broker may take to end when it is asked to.
+/// How long a broker may take to exit after SIGTERM.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often another process is looked at: it sends no event to a stranger.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Longest wait for one answer about readiness.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// What of a log is told in an error (bytes).
+/// How often a broker is polled for readiness or exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Timeout of one request to the admin server.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How much of the end of a log is included in an error.
 const LOG_TAIL_BYTES: usize = 2000;
 
-/// Why a broker did not do what it was told.
+/// An error in controlling a broker process.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The system refused.
+    /// A system call failed.
     #[error("broker {broker}: {what}: {source}")]
     System {
-        /// Which one.
+        /// The broker.
         broker: BrokerId,
-        /// What was asked of the system.
+        /// The operation that failed.
         what: &'static str,
-        /// Its answer.
+        /// The system's error.
         source: io::Error,
     },
-    /// It ended by itself.
+    /// The broker exited unexpectedly, or with a failure status.
     #[error("broker {broker} ended with {status}; its log ends:\n{log}")]
     Ended {
-        /// Which one.
+        /// The broker.
         broker: BrokerId,
-        /// How.
+        /// Its exit status.
         status: ExitStatus,
         /// The end of its log.
         log: String,
     },
-    /// It did not serve, or not end, in time.
+    /// The broker did not become ready, or did not exit, in time.
     #[error("broker {broker} did not {what} within {after:?}; its log ends:\n{log}")]
-    TooLate {
-        /// Which one.
+    TimedOut {
+        /// The broker.
         broker: BrokerId,
-        /// What was waited for.
+        /// The awaited event.
         what: &'static str,
-        /// How long.
+        /// The timeout.
         after: Duration,
         /// The end of its log.
         log: String,
     },
-    /// The cluster refused what a new broker needs.
+    /// A client operation failed, such as creating a join token.
     #[error(transparent)]
     Client(#[from] Error),
-    /// It was told something that it is in no state for.
+    /// The operation needs a running broker.
     #[error("broker {0} does not run")]
     NotRunning(BrokerId),
 }
 
-/// What a broker is started with.
+/// The settings of one broker process.
 #[derive(Debug, Clone)]
 pub struct NodeSetup {
     /// The `quire` binary.
     pub binary: PathBuf,
-    /// Where its data, configuration and log are kept, each under its number.
+    /// The folder for its data, configuration and log, which are named after its id.
     pub folder: PathBuf,
-    /// Its number.
+    /// The broker id.
     pub id: BrokerId,
-    /// The seed of a relay between clients and it, if there is to be one.
+    /// The seed of a relay between clients and this broker; `None` for no relay.
     pub relay: Option<u64>,
-    /// The seed of a relay between other brokers and it, if there is to be one.
+    /// The seed of a relay between other brokers and this one; `None` for no relay.
     pub peer_relay: Option<u64>,
-    /// Where its data is kept, if elsewhere than in the folder; need not exist.
+    /// A data directory outside `folder`. It need not exist.
     pub data: Option<PathBuf>,
-    /// How it comes into its cluster, at its first start.
+    /// How it enters a cluster on its first start.
     pub first_start: FirstStart,
-    /// Command words in front of the binary (`strace …`).
+    /// A command to run the binary under, such as `strace …`.
     pub wrapper: Vec<String>,
 }
 
-/// How a broker comes into a cluster.
+/// How a broker enters a cluster on its first start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FirstStart {
-    /// Not at all: it is one by itself.
-    Alone,
-    /// It founds one.
-    Found,
-    /// It joins that of the broker that clients reach at this address.
+    /// It runs standalone.
+    Standalone,
+    /// It bootstraps a new cluster.
+    Bootstrap,
+    /// It joins an existing cluster.
     Join {
-        /// The address.
+        /// The client address of a member.
         at: SocketAddr,
-        /// What lets it in.
+        /// The join token.
         token: String,
     },
 }
 
-/// A broker process with its data and its ports, which it keeps from start to start.
+/// A broker process. Its data and ports stay the same across restarts.
 #[derive(Debug)]
 pub struct Node {
     setup: NodeSetup,
     listen: SocketAddr,
     peer_listen: SocketAddr,
     admin: SocketAddr,
-    /// What clients are told to connect to.
+    /// The relay advertised to clients.
     relay: Option<UdpRelay>,
-    /// What other brokers are told to connect to.
+    /// The relay advertised to other brokers.
     peer_relay: Option<UdpRelay>,
     child: Option<Child>,
     is_paused: bool,
 }
 
 impl Node {
-    /// Takes free ports, and writes the configuration; starts nothing yet.
+    /// Picks free ports and writes the configuration, without starting the broker.
     ///
     /// # Errors
-    /// If the folder cannot be written, or there is no free port.
+    /// If the folder cannot be written, or no port is free.
     pub async fn new(setup: NodeSetup) -> Result<Node, ClusterError> {
         let id = setup.id;
         let failed = |what| system(id, what);
         let listen = free_udp_address(Ipv4Addr::LOCALHOST).map_err(failed("no free port"))?;
-        // A relay between brokers tells them apart by their addresses.
+        // A peer relay identifies brokers by their IP address, so each needs its own.
         let peer_host = match setup.peer_relay {
             Some(_) => Ipv4Addr::new(127, 0, 0, u8::try_from(id.0 + 1).unwrap_or(u8::MAX)),
             None => Ipv4Addr::LOCALHOST,
@@ -164,61 +165,58 @@ impl Node {
         Ok(node)
     }
 
-    /// Its number.
+    /// Returns the broker id.
     pub fn id(&self) -> BrokerId {
         self.setup.id
     }
 
-    /// Where it listens for clients, whatever it advertises.
+    /// Returns the address of the client listener, which may differ from the advertised one.
     pub fn address(&self) -> SocketAddr {
         self.listen
     }
 
-    /// Where it listens for other brokers, whatever it advertises.
+    /// Returns the address of the peer listener, which may differ from the advertised one.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_listen
     }
 
-    /// Where its admin server answers.
+    /// Returns the address of the admin server.
     pub fn admin(&self) -> SocketAddr {
         self.admin
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data(&self) -> PathBuf {
         let in_folder = || self.setup.folder.join(format!("broker-{}", self.setup.id));
         self.setup.data.clone().unwrap_or_else(in_folder)
     }
 
-    /// The relay between clients and it, if there is one.
+    /// Returns the relay between clients and this broker, if any.
     pub fn relay(&self) -> Option<&UdpRelay> {
         self.relay.as_ref()
     }
 
-    /// The address that it sends to other brokers from: its own alone if there is a relay between brokers.
+    /// Returns the source address of its peer traffic. With peer relays, it is unique to this broker.
     fn peer_host(&self) -> IpAddr {
         self.peer_listen.ip()
     }
 
-    /// Its log, over all of its starts.
+    /// Returns the path of its log file, which every start appends to.
     pub fn log(&self) -> PathBuf {
         self.file("log")
     }
 
-    /// The id of its process, while it runs.
+    /// Returns the process id while the broker runs.
     pub fn process(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it is stopped by a signal.
+    /// Returns whether the process is suspended by SIGSTOP.
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// Starts the process, and returns without waiting for it to serve.
-    ///
-    /// # Errors
-    /// If the system gives no process.
+    /// Spawns the process, without waiting until it is ready.
     pub fn start(&mut self) -> Result<(), ClusterError> {
         let id = self.setup.id;
         let failed = |what| system(id, what);
@@ -245,77 +243,74 @@ impl Node {
         Ok(())
     }
 
-    /// Later starts know from the data directory.
+    /// Only the first start needs flags. Later starts read the cluster from the data directory.
     fn first_start_flags(&self) -> Vec<String> {
         let is_first = !self.data().exists();
         match &self.setup.first_start {
-            FirstStart::Found if is_first => vec!["--init".to_owned()],
+            FirstStart::Bootstrap if is_first => vec!["--init".to_owned()],
             FirstStart::Join { at, .. } if is_first => vec!["--join".to_owned(), at.to_string()],
             _ => Vec::new(),
         }
     }
 
-    /// Waits until it serves, and returns how long that took.
+    /// Waits until the broker is ready, and returns how long that took.
     ///
     /// # Errors
-    /// If it ends, or takes too long.
+    /// If it exits or times out.
     pub async fn ready(&mut self) -> Result<Duration, ClusterError> {
         let started = Instant::now();
         loop {
-            self.still_runs()?;
+            self.check_running()?;
             if is_ready(self.admin).await && self.has_profile() {
                 return Ok(started.elapsed());
             }
             if started.elapsed() > START_TIME_MAX {
-                return Err(self.too_late("serve", START_TIME_MAX));
+                return Err(self.timed_out("serve", START_TIME_MAX));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A client of this broker, as soon as it serves.
+    /// Waits until the broker is ready, and connects to it.
     ///
     /// # Errors
-    /// If it ends, takes too long, or refuses the client.
+    /// If it exits, times out or rejects the client.
     pub async fn client(&mut self) -> Result<Client, ClusterError> {
         self.ready().await?;
         Ok(Client::connect_with(self.profile()?).await?)
     }
 
-    /// The value of a metric without labels, as the broker tells it now.
+    /// Fetches the current value of a metric without labels.
     ///
     /// # Errors
-    /// If it does not answer, or knows no such metric.
+    /// If the broker does not respond or has no such metric.
     pub async fn metric(&self, name: &str) -> io::Result<f64> {
-        let page = get(self.admin, "/metrics", ANSWER_TIME_MAX).await?.into_body();
+        let page = get(self.admin, "/metrics", RESPONSE_TIME_MAX).await?.into_body();
         let values = page.lines().filter_map(|line| line.split_once(' '));
         let value = values.filter(|(found, _)| *found == name).find_map(|(_, value)| value.parse().ok());
         value.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no metric {name}")))
     }
 
-    /// Another version of the binary from its next start on.
+    /// Sets the binary for later starts.
     pub fn set_binary(&mut self, binary: PathBuf) {
         self.setup.binary = binary;
     }
 
-    /// Command words in front of the binary from its next start on.
+    /// Sets the command that later starts run the binary under.
     pub fn set_wrapper(&mut self, wrapper: Vec<String>) {
         self.setup.wrapper = wrapper;
     }
 
-    /// A broker of a cluster writes it right after it began to serve.
+    /// A cluster member writes its client profile just after it becomes ready.
     fn has_profile(&self) -> bool {
-        self.setup.first_start == FirstStart::Alone || self.data().join(CLIENT_PROFILE).exists()
+        self.setup.first_start == FirstStart::Standalone || self.data().join(CLIENT_PROFILE).exists()
     }
 
-    /// Ends it as a crash would: SIGKILL, and reaped.
-    ///
-    /// # Errors
-    /// If it does not run.
+    /// Kills the process with SIGKILL and reaps it.
     pub fn kill(&mut self) -> Result<(), ClusterError> {
         let mut child = self.child.take().ok_or(ClusterError::NotRunning(self.setup.id))?;
         self.is_paused = false;
-        // One that has just ended by itself cannot be killed, which makes no difference.
+        // This fails only if the process has just exited.
         let _ = child.kill();
         let reaped = child.wait();
         let broker = self.setup.id;
@@ -326,40 +321,34 @@ impl Node {
         })
     }
 
-    /// Stops it where it stands: SIGSTOP.
-    ///
-    /// # Errors
-    /// If it does not run.
+    /// Suspends the process with SIGSTOP.
     pub fn pause(&mut self) -> Result<(), ClusterError> {
         self.signal(Signal::STOP)?;
         self.is_paused = true;
         Ok(())
     }
 
-    /// Lets it go on: SIGCONT.
-    ///
-    /// # Errors
-    /// If it does not run.
+    /// Resumes the process with SIGCONT.
     pub fn resume(&mut self) -> Result<(), ClusterError> {
         self.signal(Signal::CONT)?;
         self.is_paused = false;
         Ok(())
     }
 
-    /// Nothing passes between clients and it any more; without a relay nothing changes.
+    /// Drops all traffic between clients and this broker. Does nothing without a relay.
     pub fn cut_off_clients(&self) {
-        self.relay.iter().for_each(|relay| relay.weather().cut());
+        self.relay.iter().for_each(|relay| relay.link().cut());
     }
 
-    /// Clients and it reach each other again.
+    /// Restores traffic between clients and this broker.
     pub fn reconnect_clients(&self) {
-        self.relay.iter().for_each(|relay| relay.weather().clear());
+        self.relay.iter().for_each(|relay| relay.link().clear());
     }
 
-    /// Ends it as an operator would: SIGTERM, and waits for it to drain.
+    /// Sends SIGTERM, waits for the broker to drain and exit, and returns how long that took.
     ///
     /// # Errors
-    /// If it does not end well, or not in time.
+    /// If it exits with a failure or times out.
     pub async fn terminate(&mut self) -> Result<Duration, ClusterError> {
         self.signal(Signal::TERM)?;
         let asked = Instant::now();
@@ -372,30 +361,30 @@ impl Node {
                 };
             }
             if asked.elapsed() > STOP_TIME_MAX {
-                return Err(self.too_late("end", STOP_TIME_MAX));
+                return Err(self.timed_out("end", STOP_TIME_MAX));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether it runs: an error if it ended without being told to.
+    /// Checks that the process is running.
     ///
     /// # Errors
-    /// If it does not run.
-    pub fn still_runs(&mut self) -> Result<(), ClusterError> {
+    /// If it was not started or has exited.
+    pub fn check_running(&mut self) -> Result<(), ClusterError> {
         match self.ended()? {
             None => Ok(()),
             Some(status) => Err(ClusterError::Ended { broker: self.setup.id, status, log: self.log_tail() }),
         }
     }
 
-    /// What its first client needs; the broker writes it before it serves.
+    /// Loads a client profile for this broker from its data directory.
     ///
     /// # Errors
-    /// If it is not there.
+    /// If the broker has not written its credentials yet.
     pub fn profile(&self) -> Result<Profile, ClusterError> {
         let address = self.relay.as_ref().map_or(self.listen, UdpRelay::address);
-        if self.setup.first_start != FirstStart::Alone {
+        if self.setup.first_start != FirstStart::Standalone {
             let profile = Profile::load_file(&self.data().join(CLIENT_PROFILE)).map_err(Error::from)?;
             return Ok(profile.at(format!("quire://{address}")));
         }
@@ -415,7 +404,7 @@ impl Node {
         if let Some(relay) = &self.relay {
             network.push_str(&format!("advertise = \"{}\"\n", relay.address()));
         }
-        if self.setup.first_start != FirstStart::Alone {
+        if self.setup.first_start != FirstStart::Standalone {
             network.push_str(&format!("peer_listen = \"{}\"\n", self.peer_listen));
             if let Some(relay) = &self.peer_relay {
                 network.push_str(&format!("peer_advertise = \"{}\"\n", relay.address()));
@@ -427,7 +416,7 @@ impl Node {
     }
 
     fn file(&self, extension: &str) -> PathBuf {
-        // Not with_extension: the folder's name may have a dot.
+        // Not `with_extension`: the folder's name may contain a dot.
         self.setup.folder.join(format!("broker-{}.{extension}", self.setup.id))
     }
 
@@ -447,11 +436,11 @@ impl Node {
         })
     }
 
-    fn too_late(&self, what: &'static str, after: Duration) -> ClusterError {
-        ClusterError::TooLate { broker: self.setup.id, what, after, log: self.log_tail() }
+    fn timed_out(&self, what: &'static str, after: Duration) -> ClusterError {
+        ClusterError::TimedOut { broker: self.setup.id, what, after, log: self.log_tail() }
     }
 
-    /// The end of its log.
+    /// Returns the end of its log file.
     pub fn log_tail(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]).trim_end().to_owned()
@@ -461,33 +450,33 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if self.child.is_some() {
-            // Nobody is left to tell.
+            // A destructor cannot report the error.
             let _ = self.kill();
         }
     }
 }
 
-/// What the brokers of a cluster are started with.
+/// The settings of a cluster of broker processes.
 #[derive(Debug, Clone)]
 pub struct ClusterSetup {
     /// The `quire` binary.
     pub binary: PathBuf,
-    /// Where everything is kept.
+    /// The folder for data, configurations and logs.
     pub folder: PathBuf,
-    /// How many brokers; they are numbered from 1 on.
+    /// The number of brokers. Ids start at 1.
     pub brokers: u32,
-    /// The seed of relays between clients and each broker, if there are to be any.
+    /// The seed of the relays between clients and brokers; `None` for no relays.
     pub relays: Option<u64>,
-    /// The seed of relays between the brokers, if there are to be any.
+    /// The seed of the relays between brokers; `None` for no relays.
     pub peer_relays: Option<u64>,
-    /// Brokers whose data is kept elsewhere, and where: folders that need not exist.
+    /// Data directories outside `folder`, by broker. They need not exist.
     pub data: BTreeMap<BrokerId, PathBuf>,
-    /// Command words in front of the binary, of brokers that have any.
+    /// Commands to run the binary under, by broker.
     pub wrappers: BTreeMap<BrokerId, Vec<String>>,
 }
 
 impl ClusterSetup {
-    /// So many brokers that reach each other and their clients directly.
+    /// Returns the settings for `brokers` brokers without relays.
     pub fn new(binary: &Path, folder: &Path, brokers: u32) -> ClusterSetup {
         ClusterSetup {
             binary: binary.to_owned(),
@@ -515,7 +504,7 @@ impl ClusterSetup {
     }
 }
 
-/// The brokers of one drill.
+/// A set of broker processes.
 #[derive(Debug)]
 pub struct Cluster {
     setup: ClusterSetup,
@@ -523,24 +512,19 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The brokers of `setup`, which serve: one by itself, or a cluster that the first one founds and the others join.
-    ///
-    /// # Errors
-    /// If one does not come up.
+    /// Starts a standalone broker, or a cluster that broker 1 bootstraps and the others join. Waits until all
+    /// are ready.
     pub async fn start(setup: ClusterSetup) -> Result<Cluster, ClusterError> {
         let brokers = setup.brokers;
         let mut cluster = Cluster { setup, nodes: Vec::new() };
-        cluster.add(if brokers == 1 { FirstStart::Alone } else { FirstStart::Found }).await?;
+        cluster.add(if brokers == 1 { FirstStart::Standalone } else { FirstStart::Bootstrap }).await?;
         for _ in 1..brokers {
             cluster.grow(BrokerId(1)).await?;
         }
         Ok(cluster)
     }
 
-    /// Starts one more broker, which joins through this one, and waits until it serves.
-    ///
-    /// # Errors
-    /// If it does not come up.
+    /// Starts another broker, which joins through the member `through`, and waits until it is ready.
     pub async fn grow(&mut self, through: BrokerId) -> Result<(), ClusterError> {
         let member = self.node(through).ok_or(ClusterError::NotRunning(through))?;
         let (at, profile) = (member.address(), member.profile()?);
@@ -558,55 +542,55 @@ impl Cluster {
         Ok(())
     }
 
-    /// The brokers, in the order of their numbers.
+    /// Returns the brokers, ordered by id.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// The brokers, in the order of their numbers.
+    /// Returns the brokers, ordered by id.
     pub fn nodes_mut(&mut self) -> &mut [Node] {
         &mut self.nodes
     }
 
-    /// How many there are.
+    /// Returns the number of brokers.
     pub fn brokers(&self) -> u32 {
         self.nodes.len() as u32
     }
 
-    /// The broker of this number.
+    /// Returns the broker with this id.
     pub fn node(&mut self, id: BrokerId) -> Option<&mut Node> {
         self.nodes.iter_mut().find(|node| node.id() == id)
     }
 
-    /// How clients reach it.
+    /// Returns a client profile for the first broker.
     ///
     /// # Errors
-    /// If the first broker has not written it.
+    /// If that broker has not written its credentials yet.
     pub fn profile(&self) -> Result<Profile, ClusterError> {
         self.nodes[0].profile()
     }
 
-    /// Sets what becomes of everything that one broker sends to another, which takes relays between brokers: from now on,
-    /// and until the next [`Cluster::heal`] at most.
+    /// Sets the network conditions for traffic from one broker to another, until the next [`Cluster::heal`].
+    /// Needs peer relays.
     pub fn set_link(&self, from: BrokerId, to: BrokerId, conditions: Conditions) {
         let node = |id: BrokerId| self.nodes.iter().find(|node| node.id() == id);
         let (Some(from), Some(to)) = (node(from), node(to)) else { return };
-        // What it sends on connections that it made, and on those that the other one made.
+        // `from` sends both on connections that it opened and on connections that `to` opened.
         let made = to.peer_relay.iter().map(|relay| (relay, from, Direction::ToTarget));
         let taken = from.peer_relay.iter().map(|relay| (relay, to, Direction::FromTarget));
         for (relay, caller, direction) in made.chain(taken) {
-            relay.weather().set_of_host(caller.peer_host(), direction, conditions);
+            relay.link().set_for_host(caller.peer_host(), direction, conditions);
         }
     }
 
-    /// Everything runs that should, nothing is paused or cut off.
+    /// Restores all links, resumes or restarts every broker, and waits until all are ready.
     ///
     /// # Errors
-    /// If a broker ended, or does not serve.
+    /// If a broker exits or does not become ready.
     pub async fn heal(&mut self) -> Result<(), ClusterError> {
         for node in &mut self.nodes {
             node.reconnect_clients();
-            node.peer_relay.iter().for_each(|relay| relay.weather().clear());
+            node.peer_relay.iter().for_each(|relay| relay.link().clear());
             if node.is_paused() {
                 node.resume()?;
             }
@@ -620,10 +604,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all of them in order.
+    /// Stops every broker cleanly.
     ///
     /// # Errors
-    /// If one does not end well; the others have ended.
+    /// The first failure. The other brokers are still stopped.
     pub async fn terminate(&mut self) -> Result<(), ClusterError> {
         let mut first_failure = Ok(());
         for node in self.nodes.iter_mut().filter(|node| node.process().is_some()) {
@@ -638,17 +622,16 @@ fn system(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> Cluster
     move |source| ClusterError::System { broker, what, source }
 }
 
-/// A loopback address whose UDP port is free now.
+/// Returns a loopback address whose UDP port is currently free.
 fn free_udp_address(host: Ipv4Addr) -> io::Result<SocketAddr> {
     UdpSocket::bind((host, 0))?.local_addr()
 }
 
-/// A loopback address whose TCP port is free now.
+/// Returns a loopback address whose TCP port is currently free.
 fn free_tcp_address() -> io::Result<SocketAddr> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }
 
-/// Asks the broker's admin server.
 async fn is_ready(admin: SocketAddr) -> bool {
-    get(admin, "/readyz", ANSWER_TIME_MAX).await.is_ok_and(|response| response.status() == 200)
+    get(admin, "/readyz", RESPONSE_TIME_MAX).await.is_ok_and(|response| response.status() == 200)
 }

@@ -1,4 +1,4 @@
-//! The drill as it runs: the schedule line by line, and below it, on a terminal, what clients get at this moment.
+//! Live output of a drill: a line for each fault and, on a terminal, a status line with the current throughput.
 //!
 //! ```text
 //!  00:10   kill -9 broker 1 (leader of 8)        writes resumed in 0.71 s
@@ -15,15 +15,15 @@ use quire_command::time::show_took;
 use tokio::task::JoinHandle;
 use tokio::time::interval;
 
-use super::chaos::Done;
-use super::record::{Counts, Record};
+use super::chaos::FaultOutcome;
+use super::journal::{Counts, Journal};
 
-/// How often the line is drawn anew; each bar of it stands for so long.
+/// How often the status line is redrawn. Each bar of its sparkline covers this interval.
 const DRAW_EVERY: Duration = Duration::from_millis(250);
-/// Bars in the line: eight seconds.
+/// Bars in the sparkline: eight seconds.
 const BARS: usize = 32;
 const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// Width of the words for a fault, so that what follows stands in a column.
+/// Width of a fault's description, so that the outcomes line up.
 const FAULT_WIDTH: usize = 49;
 
 /// Shows a drill on standard error.
@@ -34,8 +34,8 @@ pub struct Display {
 }
 
 impl Display {
-    /// Begins to show what `record` counts, of a load of so many records a second.
-    pub fn start(record: Arc<Record>, rate: f64) -> Display {
+    /// Starts showing the progress of a load of `rate` records per second.
+    pub fn start(journal: Arc<Journal>, rate: f64) -> Display {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(10));
         bar.set_style(
             ProgressStyle::with_template("{spinner:.green} {prefix:.yellow}{wide_msg}").expect("a constant"),
@@ -46,25 +46,25 @@ impl Display {
             let mut line = Line::new(rate);
             loop {
                 ticks.tick().await;
-                shown.set_message(line.next(record.elapsed(), record.counts()));
+                shown.set_message(line.next(journal.elapsed(), journal.counts()));
                 shown.tick();
             }
         });
         Display { bar, drawing }
     }
 
-    /// A line that stays.
+    /// Prints a permanent line above the status line.
     pub fn note(&self, text: &str) {
         self.bar.suspend(|| output::note(text));
     }
 
-    /// What is being done to the cluster, for as long as it takes.
+    /// Shows the current fault in the status line.
     pub fn fault_begins(&self, what: &str) {
         self.bar.set_prefix(format!("{what}   "));
     }
 
-    /// A fault that is over.
-    pub fn fault(&self, done: &Done) {
+    /// Prints the result of a fault.
+    pub fn fault(&self, done: &FaultOutcome) {
         self.bar.set_prefix("");
         let palette = Palette::stderr();
         let took = show_took(done.unavailable);
@@ -75,7 +75,7 @@ impl Display {
         self.note(&format!(" {}   {:<FAULT_WIDTH$} {outcome}", clock(done.at), done.what));
     }
 
-    /// Takes the line off the screen.
+    /// Clears the status line.
     pub fn end(&self) {
         self.drawing.abort();
         self.bar.finish_and_clear();
@@ -88,12 +88,12 @@ impl Drop for Display {
     }
 }
 
-/// `00:10`
+/// Formats a time as `00:10`.
 pub fn clock(time: Duration) -> String {
     format!("{:02}:{:02}", time.as_secs() / 60, time.as_secs() % 60)
 }
 
-/// The line that is drawn anew, with what it remembers from one drawing to the next.
+/// The state of the status line between redraws.
 struct Line {
     rate: f64,
     before: Counts,
@@ -125,7 +125,7 @@ impl Line {
         )
     }
 
-    /// The rate asked for stands in the middle, so that catching up shows.
+    /// The target rate is at half height, so that catching up is visible.
     fn height(&self, count: u64) -> char {
         if count == 0 {
             return ' ';

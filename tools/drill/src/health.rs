@@ -1,44 +1,44 @@
-//! Whether a cluster is whole again once nothing is done to it any more: the liveness that a history does not show.
+//! Checks that a cluster becomes healthy once the faults stop. The history cannot show this liveness
+//! property.
 
 use std::time::{Duration, Instant};
 
 use quire_client::{BrokerState, Client, ClusterStatus};
 use tokio::time::{sleep, timeout};
 
-/// How long a cluster may take until it is whole again.
+/// How long a cluster may take to become healthy.
 pub const HEAL_TIME_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Longest wait for one answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until every broker serves and every partition has its leader and all of its replicas in sync; returns how long that
-/// took.
+/// Waits until every broker is unfenced and every partition has a leader and a full ISR. Returns how long
+/// that took.
 ///
 /// # Errors
-/// What is missing after [`HEAL_TIME_MAX`], in words.
+/// The problems that remain after [`HEAL_TIME_MAX`].
 pub async fn healthy(client: &Client) -> Result<Duration, String> {
     let started = Instant::now();
     loop {
         let admin = client.admin();
-        let missing = match timeout(ANSWER_TIME_MAX, admin.cluster_status()).await {
-            Ok(Ok(status)) => missing(&status),
+        let problems = match timeout(RESPONSE_TIME_MAX, admin.cluster_status()).await {
+            Ok(Ok(status)) => problems(&status),
             Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some(format!("no broker reported the cluster's status within {ANSWER_TIME_MAX:?}")),
+            Err(_) => Some(format!("no broker reported the cluster's status within {RESPONSE_TIME_MAX:?}")),
         };
-        match missing {
+        match problems {
             None => return Ok(started.elapsed()),
-            Some(missing) if started.elapsed() > HEAL_TIME_MAX => {
+            Some(problems) if started.elapsed() > HEAL_TIME_MAX => {
                 return Err(format!(
-                    "the cluster is not healthy {HEAL_TIME_MAX:?} after the load: {missing}"
+                    "the cluster is not healthy {HEAL_TIME_MAX:?} after the load: {problems}"
                 ));
             }
-            Some(_) => sleep(LOOK_EVERY).await,
+            Some(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// What is not as it should be.
-fn missing(status: &ClusterStatus) -> Option<String> {
+/// Describes the cluster's problems, if it has any.
+fn problems(status: &ClusterStatus) -> Option<String> {
     let fenced = status.brokers.iter().filter(|broker| broker.state != BrokerState::Unfenced).count();
     let counts = [
         (fenced as u64, "brokers that do not serve"),
@@ -46,12 +46,12 @@ fn missing(status: &ClusterStatus) -> Option<String> {
         (u64::from(status.under_replicated), "partitions with a replica that is not in sync"),
         (u64::from(status.recovering), "partitions whose leader may lack records"),
     ];
-    let missing: Vec<String> = counts
+    let problems: Vec<String> = counts
         .iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| format!("{count} {what}"))
         .collect();
-    (!missing.is_empty()).then(|| missing.join(", "))
+    (!problems.is_empty()).then(|| problems.join(", "))
 }
 
 #[cfg(test)]
@@ -59,13 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_lacks_nothing_is_whole() {
+    fn offline_and_under_replicated_partitions_are_unhealthy() {
         let mut status = ClusterStatus { partitions: 8, unbalanced: 3, ..ClusterStatus::default() };
-        assert_eq!(missing(&status), None);
+        assert_eq!(problems(&status), None);
         status.offline = 2;
         status.under_replicated = 1;
         assert_eq!(
-            missing(&status).as_deref(),
+            problems(&status).as_deref(),
             Some("2 partitions without a leader, 1 partitions with a replica that is not in sync")
         );
     }

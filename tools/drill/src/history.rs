@@ -1,4 +1,4 @@
-//! A history: what clients asked for, what they were answered and what they read, in the order in which it happened.
+//! A history: the clients' requests, responses and reads, in the order in which they happened.
 //!
 //! Every operation is one line of text, so that the history of a failed run can be read, searched and checked again:
 //! ```text
@@ -7,7 +7,7 @@
 //! 9     124870       2       ok     send 5a…-3 2:17 at 400 epoch 3
 //! 11    130001       5       ok     poll live 5a…-3 400=2:17 401=1:9
 //! ```
-//! A send is completed by naming its value again, because one process may have many on their way.
+//! The completion of a send repeats its value, because one process may have many sends in flight.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -17,59 +17,59 @@ use std::time::Duration;
 use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
-/// Whoever does one thing after the other: a producer, a consumer, the one who reads replicas.
+/// A logical client, as in Jepsen: a producer, a consumer or a replica reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Process(pub u32);
 
-/// What a record says: no two records that are sent say the same.
+/// The identity of a record. Every record that is sent has a different one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value {
-    /// The producer that made it.
+    /// The producer that sent it.
     pub producer: u32,
-    /// How many it made before.
+    /// How many records that producer sent before it.
     pub counter: u64,
 }
 
 impl Value {
-    /// Stands for a record that no producer can have made: it says nothing that can be read, or its bytes are not those
-    /// of its value. It is the same wherever the same bytes are, which `digest` stands for.
+    /// Returns the value for a corrupt record, which no producer can have sent. Equal bytes must give an
+    /// equal `digest`.
     pub fn unreadable(digest: u64) -> Value {
         Value { producer: u32::MAX, counter: digest }
     }
 }
 
-/// Where an operation stands in its life.
+/// The type of an operation, as in Jepsen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It was asked for.
+    /// The request was issued.
     Invoke,
-    /// It certainly happened.
+    /// It definitely took effect.
     Ok,
-    /// It certainly did not happen.
+    /// It definitely did not take effect.
     Fail,
-    /// Nobody knows whether it happened, or it is nothing that a client asked for.
+    /// Its outcome is unknown, or it is not a client request.
     Info,
 }
 
-/// What the reads of a poll count for.
+/// The phase of the drill in which a poll happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// While there is load, and faults.
+    /// During the load and the faults.
     Live,
-    /// After both, when everything is read once more from its beginning.
+    /// Afterwards, when every partition is read again from its start.
     Final,
 }
 
 /// One record as it was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
-    /// Where it stood.
+    /// Its offset.
     pub offset: Offset,
-    /// What it said.
+    /// Its value.
     pub value: Value,
 }
 
-/// What an operation is about.
+/// The content of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// A value is appended to a partition.
@@ -78,89 +78,89 @@ pub enum Action {
         partition: TopicPartition,
         /// The value.
         value: Value,
-        /// Where it came to stand; of an `Ok` alone.
+        /// The assigned offset; only for `Ok`.
         offset: Option<Offset>,
-        /// The leadership that it was appended in, as its acknowledgement says; of an `Ok` alone.
+        /// The leader epoch in the acknowledgement; only for `Ok`.
         epoch: Option<LeaderEpoch>,
     },
-    /// A process begins to read a partition here, with nothing in hand of what it read before.
+    /// A process starts reading a partition at an offset, with no records buffered.
     Seek {
         /// The partition.
         partition: TopicPartition,
-        /// The next offset it should be given.
+        /// The next offset that it should receive.
         offset: Offset,
     },
-    /// Records that a process was given, in order, of one partition that was assigned to it alone. Without a seek before it
-    /// the first one of a process may be anywhere.
+    /// Records that a process received, in order, from a partition assigned only to it. Without an earlier
+    /// seek, the first poll may start at any offset.
     Poll {
         /// The partition.
         partition: TopicPartition,
-        /// What the read counts for.
+        /// The phase of the drill.
         phase: Phase,
         /// The records.
         records: Vec<Read>,
     },
-    /// Records below the high watermark that one replica holds, in order; a replica is read in one pass, in as many of these
-    /// as it takes.
+    /// Records of one replica below the high watermark, in order. One pass over a replica yields many of
+    /// these.
     Replica {
         /// The partition.
         partition: TopicPartition,
-        /// Whose replica.
+        /// The replica's broker.
         broker: BrokerId,
         /// The records.
         records: Vec<Read>,
     },
-    /// A frame below the high watermark that one replica holds; its records are told as well.
+    /// A frame (a stored batch) of one replica below the high watermark. Its records are reported separately.
     Frame {
         /// The partition.
         partition: TopicPartition,
-        /// Whose replica.
+        /// The replica's broker.
         broker: BrokerId,
-        /// Its first record's.
+        /// Its base offset.
         offset: Offset,
-        /// The leadership that it was appended in.
+        /// The leader epoch in which it was appended.
         epoch: LeaderEpoch,
-        /// The chain up to and including it.
+        /// The hash chain up to and including this frame.
         chain: Chain,
     },
-    /// A replica was read from `from` to `to`, and all that was found there has been told.
+    /// Ends a pass over a replica: all of its records from `from` to `to` have been reported.
     ReplicaRead {
         /// The partition.
         partition: TopicPartition,
-        /// Whose replica.
+        /// The replica's broker.
         broker: BrokerId,
         /// Its log start offset.
         from: Offset,
         /// Its high watermark.
         to: Offset,
     },
-    /// Records below this offset are gone for good, whoever asks from now on.
+    /// Records below this offset are deleted, and no later read may return them.
     LogStart {
         /// The partition.
         partition: TopicPartition,
         /// The log start offset.
         offset: Offset,
     },
-    /// Something that happened around the clients: a fault and its end.
+    /// A comment, such as the start or end of a fault.
     Note(String),
 }
 
-/// One thing that happened.
+/// One entry of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Its place in the history, from 0.
+    /// Its position in the history, from 0.
     pub index: u64,
-    /// Since the history began.
+    /// Time since the history started.
     pub time: Duration,
-    /// Whose it is.
+    /// The process that performed it.
     pub process: Process,
-    /// Where it stands in its life.
+    /// Whether it is a request or an outcome.
     pub kind: Kind,
-    /// What it is about.
+    /// Its content.
     pub action: Action,
 }
 
-/// Numbers operations, and keeps them where they are wanted: the one place that decides what happened before what.
+/// Numbers operations and writes them out. This numbering defines the order of the history.
 #[derive(Debug)]
 pub struct Recorder<W> {
     next_index: u64,
@@ -168,15 +168,12 @@ pub struct Recorder<W> {
 }
 
 impl<W: Write> Recorder<W> {
-    /// Writes to `writer`, one line an operation.
+    /// Creates a recorder that writes one line per operation.
     pub fn new(writer: W) -> Recorder<W> {
         Recorder { next_index: 0, writer }
     }
 
-    /// Gives the operation its place, and writes it down.
-    ///
-    /// # Errors
-    /// If it can not be written.
+    /// Assigns the next index to an operation and writes it.
     pub fn record(
         &mut self,
         time: Duration,
@@ -190,10 +187,7 @@ impl<W: Write> Recorder<W> {
         Ok(operation)
     }
 
-    /// Hands over to the system what is still in hand.
-    ///
-    /// # Errors
-    /// If it can not be written.
+    /// Flushes the writer.
     pub fn flush(&mut self) -> io::Result<()> {
         self.writer.flush()
     }
@@ -268,7 +262,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A line that is no operation.
+/// A line that cannot be parsed as an operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a line of a history: {0:?}")]
 pub struct InvalidOperation(String);
@@ -374,7 +368,7 @@ fn parse_chain(word: &str) -> Option<Chain> {
     for (byte, digits) in chain.0.iter_mut().zip(digits) {
         *byte = u8::from_str_radix(digits?, 16).ok()?;
     }
-    // Neither shorter nor longer, and as it is written.
+    // The round trip rejects a wrong length and non-canonical digits.
     (chain.to_string() == word).then_some(chain)
 }
 
@@ -446,7 +440,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_operation_survives_its_line(index: u64, micros in 0u64..1 << 50, process: u32, action in action(), kind in 0..4) {
+        fn operation_round_trips_through_text(index: u64, micros in 0u64..1 << 50, process: u32, action in action(), kind in 0..4) {
             let kind = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info][kind as usize];
             let time = Duration::from_micros(micros);
             let operation = Operation { index, time, process: Process(process), kind, action };
@@ -454,13 +448,13 @@ mod tests {
         }
 
         #[test]
-        fn no_line_panics(line in ".{0,60}") {
+        fn parse_never_panics(line in ".{0,60}") {
             let _ = line.parse::<Operation>();
         }
     }
 
     #[test]
-    fn operations_are_numbered_as_they_come() {
+    fn operations_are_numbered_in_order() {
         let mut recorder = Recorder::new(Vec::new());
         for text in ["one", "two"] {
             let note = Action::Note(text.to_owned());

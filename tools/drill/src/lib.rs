@@ -3,11 +3,11 @@
 //! ```text
 //! plan (from a seed) ─► chaos ─► cluster (processes) ─► health, replicas
 //!                                   ▲
-//! workload (producers, consumers) ──┘ ─► record ─► history on disk
-//!                                              └─► checks ─► verdict
+//! workload (producers, consumers) ──┘ ─► journal ─► history on disk
+//!                                               └─► checks ─► verdict
 //! ```
-//! Its parts serve the tests too: the [`history`] of what clients asked for and were answered, the [`checks`] that judge it,
-//! the [`cluster`] of processes, and the [`relay`] between them.
+//! Tests use its parts too: the [`history`] of client requests and responses, the [`checks`] of that history, the [`cluster`]
+//! of broker processes, and the [`relay`] that injects network faults.
 #![forbid(unsafe_code)]
 
 pub mod availability;
@@ -17,9 +17,9 @@ pub mod cluster;
 pub mod group;
 pub mod health;
 pub mod history;
+pub mod journal;
 pub mod payload;
 pub mod plan;
-pub mod record;
 pub mod relay;
 pub mod replicas;
 pub mod report;
@@ -45,12 +45,12 @@ use quire_command::time;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use chaos::Done;
+use chaos::FaultOutcome;
 use cluster::{Cluster, ClusterError, ClusterSetup};
 use display::Display;
+use journal::Journal;
 use plan::{Scenario, plan};
-use record::Record;
-use replicas::Holders;
+use replicas::ReplicaAssignment;
 use report::Report;
 use workload::{Load, Workload};
 
@@ -107,7 +107,7 @@ pub struct DrillArgs {
 }
 
 impl DrillArgs {
-    /// What is done to the cluster; nothing to one that is not ours.
+    /// Returns the faults to inject; `None` for a cluster that the drill did not start.
     fn scenario(&self) -> Option<Scenario> {
         match self {
             DrillArgs { cluster: true, .. } => None,
@@ -119,19 +119,19 @@ impl DrillArgs {
         }
     }
 
-    fn again(&self, seed: u32) -> String {
+    fn repro_flags(&self, seed: u32) -> String {
         let scenario = self.scenario().map_or("--cluster", Scenario::option);
-        let mut again = format!("{scenario} --seed {seed:#010x}");
+        let mut repro_flags = format!("{scenario} --seed {seed:#010x}");
         if self.duration != Duration::from_secs(45) {
-            again.push_str(&format!(" --duration {}", time::show_span(self.duration)));
+            repro_flags.push_str(&format!(" --duration {}", time::show_span(self.duration)));
         }
         if self.brokers != BROKERS && !self.cluster {
-            again.push_str(&format!(" --brokers {}", self.brokers));
+            repro_flags.push_str(&format!(" --brokers {}", self.brokers));
         }
         if self.rate != 2000 {
-            again.push_str(&format!(" --rate {}", self.rate));
+            repro_flags.push_str(&format!(" --rate {}", self.rate));
         }
-        again
+        repro_flags
     }
 
     fn load(&self, seed: u32, brokers: u32) -> Load {
@@ -149,10 +149,10 @@ impl DrillArgs {
     }
 }
 
-/// Runs a drill; the exit code is its verdict.
+/// Runs a drill. The exit code is its verdict.
 ///
 /// # Errors
-/// If there is no cluster to put under load.
+/// If the cluster cannot be started or reached.
 pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
     if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
         return Err(Failure::usage(format!(
@@ -166,7 +166,7 @@ pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
         drilled = drill(choice, args, folder.path()) => Some(drilled),
         () = stop.stop() => None,
     };
-    // By now every process has ended, however it went.
+    // Dropping the drill's future has killed every broker.
     let mut report = match drilled {
         Some(Ok(report)) => report,
         Some(Err(failure)) => {
@@ -194,7 +194,7 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
                 Failure::failed(format!("cannot find the path of this program: {}", describe_io(&error)))
             })?;
             let mut setup = ClusterSetup::new(&binary, folder, args.brokers);
-            // A relay costs processor time on every datagram: only where there is something to cut.
+            // A relay costs CPU time for every datagram, so use it only to cut links.
             setup.relays = (args.scenario() == Some(Scenario::Partition)).then_some(u64::from(seed));
             Some(Cluster::start(setup).await.map_err(failed)?)
         }
@@ -209,57 +209,58 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
     };
     let load = args.load(seed, brokers);
     introduce(&load, brokers, seed);
-    fs::write(folder.join("seed"), format!("{}\n", args.again(seed)))
+    fs::write(folder.join("seed"), format!("{}\n", args.repro_flags(seed)))
         .map_err(|error| Failure::file(folder, &error))?;
     let history = folder.join("history.txt");
-    let record = Record::begin(&history, load.partitions).map_err(|error| Failure::file(&history, &error))?;
-    let record = Arc::new(record);
+    let journal =
+        Journal::create(&history, load.partitions).map_err(|error| Failure::file(&history, &error))?;
+    let journal = Arc::new(journal);
     let topic = load.topic.clone();
-    let mut loaded = under_load(args, seed, load, cluster.as_mut(), &client, &record).await?;
+    let mut loaded = under_load(args, seed, load, cluster.as_mut(), &client, &journal).await?;
     let mut replicas_read = None;
     if let Some(cluster) = &mut cluster {
-        match replicas_of(cluster, loaded.holders.as_ref(), u64::from(seed), &record).await {
+        match replicas_of(cluster, loaded.assignment.as_ref(), u64::from(seed), &journal).await {
             Ok(count) => replicas_read = count,
             Err(failure) => loaded.failures.push(failure),
         }
         loaded.failures.extend(cluster.nodes().iter().filter_map(|node| panicked(&node.log())));
     }
-    let (verdict, _) = record.end().map_err(|error| Failure::file(&history, &error))?;
-    let Loaded { duration, faults, failures, .. } = loaded;
+    let (verdict, _) = journal.end().map_err(|error| Failure::file(&history, &error))?;
+    let LoadOutcome { duration, faults, failures, .. } = loaded;
     let brokers = cluster.map_or(0, |cluster| cluster.brokers());
-    let again = args.again(seed);
+    let repro_flags = args.repro_flags(seed);
     let report =
-        Report { again, seed, brokers, duration, verdict, replicas_read, faults, failures, kept: None };
+        Report { repro_flags, seed, brokers, duration, verdict, replicas_read, faults, failures, kept: None };
     if args.cluster && report.is_clean() {
-        // On a failure it stays: it is what there is to look at.
+        // After a failure the topic is kept for inspection.
         client.admin().delete_topic(&topic).await?;
     }
     client.close().await;
     Ok(report)
 }
 
-/// What there is to tell of the time under load.
-struct Loaded {
+/// The results of the load phase.
+struct LoadOutcome {
     duration: Duration,
-    faults: Vec<Done>,
+    faults: Vec<FaultOutcome>,
     failures: Vec<String>,
-    /// Which replicas there should be, if the cluster said.
-    holders: Option<Holders>,
+    /// The topic's replica assignment, if the drill started the cluster.
+    assignment: Option<ReplicaAssignment>,
 }
 
-/// Ends the brokers in order and reads what each has on disk; says how many replicas that were.
+/// Stops the brokers cleanly, reads their replicas from disk, and returns how many were read.
 async fn replicas_of(
     cluster: &mut Cluster,
-    holders: Option<&Holders>,
+    assignment: Option<&ReplicaAssignment>,
     seed: u64,
-    record: &Record,
+    journal: &Journal,
 ) -> Result<Option<u32>, String> {
     cluster.terminate().await.map_err(|error| error.to_string())?;
-    let Some(holders) = holders else { return Ok(None) };
+    let Some(assignment) = assignment else { return Ok(None) };
     let data: BTreeMap<BrokerId, PathBuf> =
         cluster.nodes().iter().map(|node| (node.id(), node.data())).collect();
     let data = |broker| data.get(&broker).map(PathBuf::as_path);
-    let count = tokio::task::block_in_place(|| replicas::read(holders, data, seed, record));
+    let count = tokio::task::block_in_place(|| replicas::read(assignment, data, seed, journal));
     count.map(Some).map_err(|error| error.to_string())
 }
 
@@ -269,17 +270,17 @@ async fn under_load(
     load: Load,
     mut cluster: Option<&mut Cluster>,
     client: &Client,
-    record: &Arc<Record>,
-) -> Result<Loaded, Failure> {
+    journal: &Arc<Journal>,
+) -> Result<LoadOutcome, Failure> {
     let topic = load.topic.clone();
-    let mut workload = Workload::start(client.clone(), load, Arc::clone(record)).await?;
-    let display = Display::start(Arc::clone(record), f64::from(args.rate));
+    let mut workload = Workload::start(client.clone(), load, Arc::clone(journal)).await?;
+    let display = Display::start(Arc::clone(journal), f64::from(args.rate));
     let mut faults = Vec::new();
     let mut failures = Vec::new();
     if let (Some(cluster), Some(scenario)) = (cluster.as_mut(), args.scenario()) {
         for step in plan(scenario, args.duration, PARTITIONS, u64::from(seed)) {
             let announce = |what: &str| display.fault_begins(what);
-            let done = chaos::carry_out(step, cluster, client, &topic, record, announce).await;
+            let done = chaos::inject(step, cluster, client, &topic, journal, announce).await;
             match done {
                 Ok(done) => {
                     display.fault(&done);
@@ -292,8 +293,8 @@ async fn under_load(
             }
         }
     }
-    sleep(args.duration.saturating_sub(record.elapsed())).await;
-    let duration = record.elapsed();
+    sleep(args.duration.saturating_sub(journal.elapsed())).await;
+    let duration = journal.elapsed();
     failures.extend(workload.end_load().await.err().map(|error| format!("a producer gave up: {error}")));
     let reading = match cluster {
         Some(_) => "every partition is read once more, then every replica",
@@ -304,15 +305,15 @@ async fn under_load(
         failures.push(format!("the last reading failed: {error}"));
     }
     display.end();
-    let holders = match cluster {
-        // Whatever else a running cluster is busy with is nothing that the load did.
+    let assignment = match cluster {
+        // A running cluster may be unhealthy for reasons unrelated to the drill.
         None => None,
         Some(_) => {
             failures.extend(health::healthy(client).await.err());
-            Some(Holders::ask(client, &topic).await?)
+            Some(ReplicaAssignment::fetch(client, &topic).await?)
         }
     };
-    Ok(Loaded { duration, faults, failures, holders })
+    Ok(LoadOutcome { duration, faults, failures, assignment })
 }
 
 fn introduce(load: &Load, brokers: u32, seed: u32) {
@@ -337,7 +338,7 @@ fn failed(error: ClusterError) -> Failure {
     Failure::failed(error.to_string())
 }
 
-/// A panic in a broker's log is a defect, whatever clients saw.
+/// Returns the first panic in a broker's log. A panic fails the drill even if clients saw no error.
 fn panicked(log: &Path) -> Option<String> {
     let text = fs::read(log).ok()?;
     let text = String::from_utf8_lossy(&text);
@@ -345,7 +346,7 @@ fn panicked(log: &Path) -> Option<String> {
     Some(format!("{}: {line}", log.display()))
 }
 
-/// Where a drill keeps its files: removed at the end unless they are wanted.
+/// The drill's working folder. A temporary one is removed at the end unless it is kept.
 enum Folder {
     Temporary(TempDir),
     Wanted(PathBuf),
@@ -372,7 +373,7 @@ impl Folder {
         }
     }
 
-    /// Keeps it if the drill came as far as to leave anything there.
+    /// Keeps the folder if it is not empty.
     fn keep_if_used(self) -> Option<PathBuf> {
         let is_used = fs::read_dir(self.path()).is_ok_and(|mut files| files.next().is_some());
         is_used.then(|| self.keep())
@@ -386,13 +387,13 @@ impl Folder {
     }
 }
 
-/// A seed that was not asked for: any one will do.
+/// Returns a seed for a drill without `--seed`.
 fn any_seed() -> u32 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     quire_command::random::hash(u64::from(std::process::id()), now.as_nanos() as u64) as u32
 }
 
-/// `0x5eed1f2a`, or the same in decimal digits.
+/// Parses a seed in hexadecimal, `0x5eed1f2a`, or in decimal.
 fn seed(text: &str) -> Result<u32, String> {
     let number = match text.strip_prefix("0x") {
         Some(digits) => u32::from_str_radix(digits, 16),
@@ -401,7 +402,7 @@ fn seed(text: &str) -> Result<u32, String> {
     number.map_err(|_| "write a number of 32 bits, such as 0x5eed1f2a".to_owned())
 }
 
-/// `90s`, `5m`, or a bare number of seconds.
+/// Parses `90s`, `5m`, or a bare number of seconds.
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = time::parse_span(text).ok_or("write a time such as 45s or 5m")?;
     match (Duration::from_secs(4)..=Duration::from_secs(24 * 60 * 60)).contains(&duration) {
@@ -417,18 +418,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_are_read_as_they_are_shown() {
+    fn seed_parses_hex_and_decimal() {
         assert_eq!(seed("0x5eed1f2a"), Ok(0x5eed_1f2a));
         assert_eq!(seed("1592598314"), Ok(0x5eed_1f2a));
         assert!(seed("0x").is_err() && seed("-1").is_err() && seed("4294967296").is_err());
     }
 
     #[test]
-    fn what_is_said_to_do_the_same_again_leaves_out_defaults() {
+    fn repro_flags_omit_defaults() {
         let parse = |words: &[&str]| {
             let command = DrillArgs::augment_args(clap::Command::new("drill"));
-            let matches = command.try_get_matches_from([&["drill"], words].concat()).expect("it makes sense");
-            DrillArgs::from_arg_matches(&matches).expect("it was parsed").again(7)
+            let matches =
+                command.try_get_matches_from([&["drill"], words].concat()).expect("the flags are valid");
+            DrillArgs::from_arg_matches(&matches).expect("it was parsed").repro_flags(7)
         };
         assert_eq!(parse(&[]), "--kill-leader --seed 0x00000007");
         let other = ["--kill-all", "--brokers", "1", "--duration", "20s"];
@@ -437,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_within_reason() {
+    fn duration_parses_and_is_bounded() {
         assert_eq!(duration("45s"), Ok(Duration::from_secs(45)));
         assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
         assert_eq!(duration("10"), Ok(Duration::from_secs(10)));

@@ -1,7 +1,7 @@
-//! What the drill's records say: a value, and bytes that follow from it, so that reading one back checks every byte.
+//! The drill's record format: a unique value and bytes derived from it, so that a reader can verify every byte.
 //!
 //! ```text
-//! producer u32 │ counter u64 │ bytes that follow from both and the seed, as many as they say   (little-endian)
+//! producer u32 │ counter u64 │ bytes whose length and content derive from both and the seed   (little-endian)
 //! ```
 
 use quire_command::random::{hash, incompressible};
@@ -9,14 +9,14 @@ use quire_command::random::{hash, incompressible};
 use crate::history::Value;
 
 const HEAD_LEN: usize = 12;
-/// The shortest and the longest record (bytes).
+/// Bounds of a record's length (bytes).
 const LEN_MIN: u64 = 100;
 const LEN_MAX: u64 = 8 * 1024;
 
-/// The record of a value.
+/// Returns the bytes of the record for `value`.
 pub fn encode(seed: u64, value: Value) -> Vec<u8> {
     let place = hash(seed ^ u64::from(value.producer), value.counter);
-    // Most records are short, as they are in life: the length is the lesser of two draws.
+    // The minimum of two draws favours short records, as in real workloads.
     let draw = |salt| LEN_MIN + hash(place, salt) % (LEN_MAX - LEN_MIN + 1);
     let len = draw(0).min(draw(1)) as usize;
     let mut bytes = Vec::with_capacity(len);
@@ -26,7 +26,7 @@ pub fn encode(seed: u64, value: Value) -> Vec<u8> {
     bytes
 }
 
-/// The value of a record; [`Value::unreadable`] if a byte is not what it should be.
+/// Returns a record's value, or [`Value::unreadable`] if any byte is wrong.
 pub fn decode(seed: u64, bytes: &[u8]) -> Value {
     let value = bytes.first_chunk::<4>().zip(bytes.get(4..HEAD_LEN).and_then(|rest| rest.first_chunk::<8>()));
     let value = value.map(|(producer, counter)| Value {
@@ -46,7 +46,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_value_survives_and_damage_shows(seed: u64, producer: u32, counter: u64, at: usize) {
+        fn value_round_trips_and_corruption_is_detected(seed: u64, producer: u32, counter: u64, at: usize) {
             let value = Value { producer, counter };
             let mut bytes = encode(seed, value);
             prop_assert!((LEN_MIN..=LEN_MAX).contains(&(bytes.len() as u64)));
@@ -57,7 +57,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(bytes: Vec<u8>) {
+        fn decode_never_panics(bytes: Vec<u8>) {
             prop_assert_eq!(decode(1, &bytes).producer, u32::MAX);
         }
     }

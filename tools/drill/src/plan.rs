@@ -1,30 +1,30 @@
-//! What is done to the cluster and when: it follows from the seed alone, so that the same seed does the same again.
+//! The schedule of faults. It depends only on the seed, so a seed reproduces it.
 
 use std::time::Duration;
 
 use quire_command::random::hash;
 
-/// Time between two faults, at most and at least.
+/// Bounds of the time between two faults.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
 
-/// A kind of trouble.
+/// The kind of fault that a drill injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// Leaders die.
+    /// Leaders are killed.
     KillLeader,
-    /// Leaders stop for a while, and come back believing that they lead.
+    /// Leaders are suspended, and resume with stale leadership.
     PauseLeader,
-    /// Everything dies at once.
+    /// All brokers are killed at once.
     KillAll,
-    /// Clients do not reach a leader, nor it them.
+    /// A network partition separates clients from a leader.
     Partition,
-    /// Every broker is stopped in order and started again.
+    /// Each broker in turn is stopped cleanly and restarted.
     RollingRestart,
 }
 
 impl Scenario {
-    /// The option that asks for it.
+    /// Returns the flag that selects this scenario.
     pub fn option(self) -> &'static str {
         match self {
             Scenario::KillLeader => "--kill-leader",
@@ -36,49 +36,50 @@ impl Scenario {
     }
 }
 
-/// One thing done to the cluster.
+/// One fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL to the leader of this partition, which comes back after a while.
+    /// SIGKILL to a partition's leader, which is restarted later.
     KillLeader {
         /// The partition.
         partition: u32,
-        /// How long it stays away.
-        away: Duration,
+        /// How long the broker stays down.
+        downtime: Duration,
     },
-    /// SIGSTOP to the leader of this partition.
+    /// SIGSTOP to a partition's leader.
     PauseLeader {
         /// The partition.
         partition: u32,
-        /// How long it stands still.
-        away: Duration,
+        /// How long the broker stays suspended.
+        downtime: Duration,
     },
-    /// Nothing passes between clients and the leader of this partition.
+    /// All traffic between clients and a partition's leader is dropped.
     Partition {
         /// The partition.
         partition: u32,
-        /// How long.
-        away: Duration,
+        /// How long the link stays cut.
+        downtime: Duration,
     },
     /// SIGKILL to every broker.
     KillAll {
-        /// How long all stay away.
-        away: Duration,
+        /// How long the brokers stay down.
+        downtime: Duration,
     },
-    /// SIGTERM and a new start, one broker after the other.
+    /// SIGTERM and a restart for each broker in turn.
     RollingRestart,
 }
 
-/// A fault at its time after the start.
+/// A scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// When.
+    /// Its time since the start of the drill.
     pub at: Duration,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// The faults of a drill that takes so long, in order. The last one has time to be over before the end.
+/// Returns the faults of a drill of this duration, in order. The last one has time to end before the drill
+/// does.
 pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) -> Vec<Step> {
     let interval = (duration / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut drawn = 0;
@@ -91,13 +92,13 @@ pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) 
     while next + interval / 2 <= duration {
         let jitter = Duration::from_millis(draw((interval / 5).as_millis() as u64));
         let partition = draw(u64::from(partitions)) as u32;
-        let away = Duration::from_millis(200 + draw(interval.as_millis() as u64 / 4));
+        let downtime = Duration::from_millis(200 + draw(interval.as_millis() as u64 / 4));
         let fault = match scenario {
-            Scenario::KillLeader => Fault::KillLeader { partition, away },
-            // Long enough for the others to take it for dead.
-            Scenario::PauseLeader => Fault::PauseLeader { partition, away: away + interval / 4 },
-            Scenario::Partition => Fault::Partition { partition, away: away + interval / 4 },
-            Scenario::KillAll => Fault::KillAll { away },
+            Scenario::KillLeader => Fault::KillLeader { partition, downtime },
+            // Long enough for the other brokers to time it out.
+            Scenario::PauseLeader => Fault::PauseLeader { partition, downtime: downtime + interval / 4 },
+            Scenario::Partition => Fault::Partition { partition, downtime: downtime + interval / 4 },
+            Scenario::KillAll => Fault::KillAll { downtime },
             Scenario::RollingRestart => Fault::RollingRestart,
         };
         steps.push(Step { at: next + jitter, fault });
@@ -119,7 +120,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_same_seed_does_the_same_again() {
+    fn same_seed_gives_the_same_plan() {
         for scenario in SCENARIOS {
             let plan = |seed| super::plan(scenario, Duration::from_secs(45), 8, seed);
             assert_eq!(plan(7), plan(7));

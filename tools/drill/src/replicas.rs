@@ -1,5 +1,5 @@
-//! Replicas read one by one while no broker runs: what each holds below the high watermark is told to the record, which
-//! compares it with the others and with what clients were told.
+//! Reads replicas from disk while the brokers are stopped, and adds their committed records to the history.
+//! The checks compare them with each other and with what clients saw.
 
 use std::path::{Path, PathBuf};
 
@@ -12,15 +12,15 @@ use quire_storage::disk::OsDisk;
 use quire_storage::inspect::{InspectError, each_frame, inspect};
 
 use super::history::{Action, Kind, Process, Read, Value};
+use super::journal::Journal;
 use super::payload;
-use super::record::Record;
 
-/// The first number of those who read replicas; each reads one broker's.
+/// The base process number of replica readers. The broker id is added to it.
 const READERS: u32 = 300;
 
-/// Which replicas there should be.
+/// A topic's replica assignment.
 #[derive(Debug, Clone)]
-pub struct Holders {
+pub struct ReplicaAssignment {
     /// The topic.
     pub topic: TopicId,
     /// The brokers that hold each partition.
@@ -30,17 +30,17 @@ pub struct Holders {
 /// A replica cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// It is not there, or the disk refuses.
+    /// The replica is missing, or an I/O error occurred.
     #[error("partition {partition} on broker {broker}: {source}")]
     Inspect {
         /// The partition.
         partition: PartitionIndex,
         /// The broker.
         broker: BrokerId,
-        /// Why.
+        /// The cause.
         source: InspectError,
     },
-    /// Its broker ended in some other way than in order.
+    /// The broker did not shut down cleanly.
     #[error("partition {partition} on broker {broker} was not closed cleanly")]
     NotClosed {
         /// The partition.
@@ -50,19 +50,16 @@ pub enum ReplicaError {
     },
 }
 
-impl Holders {
-    /// Asks the cluster.
-    ///
-    /// # Errors
-    /// As every request.
-    pub async fn ask(client: &Client, topic: &str) -> Result<Holders, quire_client::Error> {
+impl ReplicaAssignment {
+    /// Fetches the assignment from the cluster.
+    pub async fn fetch(client: &Client, topic: &str) -> Result<ReplicaAssignment, quire_client::Error> {
         let topic = client.admin().describe_topic(topic).await?;
         let partitions = topic.partitions.into_iter().map(|found| (found.partition, found.replicas));
-        Ok(Holders { topic: topic.id, partitions: partitions.collect() })
+        Ok(ReplicaAssignment { topic: topic.id, partitions: partitions.collect() })
     }
 }
 
-/// One replica, before its records are read.
+/// The location and bounds of one replica.
 struct Replica {
     broker: BrokerId,
     directory: PathBuf,
@@ -70,26 +67,27 @@ struct Replica {
     high_watermark: Offset,
 }
 
-/// Reads every replica below the highest high watermark that one of its partition's replicas knew: whoever was in sync when
-/// the load was over holds as much. `data` says where a broker's data is. Returns how many replicas were read.
+/// Reads every replica up to the highest high watermark among its partition's replicas, which every in-sync
+/// replica must have reached. `data` maps a broker to its data directory. Returns how many replicas were
+/// read.
 ///
 /// # Errors
-/// If one cannot be read. That it does not hold what it should is for the record to find.
+/// If a replica is unreadable. Wrong contents are not an error: the checks report them.
 pub fn read<'a>(
-    holders: &Holders,
+    assignment: &ReplicaAssignment,
     data: impl Fn(BrokerId) -> Option<&'a Path>,
     seed: u64,
-    record: &Record,
+    journal: &Journal,
 ) -> Result<u32, ReplicaError> {
     let mut count = 0;
-    for (index, brokers) in &holders.partitions {
-        let partition = TopicPartition { topic: holders.topic, partition: *index };
+    for (index, brokers) in &assignment.partitions {
+        let partition = TopicPartition { topic: assignment.topic, partition: *index };
         let directories = brokers.iter().filter_map(|broker| Some((*broker, data(*broker)?)));
         let found = directories.map(|(broker, data)| Replica::find(broker, data, partition));
         let replicas = found.collect::<Result<Vec<_>, _>>()?;
         let end = replicas.iter().map(|replica| replica.high_watermark).max().unwrap_or_default();
         for replica in &replicas {
-            replica.tell(partition, end, seed, record)?;
+            replica.append(partition, end, seed, journal)?;
             count += 1;
         }
     }
@@ -113,39 +111,39 @@ impl Replica {
         Ok(Replica { broker, directory, log_start: report.log_start, high_watermark })
     }
 
-    fn tell(
+    fn append(
         &self,
         partition: TopicPartition,
         end: Offset,
         seed: u64,
-        record: &Record,
+        journal: &Journal,
     ) -> Result<(), ReplicaError> {
         let broker = self.broker;
         let reader = Process(READERS + broker.0);
-        let is_told = |offset: Offset| (self.log_start..end).contains(&offset);
+        let is_in_range = |offset: Offset| (self.log_start..end).contains(&offset);
         let each = |frame: &FrameHeader, batch: Bytes| {
             let mut records = reads(&batch, frame, seed);
-            records.retain(|read| is_told(read.offset));
+            records.retain(|read| is_in_range(read.offset));
             if records.is_empty() {
                 return;
             }
             let (offset, epoch, chain) = (frame.base_offset, frame.leader_epoch, frame.chain);
-            record.tell(reader, Kind::Ok, Action::Frame { partition, broker, offset, epoch, chain });
-            record.tell(reader, Kind::Ok, Action::Replica { partition, broker, records });
+            journal.append(reader, Kind::Ok, Action::Frame { partition, broker, offset, epoch, chain });
+            journal.append(reader, Kind::Ok, Action::Replica { partition, broker, records });
         };
-        // A frame that is not intact ends it, and what is missing then shows.
+        // A corrupt frame ends the scan, and the checks report the missing records.
         each_frame(&OsDisk, &self.directory, partition, each).map_err(|source| ReplicaError::Inspect {
             partition: partition.partition,
             broker,
             source,
         })?;
         let (from, to) = (self.log_start, end);
-        record.tell(reader, Kind::Ok, Action::ReplicaRead { partition, broker, from, to });
+        journal.append(reader, Kind::Ok, Action::ReplicaRead { partition, broker, from, to });
         Ok(())
     }
 }
 
-/// The records of a batch; one that cannot be read stands for something that nobody sent.
+/// Decodes a batch's records. A corrupt batch yields one value that no producer sent.
 fn reads(batch: &Bytes, frame: &FrameHeader, seed: u64) -> Vec<Read> {
     let unreadable =
         || vec![Read { offset: frame.base_offset, value: Value::unreadable(u64::from(frame.crc)) }];

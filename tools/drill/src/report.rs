@@ -1,4 +1,4 @@
-//! What a drill found, for people and for programs.
+//! The result of a drill, as text and as JSON.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,29 +8,29 @@ use quire_command::time::show_took;
 use serde::Serialize;
 
 use super::availability::percentile;
-use super::chaos::Done;
+use super::chaos::FaultOutcome;
 use super::checks::{Property, Verdict};
 
-/// What a drill found.
+/// The result of a drill.
 #[derive(Debug)]
 pub struct Report {
-    /// The options that do the same again.
-    pub again: String,
+    /// The flags that reproduce the drill.
+    pub repro_flags: String,
     /// The seed.
     pub seed: u32,
-    /// Brokers.
+    /// The number of brokers that the drill started.
     pub brokers: u32,
     /// How long the load lasted.
     pub duration: Duration,
-    /// What the history says.
+    /// The result of checking the history.
     pub verdict: Verdict,
-    /// How many replicas were read one by one and compared, if they were.
+    /// How many replicas were read from disk and compared, if any.
     pub replicas_read: Option<u32>,
     /// The faults, in order.
-    pub faults: Vec<Done>,
-    /// What else went wrong, each in a sentence.
+    pub faults: Vec<FaultOutcome>,
+    /// Other failures, one sentence each.
     pub failures: Vec<String>,
-    /// Where everything is kept, if it is.
+    /// The folder with history, logs and data, if it was kept.
     pub kept: Option<PathBuf>,
 }
 
@@ -77,14 +77,14 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Report {
-    /// Whether every property held, writes came back each time, and nothing else went wrong.
+    /// Returns whether every property held, writes resumed after every fault, and nothing else failed.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean()
             && self.failures.is_empty()
             && self.faults.iter().all(|fault| fault.has_resumed)
     }
 
-    /// One object.
+    /// Returns the report for `--json`.
     pub fn json(&self) -> impl Serialize + '_ {
         let violations = Property::ALL.iter().map(|property| {
             (property.name().replace([' ', '-'], "_"), serde_json::Value::from(self.verdict.count(*property)))
@@ -118,7 +118,7 @@ impl Report {
         }
     }
 
-    /// The page.
+    /// Formats the report for a terminal.
     pub fn page(&self, palette: Palette) -> String {
         let verdict = &self.verdict;
         let word = match self.is_clean() {
@@ -169,7 +169,7 @@ impl Report {
         if let Some(kept) = &self.kept {
             page.push_str(&format!("Kept, with history, logs and data:  {}\n", kept.display()));
         }
-        page.push_str(&format!("Again, the same schedule:  quire drill {}\n", self.again));
+        page.push_str(&format!("Again, the same schedule:  quire drill {}\n", self.repro_flags));
         page
     }
 
@@ -181,7 +181,7 @@ impl Report {
 }
 
 impl FaultJson<'_> {
-    fn new(fault: &Done) -> FaultJson<'_> {
+    fn new(fault: &FaultOutcome) -> FaultJson<'_> {
         FaultJson {
             at_ms: millis(fault.at),
             what: &fault.what,
@@ -199,14 +199,14 @@ mod tests {
 
     fn report(lines: &str) -> Report {
         let history: Vec<Operation> = lines.lines().map(|line| line.parse().expect("a history")).collect();
-        let fault = Done {
+        let fault = FaultOutcome {
             at: Duration::from_secs(10),
             what: "kill -9 broker 1 (leader of 3)".to_owned(),
             unavailable: Duration::from_millis(710),
             has_resumed: true,
         };
         Report {
-            again: "--kill-leader --seed 0x5eed1f2a".to_owned(),
+            repro_flags: "--kill-leader --seed 0x5eed1f2a".to_owned(),
             seed: 0x5eed_1f2a,
             brokers: 3,
             duration: Duration::from_secs(45),
@@ -223,7 +223,7 @@ mod tests {
     const READ: &str = "2 9 200 ok poll final 00000000000000000000000000000007-0 0=1:1\n";
 
     #[test]
-    fn a_clean_page_is_short_and_says_how_to_do_it_again() {
+    fn clean_report_shows_totals_and_repro_command() {
         let report = report(&format!("{SENT}{READ}"));
         assert_eq!(
             report.page(Palette::PLAIN),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_named() {
+    fn lost_record_is_listed() {
         let report = report(SENT);
         assert!(!report.is_clean());
         let page = report.page(Palette::PLAIN);

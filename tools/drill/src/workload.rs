@@ -1,7 +1,8 @@
-//! The load of a drill: producers at a fixed rate, consumers with a fixed assignment, and at the end one who reads everything.
+//! The load of a drill: producers at a fixed rate, consumers with a fixed assignment, and a final read of
+//! everything.
 //!
-//! Each tells the [`Record`] what it asks for before it asks, and what it was answered when it was. The load is open: a
-//! cluster that stands still delays no producer, until its memory is full.
+//! Each client adds a request to the [`Journal`] before sending it, and the outcome when it arrives. The load
+//! is open-loop: a stalled cluster does not delay a producer until its buffer is full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,52 +21,52 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::group::{GroupLoad, GroupReport};
 use super::history::{Action, Kind, Phase, Process, Read, Value};
+use super::journal::Journal;
 use super::payload;
-use super::record::Record;
 
-/// Records of one poll at most.
+/// Most records in one poll.
 const POLL_RECORDS_MAX: usize = 256;
-/// How long a record may be on its way, through faults and retries.
+/// The delivery timeout, which must outlast faults and retries.
 const DELIVERY_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long everything may take to be read in the end.
+/// Timeout of the final read.
 pub const FINAL_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long a consumer waits for a cluster that is away.
+/// How long a consumer retries while the cluster is unavailable.
 const CONSUMER_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
-/// The first numbers of consumers, and of who reads in the end.
+/// The process numbers of the first consumer and of the final reader.
 const CONSUMERS: u32 = 100;
 const FINAL_READER: Process = Process(200);
 
-/// How much load.
+/// The parameters of a workload.
 #[derive(Debug, Clone)]
 pub struct Load {
     /// The topic's name.
     pub topic: String,
-    /// Its partitions.
+    /// Its partition count.
     pub partitions: u32,
-    /// Its replicas.
+    /// Its replication factor.
     pub replicas: u32,
     /// Its `min.insync.replicas`.
     pub in_sync_min: u32,
-    /// Producers.
+    /// The number of producers.
     pub producers: u32,
-    /// Consumers, who share the partitions.
+    /// The number of consumers, which divide the partitions among them.
     pub consumers: u32,
-    /// Members of one group; 0 for no group.
+    /// Members of a consumer group; 0 for no group.
     pub members: u32,
-    /// Records a second, over all producers.
+    /// Records per second, over all producers.
     pub rate: f64,
-    /// What records say follows from it.
+    /// The seed of record contents.
     pub seed: u64,
 }
 
-/// A load under way.
+/// A running workload.
 #[derive(Debug)]
 pub struct Workload {
     load: Arc<Load>,
     client: Client,
     topic: TopicId,
-    record: Arc<Record>,
+    journal: Arc<Journal>,
     stop: watch::Sender<bool>,
     producers: JoinSet<Result<(), SendError>>,
     consumers: JoinSet<()>,
@@ -73,11 +74,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Makes the topic and starts everybody.
-    ///
-    /// # Errors
-    /// If the topic can not be made.
-    pub async fn start(client: Client, load: Load, record: Arc<Record>) -> Result<Workload, Error> {
+    /// Creates the topic and starts all producers and consumers.
+    pub async fn start(client: Client, load: Load, journal: Arc<Journal>) -> Result<Workload, Error> {
         let topic = NewTopic::new(load.topic.as_str())
             .partitions(load.partitions)
             .replicas(load.replicas)
@@ -91,7 +89,7 @@ impl Workload {
             load: Arc::new(load),
             client,
             topic,
-            record,
+            journal,
             stop: watch::Sender::new(false),
             producers: JoinSet::new(),
             consumers: JoinSet::new(),
@@ -113,10 +111,10 @@ impl Workload {
         Ok(workload)
     }
 
-    /// Waits until the group, if there is one, was given everything, and ends it.
+    /// Waits until the consumer group, if any, has consumed everything, and stops it.
     ///
     /// # Errors
-    /// If nobody can say where the partitions end.
+    /// If the end offsets cannot be fetched.
     pub async fn end_group(&mut self) -> Result<Option<GroupReport>, Error> {
         let Some(group) = self.group.take() else { return Ok(None) };
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
@@ -125,10 +123,10 @@ impl Workload {
         Ok(Some(group.finish(&ends, FINAL_TIME_MAX).await))
     }
 
-    /// Stops the producers, and waits until each record is acknowledged or given up.
+    /// Stops the producers, and waits until each record is acknowledged or has failed.
     ///
     /// # Errors
-    /// If a producer could not go on.
+    /// If a producer could not enqueue a record.
     pub async fn end_load(&mut self) -> Result<(), SendError> {
         self.stop.send_replace(true);
         while let Some(ended) = self.producers.join_next().await {
@@ -139,20 +137,20 @@ impl Workload {
         Ok(())
     }
 
-    /// Reads every partition once more from its beginning to its end.
+    /// Reads every partition again from its start to its end.
     ///
     /// # Errors
-    /// If a partition can not be read, or not within [`FINAL_TIME_MAX`]: then what was read is told all the same.
+    /// If a partition cannot be read within [`FINAL_TIME_MAX`]. The records read so far stay in the history.
     pub async fn read_everything(&mut self) -> Result<(), FinalError> {
         self.consumers.shutdown().await;
         let deadline = Instant::now() + FINAL_TIME_MAX;
         loop {
             match timeout_at(deadline, self.read_to_the_end()).await {
                 Ok(Ok(())) => return Ok(()),
-                // What is read again is told again, from its beginning.
+                // A retry reads and reports everything again from the start.
                 Ok(Err(error)) if error.is_retriable() => sleep(PAUSE_AFTER_ERROR).await,
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_) => return Err(FinalError::TooLate),
+                Err(_) => return Err(FinalError::TimedOut),
             }
         }
     }
@@ -162,13 +160,17 @@ impl Workload {
         let ends = self.client.admin().list_offsets(&self.load.topic, ends).await?;
         for end in &ends {
             let partition = self.partition(end.partition);
-            self.record.tell(FINAL_READER, Kind::Info, Action::LogStart { partition, offset: end.log_start });
-            self.record.tell(FINAL_READER, Kind::Ok, Action::Seek { partition, offset: end.log_start });
+            self.journal.append(
+                FINAL_READER,
+                Kind::Info,
+                Action::LogStart { partition, offset: end.log_start },
+            );
+            self.journal.append(FINAL_READER, Kind::Ok, Action::Seek { partition, offset: end.log_start });
         }
         let builder = self.client.consumer().topic(&self.load.topic).from(Position::Beginning);
         let mut consumer = builder.until(Position::End).build().await?;
         while let Some(records) = poll(&mut consumer).await? {
-            tell_poll(&self.record, &self.load, self.topic, FINAL_READER, Phase::Final, records);
+            report_poll(&self.journal, &self.load, self.topic, FINAL_READER, Phase::Final, records);
         }
         Ok(())
     }
@@ -177,10 +179,10 @@ impl Workload {
         TopicPartition { topic: self.topic, partition }
     }
 
-    fn producer(&self, number: u32, start: Instant) -> Producing {
-        Producing {
+    fn producer(&self, number: u32, start: Instant) -> ProducerTask {
+        ProducerTask {
             load: Arc::clone(&self.load),
-            record: Arc::clone(&self.record),
+            journal: Arc::clone(&self.journal),
             topic: self.topic,
             number,
             start,
@@ -188,11 +190,11 @@ impl Workload {
         }
     }
 
-    fn reader(&self, number: u32) -> Reading {
+    fn reader(&self, number: u32) -> ConsumerTask {
         let is_its = |index: &u32| index % self.load.consumers == number;
-        Reading {
+        ConsumerTask {
             load: Arc::clone(&self.load),
-            record: Arc::clone(&self.record),
+            journal: Arc::clone(&self.journal),
             topic: self.topic,
             process: Process(CONSUMERS + number),
             client: self.client.clone(),
@@ -204,28 +206,28 @@ impl Workload {
     }
 }
 
-/// Why not everything could be read in the end.
+/// Why the final read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FinalError {
-    /// The consumer's reason.
+    /// The consumer failed.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
-    /// It takes too long.
+    /// The read timed out.
     #[error("not every partition could be read to its end within {FINAL_TIME_MAX:?}")]
-    TooLate,
+    TimedOut,
 }
 
-/// One producer: a record whenever one is due, to each partition in turn.
-struct Producing {
+/// A producer that sends on schedule, to the partitions round-robin.
+struct ProducerTask {
     load: Arc<Load>,
-    record: Arc<Record>,
+    journal: Arc<Journal>,
     topic: TopicId,
     number: u32,
     start: Instant,
     producer: quire_client::Producer,
 }
 
-impl Producing {
+impl ProducerTask {
     async fn run(self, mut stop: watch::Receiver<bool>) -> Result<(), SendError> {
         let schedule = Schedule::new(self.load.rate, self.load.producers);
         let mut in_flight = FuturesUnordered::new();
@@ -245,40 +247,40 @@ impl Producing {
         Ok(())
     }
 
-    /// Hands a record over, and gives back what waits for its end.
+    /// Enqueues a record, and returns a future that adds its outcome to the history.
     async fn send(&self, counter: u64) -> Result<impl Future<Output = ()> + use<'_>, SendError> {
         let value = Value { producer: self.number, counter };
         let index =
             PartitionIndex(((counter + u64::from(self.number)) % u64::from(self.load.partitions)) as u32);
         let partition = TopicPartition { topic: self.topic, partition: index };
-        let tell = move |kind, sent: Option<RecordMetadata>| {
+        let report = move |kind, sent: Option<RecordMetadata>| {
             let (offset, epoch) = sent.map(|sent| (sent.offset, sent.leader_epoch)).unzip();
-            self.record.tell(Process(self.number), kind, Action::Send { partition, value, offset, epoch });
+            self.journal.append(Process(self.number), kind, Action::Send { partition, value, offset, epoch });
         };
-        tell(Kind::Invoke, None);
+        report(Kind::Invoke, None);
         let payload = payload::encode(self.load.seed, value);
         let record = ClientRecord { value: Some(payload.into()), ..ClientRecord::default() };
         let delivery = self.producer.enqueue_to(&self.load.topic, index, record).await;
         let delivery = match delivery {
             Ok(delivery) => delivery,
             Err(error) => {
-                tell(Kind::Fail, None);
+                report(Kind::Fail, None);
                 return Err(error);
             }
         };
         Ok(async move {
             match delivery.await {
-                Ok(sent) => tell(Kind::Ok, Some(sent)),
+                Ok(sent) => report(Kind::Ok, Some(sent)),
                 Err(error) => {
-                    self.record.note(&format!("{value} was given up: {error}"));
-                    tell(kind_of(&error), None);
+                    self.journal.note(&format!("{value} was given up: {error}"));
+                    report(kind_of(&error), None);
                 }
             }
         })
     }
 }
 
-/// Whether a record that was handed over and failed is certainly not in the log.
+/// Returns `Fail` if the error proves that the record is not in the log, and otherwise `Info`.
 fn kind_of(error: &SendError) -> Kind {
     match error {
         SendError::RecordTooLarge { .. }
@@ -286,32 +288,32 @@ fn kind_of(error: &SendError) -> Kind {
         | SendError::UnknownPartition { .. }
         | SendError::BufferFull { .. }
         | SendError::Compression(_) => Kind::Fail,
-        // A batch that is refused in the end may have been taken before, by a connection that was then lost.
+        // A rejected retry does not prove that an earlier attempt, on a lost connection, was not appended.
         _ => Kind::Info,
     }
 }
 
 /// One consumer with its partitions.
-struct Reading {
+struct ConsumerTask {
     load: Arc<Load>,
-    record: Arc<Record>,
+    journal: Arc<Journal>,
     topic: TopicId,
     process: Process,
     client: Client,
     positions: BTreeMap<PartitionIndex, Offset>,
 }
 
-impl Reading {
-    /// Reads until it is dropped. Whatever fails, it goes on where it was.
+impl ConsumerTask {
+    /// Reads until dropped. After any error it resumes at its last position.
     async fn run(mut self) {
         while !self.positions.is_empty() {
             if let Err(error) = self.read().await {
-                // Retention overtook it.
+                // Retention deleted the records at its position.
                 if let ConsumeError::OffsetOutOfRange { partition, log_start, .. } = &error {
                     let position = self.positions.entry(*partition).or_default();
                     *position = (*position).max(*log_start);
                 }
-                self.record.note(&format!("reader {}: {error}", self.process));
+                self.journal.note(&format!("reader {}: {error}", self.process));
                 sleep(PAUSE_AFTER_ERROR).await;
             }
         }
@@ -326,26 +328,26 @@ impl Reading {
                 consumer.seek(*index, Position::Offset(*offset)).await?;
             }
             let partition = TopicPartition { topic: self.topic, partition: *index };
-            self.record.tell(self.process, Kind::Ok, Action::Seek { partition, offset: *offset });
+            self.journal.append(self.process, Kind::Ok, Action::Seek { partition, offset: *offset });
         }
         while let Some(records) = poll(&mut consumer).await? {
             for record in &records {
                 self.positions.insert(record.partition, Offset(record.offset.0 + 1));
             }
-            tell_poll(&self.record, &self.load, self.topic, self.process, Phase::Live, records);
+            report_poll(&self.journal, &self.load, self.topic, self.process, Phase::Live, records);
         }
         Ok(())
     }
 }
 
-/// The next records, as many as are there; nothing at the consumer's end.
+/// Waits for a record and returns it with those already buffered; `None` at the consumer's end.
 async fn poll(consumer: &mut Consumer) -> Result<Option<Vec<ConsumedRecord>>, ConsumeError> {
     let Some(first) = consumer.next().await else { return Ok(None) };
     let mut records = vec![first?];
     while records.len() < POLL_RECORDS_MAX {
         match consumer.next().now_or_never() {
             Some(Some(Ok(record))) => records.push(record),
-            // Its records before were not told, and are read again: nobody saw them.
+            // The records collected so far are not in the history, and will be read again.
             Some(Some(Err(error))) => return Err(error),
             Some(None) | None => break,
         }
@@ -353,8 +355,8 @@ async fn poll(consumer: &mut Consumer) -> Result<Option<Vec<ConsumedRecord>>, Co
     Ok(Some(records))
 }
 
-fn tell_poll(
-    record: &Record,
+fn report_poll(
+    journal: &Journal,
     load: &Load,
     topic: TopicId,
     process: Process,
@@ -369,6 +371,6 @@ fn tell_poll(
     }
     for (partition, records) in by_partition {
         let partition = TopicPartition { topic, partition };
-        record.tell(process, Kind::Ok, Action::Poll { partition, phase, records });
+        journal.append(process, Kind::Ok, Action::Poll { partition, phase, records });
     }
 }

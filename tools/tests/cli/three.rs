@@ -130,7 +130,7 @@ impl Three {
         brokers.map(|broker| {
             let node = self.node(broker);
             loop {
-                match node.still_runs() {
+                match node.check_running() {
                     Ok(()) => assert!(began.elapsed() < PATIENCE, "it goes on: {}", node.log_tail()),
                     Err(ClusterError::Ended { status, log, .. }) if !status.success() => return log,
                     Err(other) => panic!("{other}"),

@@ -1,4 +1,5 @@
-//! `quire bench compare`: reports beside each other, and no difference claimed that their spreads do not show.
+//! `quire bench compare`: shows reports side by side. A difference counts only if the ranges of their
+//! repetitions do not overlap.
 
 mod read;
 mod table;
@@ -11,7 +12,7 @@ use quire_command::flags::{JsonArg, path};
 use quire_command::output::{self, Palette};
 use serde::Serialize;
 
-use super::figure::{FIGURES, Figure, Measured};
+use super::figure::{FIGURES, Figure, FigureValues};
 use super::report::{Report, Spread};
 use super::{html, setting};
 
@@ -32,10 +33,10 @@ pub struct CompareArgs {
     output: JsonArg,
 }
 
-/// Reads the reports and shows them beside each other.
+/// Reads the reports and prints their comparison.
 ///
 /// # Errors
-/// If a file can not be read, is no report, or was written by a newer version; or if the page can not be written.
+/// If a file is unreadable, is not a report or has a newer format, or if the HTML page cannot be written.
 pub fn run(args: &CompareArgs) -> Result<Exit, Failure> {
     let mut files = Vec::new();
     let mut reports = Vec::new();
@@ -59,7 +60,7 @@ pub fn run(args: &CompareArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A report's short name beside others: A to Z, then AA and on.
+/// Returns the label of the report at `index`: A to Z, then AA and so on.
 pub fn label(index: usize) -> String {
     let letter = char::from(b'A' + (index % 26) as u8);
     match index / 26 {
@@ -125,11 +126,12 @@ impl<'a> ComparisonJson<'a> {
 }
 
 impl FigureJson {
-    /// The figure of every report; `None` where none has it.
+    /// Collects the figure from every report; `None` if no report has it.
     fn new(figure: &'static Figure, reports: &[Report]) -> Option<FigureJson> {
-        let measured: Vec<Option<Measured>> = reports.iter().map(|report| figure.of(report)).collect();
+        let measured: Vec<Option<FigureValues>> = reports.iter().map(|report| figure.of(report)).collect();
         measured.iter().any(Option::is_some).then_some(())?;
-        let compare = |this: &Option<Measured>| Some(figure.compare(measured[0].as_ref()?, this.as_ref()?));
+        let compare =
+            |this: &Option<FigureValues>| Some(figure.compare(measured[0].as_ref()?, this.as_ref()?));
         let compared: Vec<_> = measured.iter().skip(1).map(compare).collect();
         Some(FigureJson {
             figure: figure.key,
@@ -142,7 +144,7 @@ impl FigureJson {
     }
 }
 
-/// Nothing for the first report, which is compared with none; then one a report.
+/// Prepends `None` for the first report, which is the baseline.
 fn after_none<T>(others: impl Iterator<Item = Option<T>>) -> Vec<Option<T>> {
     std::iter::once(None).chain(others).collect()
 }
@@ -153,14 +155,14 @@ mod tests {
     use crate::sample;
 
     #[test]
-    fn the_object_says_what_may_be_said_and_no_more() {
+    fn json_has_spreads_ratios_and_verdicts() {
         let reports = [
             sample::report("slow", &[100.0, 110.0, 120.0]),
             sample::report("fast", &[200.0, 220.0, 240.0]),
             sample::report("alike", &[90.0, 105.0, 111.0]),
         ];
         let files = [Path::new("a.json"), Path::new("b.json"), Path::new("c.json")];
-        let json = serde_json::to_value(ComparisonJson::new(&files, &reports)).expect("it is data");
+        let json = serde_json::to_value(ComparisonJson::new(&files, &reports)).expect("reports serialize");
         let figure = &json["figures"][0];
         assert_eq!(figure["figure"], "produced_records_per_second");
         assert_eq!(figure["spreads"][1]["median"], 220.0);
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_are_lettered_beyond_the_alphabet() {
+    fn labels_continue_after_z() {
         assert_eq!([0, 25, 26, 51, 52, 702].map(label), ["A", "Z", "AA", "AZ", "BA", "AAA"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Reports out of files: JSON as the bench printed it, or a page that carries it.
+//! Reads reports from JSON files, or from HTML pages that embed them.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use serde_json::Value;
 use crate::html;
 use crate::report::{FORMAT, Report};
 
-/// The reports in a file, one or more.
+/// Returns the reports in a file, at least one.
 ///
 /// # Errors
-/// If it cannot be read, or holds anything but reports of a format that this version knows.
+/// If the file is unreadable, or holds anything but reports in a supported format.
 pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
     let bytes = whole_file::read(path, limits::BENCH_REPORT_BYTES_MAX)
         .map_err(|error| Failure::file(path, &error))?;
@@ -24,7 +24,7 @@ pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
     })
 }
 
-/// Only what tells a report from other objects, whatever its version.
+/// The fields that identify a report of any version.
 #[derive(Deserialize)]
 struct Head {
     format: Option<u32>,
@@ -54,7 +54,7 @@ fn parse(bytes: &[u8]) -> Result<Vec<Report>, String> {
     if reports.is_empty() { Err("there is no report in it".to_owned()) } else { Ok(reports) }
 }
 
-/// One of them; `before` is how many came before it.
+/// Parses one report. `before` is its index in the file.
 fn report(value: Value, before: usize) -> Result<Report, String> {
     let place = if before == 0 { String::new() } else { format!("object {}: ", before + 1) };
     let head = Head::deserialize(&value).ok();
@@ -80,14 +80,14 @@ mod tests {
     use super::*;
     use crate::sample;
 
-    fn refused(text: impl AsRef<[u8]>) -> String {
-        parse(text.as_ref()).expect_err("it is no report")
+    fn parse_error(text: impl AsRef<[u8]>) -> String {
+        parse(text.as_ref()).expect_err("the input is invalid")
     }
 
     #[test]
-    fn a_report_a_line_a_list_and_a_page_are_all_read() {
+    fn parses_json_lines_arrays_and_html_pages() {
         let [a, b] = [sample::report("a", &[1.0, 2.0]), sample::report("b <&>", &[3.0])];
-        let json = |report: &Report| serde_json::to_string(report).expect("it is data");
+        let json = |report: &Report| serde_json::to_string(report).expect("reports serialize");
         let both = vec![a.clone(), b.clone()];
         assert_eq!(parse(json(&a).as_bytes()), Ok(vec![a.clone()]));
         assert_eq!(parse(format!("{}\n{}\n", json(&a), json(&b)).as_bytes()), Ok(both.clone()));
@@ -96,44 +96,45 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_report_is_told_apart() {
-        assert_eq!(refused(""), "there is no report in it");
-        assert_eq!(refused("{\"format\":"), "not JSON: EOF while parsing a value at line 1 column 10");
-        assert_eq!(refused("{\"a\":1}"), "not a report of 'quire bench': it has no \"format\"");
-        assert_eq!(refused("7"), "not a report of 'quire bench': it has no \"format\"");
-        assert_eq!(refused("<!doctype html><p>hello"), "a page, but not one of 'quire bench'");
-        assert_eq!(refused(b"\xff\xfe"), "no text: byte 0");
+    fn invalid_input_is_rejected_with_its_reason() {
+        assert_eq!(parse_error(""), "there is no report in it");
+        assert_eq!(parse_error("{\"format\":"), "not JSON: EOF while parsing a value at line 1 column 10");
+        assert_eq!(parse_error("{\"a\":1}"), "not a report of 'quire bench': it has no \"format\"");
+        assert_eq!(parse_error("7"), "not a report of 'quire bench': it has no \"format\"");
+        assert_eq!(parse_error("<!doctype html><p>hello"), "a page, but not one of 'quire bench'");
+        assert_eq!(parse_error(b"\xff\xfe"), "no text: byte 0");
         assert!(
-            refused("{\"format\":1}")
+            parse_error("{\"format\":1}")
                 .starts_with("a report of 'quire bench' that is incomplete: missing field")
         );
     }
 
     #[test]
-    fn a_newer_format_says_who_wrote_it() {
+    fn newer_format_error_names_the_version() {
         let newer = "{\"format\":2,\"version\":\"3.1.0\",\"runs\":7}";
-        let told = "written by Quire 3.1.0 in format 2; this Quire reads up to format 1: use the newer one";
-        assert_eq!(refused(newer), told);
-        let first = serde_json::to_string(&sample::report("a", &[1.0])).expect("it is data");
-        assert_eq!(refused(format!("{first}\n{newer}")), format!("object 2: {told}"));
+        let expected =
+            "written by Quire 3.1.0 in format 2; this Quire reads up to format 1: use the newer one";
+        assert_eq!(parse_error(newer), expected);
+        let first = serde_json::to_string(&sample::report("a", &[1.0])).expect("reports serialize");
+        assert_eq!(parse_error(format!("{first}\n{newer}")), format!("object 2: {expected}"));
     }
 
     #[test]
-    fn a_report_without_a_repetition_measures_nothing() {
-        let empty = serde_json::to_string(&sample::report("a", &[])).expect("it is data");
-        assert_eq!(refused(empty), "a report without a repetition");
+    fn report_without_repetitions_is_rejected() {
+        let empty = serde_json::to_string(&sample::report("a", &[])).expect("reports serialize");
+        assert_eq!(parse_error(empty), "a report without a repetition");
     }
 
     #[test]
-    fn a_field_that_earlier_versions_did_not_write_is_made_up_for() {
-        let mut value = serde_json::to_value(sample::report("a", &[1.0])).expect("it is data");
+    fn missing_prefill_field_defaults_to_zero() {
+        let mut value = serde_json::to_value(sample::report("a", &[1.0])).expect("reports serialize");
         value["settings"].as_object_mut().expect("an object").remove("prefill").expect("it is written now");
         assert_eq!(parse(value.to_string().as_bytes()), Ok(vec![sample::report("a", &[1.0])]));
     }
 
     #[test]
-    fn fields_of_later_versions_are_passed_over() {
-        let mut value = serde_json::to_value(sample::report("a", &[1.0])).expect("it is data");
+    fn unknown_fields_are_ignored() {
+        let mut value = serde_json::to_value(sample::report("a", &[1.0])).expect("reports serialize");
         value["weather"] = "fine".into();
         value["runs"][0]["weather"] = "fine".into();
         assert_eq!(parse(value.to_string().as_bytes()), Ok(vec![sample::report("a", &[1.0])]));

@@ -1,18 +1,18 @@
-//! Reports beside each other on a terminal: what differs in what was asked for, then every figure.
+//! The comparison on a terminal: the settings that differ, then every figure.
 
 use std::path::Path;
 
 use quire_command::output::{Align, Palette, Table, counted};
 
 use super::label;
-use crate::figure::{Comparison, FIGURES, Measured, Unit, Verdict};
+use crate::figure::{Comparison, FIGURES, FigureValues, Significance, Unit};
 use crate::quantity;
 use crate::report::Report;
 use crate::{remark, setting};
 
-/// Reports that fit beside each other; of more, each has a row.
+/// Up to this many reports are shown as columns; more are shown as rows.
 const COLUMNS_MAX: usize = 4;
-/// What a row of many reports shows.
+/// The figures shown when reports are rows.
 const ROW: [(&str, &str, &str); 10] = [
     ("produced_records_per_second", "PRODUCED", "÷ A"),
     ("produced_bytes_per_second", "BYTES", "÷ A"),
@@ -27,7 +27,7 @@ const ROW: [(&str, &str, &str); 10] = [
 ];
 const FILES: [(&str, &str); COLUMNS_MAX] = [("A", ""), ("B", "B ÷ A"), ("C", "C ÷ A"), ("D", "D ÷ A")];
 
-/// The whole answer.
+/// Formats the whole comparison.
 pub(super) fn page(files: &[&Path], reports: &[Report], palette: Palette) -> String {
     let mut page = String::new();
     for (index, (file, report)) in files.iter().zip(reports).enumerate() {
@@ -113,7 +113,7 @@ fn columns(reports: &[Report], palette: Palette) -> String {
     table.render(palette)
 }
 
-/// Reports as rows, with the figures that matter most.
+/// Reports as rows, with only the main figures.
 fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
     let known: Vec<_> = ROW
         .iter()
@@ -144,7 +144,7 @@ fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: 
     table.render(palette)
 }
 
-fn value(unit: Unit, measured: Option<&Measured>) -> [String; 2] {
+fn value(unit: Unit, measured: Option<&FigureValues>) -> [String; 2] {
     let Some(measured) = measured else { return ["-".to_owned(), String::new()] };
     let range = match measured.values.len() {
         1 => String::new(),
@@ -162,13 +162,13 @@ fn remark(comparison: Option<Comparison>) -> [String; 2] {
 fn short(comparison: &Comparison) -> String {
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
     match comparison.verdict {
-        Verdict::Better | Verdict::Worse => ratio,
-        Verdict::WithinSpread => format!("≈ {ratio}"),
-        Verdict::TooFew => format!("{ratio} ?"),
+        Significance::Better | Significance::Worse => ratio,
+        Significance::WithinSpread => format!("≈ {ratio}"),
+        Significance::TooFew => format!("{ratio} ?"),
     }
 }
 
-/// A text of somebody else's file, without what would steer the terminal.
+/// Replaces control characters in text from a report file, so that it cannot control the terminal.
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -184,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_comes_first_then_every_figure_with_what_may_be_said() {
+    fn differing_settings_precede_the_figures() {
         let a = sample::report("first", &[100.0, 110.0, 120.0]);
         let mut b = sample::report("second", &[200.0, 220.0, 240.0]);
         b.settings.sync = "interval".to_owned();
         let page = shown(&[a, b]);
         let remark =
-            page.lines().find(|line| line.starts_with("! flat out: ")).expect("what latencies wait for");
+            page.lines().find(|line| line.starts_with("! flat out: ")).expect("the queueing warning");
         let page = page.replace(&format!("{remark}\n"), "");
         assert!(
             page.starts_with(
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn many_reports_are_rows() {
+    fn many_reports_are_shown_as_rows() {
         let reports: Vec<_> = (0..6)
             .map(|index| {
                 let mut report =
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_title_does_not_steer_the_terminal() {
+    fn control_characters_in_reports_are_removed() {
         let mut report = sample::report("\u{1b}[2Jgone\u{7}", &[1.0]);
         report.version = "\u{9b}31m".to_owned();
         assert!(!shown(&[report]).chars().any(|c| c.is_control() && c != '\n'));

@@ -1,28 +1,28 @@
-//! One figure of several reports as bars from zero, with the spread of each.
+//! A bar chart of one figure across several reports, with the range of each.
 
 use super::scale::Scale;
 use super::svg::{Anchor, Canvas};
-use crate::figure::{Measured, Unit};
+use crate::figure::{FigureValues, Unit};
 
 const ROW: f64 = 28.0;
 const TOP: f64 = 4.0;
-/// Room for a value with its unit and its ratio.
+/// Width reserved for a value, its unit and its ratio (pixels).
 const VALUE: f64 = 152.0;
 
 /// One bar.
 #[derive(Debug)]
 pub struct Bar<'a> {
-    /// Its class: the colour.
+    /// The CSS class that sets its colour.
     pub class: String,
-    /// Which report it is.
+    /// The report's label.
     pub label: String,
     /// The figure, if the report has it.
-    pub measured: Option<&'a Measured>,
-    /// What follows the value: the ratio to the first.
+    pub measured: Option<&'a FigureValues>,
+    /// The text after the value: the ratio to the first report.
     pub remark: String,
 }
 
-/// Draws them, in a drawing of that class and width, with the labels taking `label_width` of it.
+/// Draws the chart. Labels take `label_width` of its `width`.
 pub fn draw(title: &str, unit: Unit, bars: &[Bar<'_>], class: &str, width: f64, label_width: f64) -> String {
     let height = TOP + bars.len() as f64 * ROW;
     let largest = bars.iter().filter_map(|bar| bar.measured).map(|measured| measured.spread.max);
@@ -53,12 +53,12 @@ pub fn draw(title: &str, unit: Unit, bars: &[Bar<'_>], class: &str, width: f64, 
 }
 
 fn describe(unit: Unit, bars: &[Bar<'_>]) -> String {
-    let said = bars.iter().map(|bar| {
+    let lines = bars.iter().map(|bar| {
         let value =
             bar.measured.map_or("not measured".to_owned(), |measured| unit.show(measured.spread.median));
         format!("{}: {value}", bar.label)
     });
-    said.collect::<Vec<_>>().join("; ")
+    lines.collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]
@@ -67,8 +67,8 @@ mod tests {
     use crate::report::Spread;
 
     #[test]
-    fn bars_begin_at_zero_and_show_their_spread() {
-        let measured = |median: f64, min: f64, max: f64| Measured {
+    fn bars_start_at_zero_and_show_their_range() {
+        let measured = |median: f64, min: f64, max: f64| FigureValues {
             values: vec![min, median, max],
             spread: Spread { median, min, max },
         };
@@ -81,7 +81,7 @@ mod tests {
         };
         let bars = [bar("A", Some(&half)), bar("B", Some(&whole)), bar("<C>", None)];
         let drawn = draw("T", Unit::Count, &bars, "wide", 472.0, 20.0);
-        // 300 pixels from zero to the largest of all.
+        // The axis is 300 pixels long, from zero to the largest value.
         assert!(drawn.contains(r#"<rect class="bar c0" x="20" y="10" width="150" height="16"/>"#), "{drawn}");
         assert!(drawn.contains(r#"<line class="spread" x1="260" y1="46" x2="320" y2="46"/>"#), "{drawn}");
         assert!(drawn.contains("&lt;C&gt;: not measured") && !drawn.contains("<C>"), "{drawn}");

@@ -1,4 +1,4 @@
-//! The drawings of a page: which values of the reports go into which, and what stands under them.
+//! Builds a page's charts and their captions from reports.
 
 use quire_command::output::counted;
 
@@ -7,17 +7,18 @@ use super::plot::Size;
 use super::svg::escape;
 use super::timeline::{Interval, Kind, Line, SecondAxis, Timeline, intervals};
 use crate::compare::label;
-use crate::figure::{FIGURES, Measured, Unit, latency_of, median_run};
+use crate::figure::{FIGURES, FigureValues, Unit, latency_of, median_run};
 use crate::quantity;
 use crate::report::{Latency, LatencyKind, Report, Run, Second};
 
-/// Of larger machines the level of all cores is not drawn: it would press what is used to the ground.
+/// Above this many cores the capacity line is omitted, because it would flatten the usage curve.
 const LEVEL_CORES_MAX: f64 = 8.0;
 
-/// What is read out of a second and its length.
+/// Extracts a value from a timeline entry, given the entry's length in seconds.
 type Value = fn(&Second, f64) -> Option<f64>;
 
-/// A drawing with its caption, for wide pages and for narrow ones. `title` is text, `note` too.
+/// Returns a chart with its caption, drawn for both wide and narrow screens. `title` and `note` are plain
+/// text.
 pub fn figure(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String) -> String {
     let class = if size == Size::Full { "full" } else { "half" };
     format!(
@@ -29,7 +30,7 @@ pub fn figure(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String
     )
 }
 
-/// Records over time, produced and consumed; and bytes where records of several sizes are compared.
+/// Charts records per second over time, and bytes per second if the reports' record sizes differ.
 pub fn throughput(reports: &[Report]) -> String {
     let mut page = String::new();
     let sides: [(&str, Value, Value); 2] = [
@@ -72,7 +73,7 @@ pub fn throughput(reports: &[Report]) -> String {
     page
 }
 
-/// The distribution of one kind of latency, and its course; empty where no report has it.
+/// Charts the distribution and timeline of one kind of latency. Returns an empty string if no report has it.
 pub fn latency(reports: &[Report], kind: LatencyKind) -> String {
     let distributions: Vec<_> = reports
         .iter()
@@ -133,7 +134,7 @@ fn latency_over_time(reports: &[Report], kind: LatencyKind) -> String {
     figure(Size::Half, &slow.title, "of each second", |size| slow.draw(size))
 }
 
-/// Processor time, memory and syncs over time.
+/// Charts CPU time, memory and syncs over time.
 pub fn cost(reports: &[Report]) -> String {
     let syncs =
         timeline(reports, "Syncs", "syncs a second", |_, second, length| Some(second.syncs? as f64 / length));
@@ -159,7 +160,7 @@ fn processor_note(reports: &[Report]) -> &'static str {
     }
 }
 
-/// Of one report client and broker on top of each other, of several the sum of each.
+/// Charts CPU usage: client and broker stacked for one report, or their sum for each of several.
 fn processor(reports: &[Report]) -> Timeline {
     let client: Value = |second, length| Some(second.client_cpu_seconds / length);
     let broker: Value = |second, length| Some(second.broker_cpu_seconds? / length);
@@ -185,7 +186,7 @@ fn processor(reports: &[Report]) -> Timeline {
     line
 }
 
-/// Every repetition of every report as a line, the median ones in front.
+/// Builds a chart with a line for every repetition of every report, the median repetitions in front.
 fn timeline(
     reports: &[Report],
     title: &str,
@@ -255,7 +256,7 @@ fn points(report: &Report, kind: LatencyKind) -> Vec<Point> {
         .collect()
 }
 
-/// Bytes a second beside records a second: one is as many of the other as the records' mean size.
+/// Returns a second axis in bytes per second, scaled by the mean record size.
 fn bytes_axis(report: &Report, is_produced: bool) -> Option<SecondAxis> {
     let flows = report.runs.iter().filter_map(|run| if is_produced { run.produced } else { run.consumed });
     let (records, bytes) = flows.fold((0.0, 0.0), |(records, bytes), flow| {
@@ -269,13 +270,13 @@ fn bytes_axis(report: &Report, is_produced: bool) -> Option<SecondAxis> {
     })
 }
 
-/// Whether records of several sizes stand beside each other: then bytes tell more.
+/// Returns whether the reports' mean record sizes differ, which makes bytes the better comparison.
 pub fn has_other_sizes(reports: &[Report]) -> bool {
     let sizes = || reports.iter().map(|report| report.settings.record_size_mean);
     sizes().fold(0.0, f64::max) > sizes().fold(f64::INFINITY, f64::min) * 1.01
 }
 
-/// Which line is which repetition.
+/// Returns the legend for strong and faint lines.
 fn weights(reports: &[Report]) -> String {
     match reports {
         [only] if only.runs.len() > 1 => {
@@ -291,7 +292,7 @@ fn weights(reports: &[Report]) -> String {
     }
 }
 
-/// What is measured, for people.
+/// Returns the heading for a kind of latency.
 pub fn kind_name(kind: LatencyKind) -> &'static str {
     match kind {
         LatencyKind::Acknowledgement => "Latency until acknowledged",
@@ -299,13 +300,13 @@ pub fn kind_name(kind: LatencyKind) -> &'static str {
     }
 }
 
-/// The class of a report's colour.
+/// Returns the CSS class of a report's colour.
 pub fn colour(index: usize) -> String {
     format!("c{}", index % 6)
 }
 
-/// A spread as `median (min – max)`.
-pub fn spread(unit: Unit, measured: &Measured) -> String {
+/// Formats a figure as `median (min – max)`.
+pub fn spread(unit: Unit, measured: &FigureValues) -> String {
     let shown = |value| escape(&unit.show(value));
     let range = format!("{} – {}", shown(measured.spread.min), shown(measured.spread.max));
     let range = if measured.values.len() > 1 { range } else { "one repetition".to_owned() };

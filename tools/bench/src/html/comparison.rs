@@ -1,4 +1,4 @@
-//! The page of several reports beside each other.
+//! The HTML page that compares several reports.
 
 use super::bars::{self, Bar};
 use super::charts;
@@ -7,15 +7,15 @@ use super::single;
 use super::svg::escape;
 use super::tables;
 use crate::compare::label;
-use crate::figure::{Comparison, FIGURES, Figure, Unit, Verdict};
+use crate::figure::{Comparison, FIGURES, Figure, Significance, Unit};
 use crate::quantity;
 use crate::report::{LatencyKind, Report};
-use crate::{Missing, remark, setting};
+use crate::{FailedCombination, remark, setting};
 
-/// Reports whose lines can still be told apart in one drawing.
+/// Most reports whose lines are overlaid in one chart.
 pub const OVERLAID_MAX: usize = 6;
 
-/// What is shown as bars.
+/// The figures shown as bar charts.
 const BARS: [&str; 11] = [
     "produced_records_per_second",
     "produced_bytes_per_second",
@@ -30,7 +30,6 @@ const BARS: [&str; 11] = [
     "broker_memory_bytes_max",
 ];
 
-/// The page's title.
 pub fn title(reports: &[Report]) -> String {
     match reports {
         [a, b] => format!("{} beside {}", a.title, b.title),
@@ -38,8 +37,8 @@ pub fn title(reports: &[Report]) -> String {
     }
 }
 
-/// The page's body.
-pub fn page(reports: &[Report], missing: &[Missing]) -> String {
+/// Returns the page's body.
+pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
     let differing = setting::differing(reports);
     let mut page =
         format!("<p class=\"over\">quire bench compare</p>\n<h1>{}</h1>\n", heading(reports, &differing));
@@ -48,7 +47,7 @@ pub fn page(reports: &[Report], missing: &[Missing]) -> String {
     page.push_str(&super::callout("Compare with care", &setting::warnings(reports)));
     page.push_str(&super::callout("Read with care", &remark::of(reports)));
     page.push_str(&settings_that_differ(reports, &differing));
-    page.push_str(&glance(reports, &differing));
+    page.push_str(&overview(reports, &differing));
     if reports.len() <= OVERLAID_MAX {
         page.push_str(&overlays(reports));
         page.push_str(&format!("<h2>Every figure</h2>\n<p>{RATIOS}</p>\n{}", tables::comparison(reports)));
@@ -76,12 +75,12 @@ pub fn page(reports: &[Report], missing: &[Missing]) -> String {
 const RATIOS: &str = "Ratios are to A. Better or worse is said only where every repetition of one lies beyond every \
                       repetition of the other, and each has three or more.";
 
-/// The ratio to the first report, and what may be said about it.
+/// Formats the ratio to the first report, and whether it is significant.
 pub fn remark(comparison: &Comparison) -> String {
     let class = match comparison.verdict {
-        Verdict::Better => "good",
-        Verdict::Worse => "bad",
-        Verdict::WithinSpread | Verdict::TooFew => "",
+        Significance::Better => "good",
+        Significance::Worse => "bad",
+        Significance::WithinSpread | Significance::TooFew => "",
     };
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
     format!("<small class=\"{class}\">{ratio} {}</small>", comparison.verdict.words())
@@ -102,15 +101,15 @@ fn contents(reports: &[Report]) -> String {
             "<li>{}<div>{}<p>{}; {}</p></div></li>\n",
             chip(reports, index),
             escape(&report.title),
-            single::over(report).trim_start_matches("quire bench · "),
-            trust(report)
+            single::byline(report).trim_start_matches("quire bench · "),
+            reliability_summary(report)
         )
     };
     format!("<ul class=\"contents\">\n{}</ul>\n", reports.iter().enumerate().map(item).collect::<String>())
 }
 
-/// What one has to know of a report before one believes it, in few words.
-fn trust(report: &Report) -> String {
+/// Summarizes a report's repetitions, verification and failures.
+fn reliability_summary(report: &Report) -> String {
     let repetitions = quire_command::output::counted(report.runs.len() as u64, "repetition");
     let verified = match report.summary.is_clean {
         Some(true) => "every record verified",
@@ -137,14 +136,14 @@ fn settings_that_differ(reports: &[Report], differing: &[(&'static str, Vec<Stri
     }
 }
 
-/// The figures one came for, as bars.
-fn glance(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> String {
+/// Draws the main figures as bar charts.
+fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> String {
     let is_matrix = reports.len() > OVERLAID_MAX;
     let mut drawn = String::new();
     for figure in BARS.iter().filter_map(|key| FIGURES.iter().find(|figure| figure.key == *key)) {
         let measured: Vec<_> = reports.iter().map(|report| figure.of(report)).collect();
-        let is_said_already = figure.unit == Unit::BytesPerSecond && !charts::has_other_sizes(reports);
-        if is_said_already || measured.iter().all(Option::is_none) {
+        let is_redundant = figure.unit == Unit::BytesPerSecond && !charts::has_other_sizes(reports);
+        if is_redundant || measured.iter().all(Option::is_none) {
             continue;
         }
         let bars = |size: Size| -> Vec<Bar<'_>> {
@@ -152,7 +151,7 @@ fn glance(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> Stri
             each.map(|(index, this)| Bar {
                 class: if is_matrix { charts::colour(0) } else { charts::colour(index) },
                 label: match (is_matrix, size) {
-                    (true, Size::Full) => format!("{}  {}", label(index), told_apart(differing, index)),
+                    (true, Size::Full) => format!("{}  {}", label(index), differing_values(differing, index)),
                     _ => label(index),
                 },
                 measured: this.as_ref(),
@@ -189,14 +188,14 @@ fn draw_bars(figure: &Figure, bars: &[Bar<'_>], size: Size) -> String {
 fn short_remark(comparison: &Comparison) -> String {
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
     match comparison.verdict {
-        Verdict::Better | Verdict::Worse => ratio,
-        Verdict::WithinSpread => format!("≈ {ratio}"),
-        Verdict::TooFew => format!("{ratio} ?"),
+        Significance::Better | Significance::Worse => ratio,
+        Significance::WithinSpread => format!("≈ {ratio}"),
+        Significance::TooFew => format!("{ratio} ?"),
     }
 }
 
-/// What makes this report another than the others.
-fn told_apart(differing: &[(&'static str, Vec<String>)], index: usize) -> String {
+/// Returns this report's values of the settings that differ.
+fn differing_values(differing: &[(&'static str, Vec<String>)], index: usize) -> String {
     differing.iter().filter_map(|(_, values)| values.get(index).cloned()).collect::<Vec<_>>().join(", ")
 }
 

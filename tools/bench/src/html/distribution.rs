@@ -1,4 +1,4 @@
-//! How latencies are distributed: by their nines, and by how many took how long; both on log scales.
+//! Charts of latency distributions, on log scales: a percentile plot and a histogram.
 
 use super::plot::{CHARACTER, EndLabel, Plot, Size, widest};
 use super::scale::{Scale, percent};
@@ -7,38 +7,38 @@ use crate::figure::Unit;
 use crate::quantity;
 use crate::report::{Bucket, Latency, Spread};
 
-/// Bars of a histogram for each power of ten.
+/// Histogram bars per power of ten.
 const BARS_PER_DECADE: f64 = 20.0;
-/// A bucket reaches down to the one before, unless that is further than this factor: then nothing lay between.
+/// A bucket extends down to the previous one, but by at most this factor. A wider gap held no latencies.
 const BUCKET_FACTOR_MAX: f64 = 1.26;
 
 /// The latencies of one report.
 #[derive(Debug)]
 pub struct Distribution<'a> {
-    /// Its class: the colour.
+    /// The CSS class that sets its colour.
     pub class: String,
-    /// Its name at the line's end, where there are several.
+    /// The label at the end of its line, if there are several reports.
     pub name: Option<String>,
-    /// Every repetition's.
+    /// The distribution of each repetition.
     pub runs: Vec<&'a Latency>,
-    /// Which of them stands in front.
+    /// The index in `runs` of the median repetition, which is drawn in front.
     pub median: usize,
-    /// The percentiles that are pointed out, over all repetitions.
+    /// The highlighted percentiles.
     pub points: Vec<Point>,
 }
 
-/// A percentile that is pointed out.
+/// A highlighted percentile.
 #[derive(Debug, Clone)]
 pub struct Point {
     /// Its name: `p99`.
     pub name: &'static str,
-    /// The share of latencies that are at most it.
+    /// The percentile as a fraction: 0.99.
     pub share: f64,
     /// Its spread over the repetitions (microseconds).
     pub spread: Spread,
 }
 
-/// Latencies by their nines: every repetition's line, the median one in front, and the spread of what is pointed out.
+/// Draws the percentile plot: a line per repetition, and the range of each highlighted percentile.
 pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let largest = runs().map(|latency| latency.count).max().unwrap_or(1);
@@ -62,7 +62,7 @@ pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) 
     plot.finish(title, &description)
 }
 
-/// How many took how long, all repetitions together.
+/// Draws the histogram of all repetitions together.
 pub fn histogram(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let x = Scale::log(runs().flat_map(|latency| [latency.min_us, latency.max_us]));
@@ -118,7 +118,8 @@ fn draw_front(plot: &mut Plot, distribution: &Distribution<'_>, with_labels: boo
         if with_labels {
             let text = format!("{} {}", point.name, Unit::Microseconds.show(point.spread.median));
             let is_at_left = middle.0 - text.chars().count() as f64 * CHARACTER < plot.corners().0.0 + 10.0;
-            // The line rises from the left: the label stands above it, or below it where there is no room at its left.
+            // The line rises to the right, so the label goes above left of the dot, or below right if there
+            // is no room.
             let (at, anchor) = match is_at_left {
                 true => ((middle.0 + 6.0, middle.1 + 17.0), Anchor::Start),
                 false => ((middle.0 - 9.0, middle.1 - 9.0), Anchor::End),
@@ -133,8 +134,8 @@ fn draw_curve(plot: &mut Plot, latency: &Latency, class: &str) {
     plot.canvas.path(class, &points);
 }
 
-/// The latency at each share of the records: from the smallest, through the ends of the buckets, to the largest, which
-/// stands where its one record is.
+/// Returns (fraction, latency) points for the minimum, each bucket's upper bound and the maximum, which is at
+/// 1 - 1/count.
 fn curve(latency: &Latency) -> Vec<(f64, f64)> {
     let total: u64 = latency.buckets.iter().fold(0, |sum, bucket| sum.saturating_add(bucket.count));
     if total == 0 {
@@ -151,7 +152,7 @@ fn curve(latency: &Latency) -> Vec<(f64, f64)> {
     points
 }
 
-/// The share of all latencies in each bar of a log axis.
+/// Returns the fraction of all latencies in each bar of a log axis.
 fn bars(runs: &[&Latency], x: Scale) -> Vec<f64> {
     let Scale::Log { low, high } = x else { return Vec::new() };
     let count = ((high / low).log10() * BARS_PER_DECADE).ceil().clamp(1.0, 1_000.0) as usize;
@@ -171,7 +172,7 @@ fn bars(runs: &[&Latency], x: Scale) -> Vec<f64> {
     bars
 }
 
-/// Spreads a bucket evenly over the bars that it reaches over.
+/// Spreads a bucket's count evenly over the bars that it overlaps.
 fn add(bars: &mut [f64], before: f64, bucket: &Bucket, x: Scale) {
     let lower = before.max(bucket.upper_us / BUCKET_FACTOR_MAX);
     let (from, to) = (x.place(lower) * bars.len() as f64, x.place(bucket.upper_us) * bars.len() as f64);
@@ -203,7 +204,7 @@ fn draw_bars(plot: &mut Plot, distribution: &Distribution<'_>, bars: &[f64], x: 
     }
 }
 
-/// A line at each percentile that is pointed out, with its name above; names that would overlap go a line lower.
+/// Draws a labelled line at each highlighted percentile. Labels that would overlap move down a row.
 fn draw_points(plot: &mut Plot, distribution: &Distribution<'_>) {
     let ((_, top), (_, bottom)) = plot.corners();
     let mut taken = f64::NEG_INFINITY;
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_curve_ends_where_its_one_slowest_record_is() {
+    fn curve_ends_at_the_slowest_record() {
         let points = curve(&latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
         assert_eq!(points, [(0.0, 100.0), (0.9, 200.0), (0.99, 400.0), (0.99, 5_000.0), (0.99, 5_000.0)]);
         assert!(curve(&latency(&[], 0.0)).is_empty());
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_drawn_where_nothing_was_measured() {
+    fn gap_between_buckets_stays_empty() {
         let scale = Scale::Log { low: 100.0, high: 10_000.0 };
         let bars = bars(&[&latency(&[(101.0, 9), (9_000.0, 1)], 100.0)], scale);
         let between = &bars[1..bars.len() - 4];
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_stands_on_a_log_scale_by_its_nines() {
+    fn percentile_is_placed_by_its_nines_on_a_log_scale() {
         let slow = latency(&[(1_000.0, 99), (100_000.0, 1)], 1_000.0);
         let spread = Spread { median: 10_000.0, min: 1_000.0, max: 100_000.0 };
         let points = vec![Point { name: "p90", share: 0.9, spread }];
@@ -275,7 +276,7 @@ mod tests {
             &[Distribution { class: "c0".to_owned(), name: None, runs: vec![&slow], median: 0, points }],
             Size::Full,
         );
-        // Two nines on an axis from 54 to 908, two powers of ten on one from 270 to 30.
+        // Two nines span x = 54 to 908, and two powers of ten span y = 270 to 30.
         assert!(drawn.contains(r#"<circle class="dot c0" cx="481" cy="150" r="4"/>"#), "{drawn}");
         assert!(
             drawn.contains(r#"<line class="whisker c0" x1="481" y1="270" x2="481" y2="30"/>"#),

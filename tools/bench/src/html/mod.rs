@@ -1,8 +1,8 @@
-//! The report as a page: one file of HTML that needs no network and no script, in light, in dark and on paper.
+//! The HTML report: one file that needs no network and no script, for light mode, dark mode and print.
 //!
-//! One report is shown in full (`single`), several beside each other (`comparison`). What is drawn is SVG
-//! (`plot`, `timeline`, `distribution`, `bars`), once for wide pages and once for narrow ones. The reports
-//! themselves are in the page as JSON, so that it can be compared again (`embedded`).
+//! `single` shows one report in full, and `comparison` several side by side. Charts are SVG, drawn once for
+//! wide screens and once for narrow ones. The page embeds its reports as JSON, so that `quire bench compare`
+//! can read it.
 
 mod bars;
 mod charts;
@@ -22,17 +22,18 @@ use quire_command::failure::Failure;
 use svg::escape;
 
 use super::report::Report;
-use super::{Missing, title};
+use super::{FailedCombination, title};
 
 const STYLE: &str = include_str!("style.css");
 const DATA_BEGIN: &str = "<script type=\"application/json\" id=\"quire-bench\">";
 const DATA_END: &str = "</script>";
 
-/// The page of one report, or of several beside each other in their order; `missing` is what was to be measured too.
+/// Renders one report, or a comparison of several. `missing` lists the combinations that could not be
+/// measured.
 ///
 /// # Panics
-/// If there is no report.
-pub fn render(reports: &[Report], missing: &[Missing]) -> String {
+/// If `reports` is empty.
+pub fn render(reports: &[Report], missing: &[FailedCombination]) -> String {
     let (title, body) = match reports {
         [] => panic!("a page is of one report or more"),
         [report] => (report.title.clone(), single::page(report, missing)),
@@ -53,39 +54,37 @@ pub fn render(reports: &[Report], missing: &[Missing]) -> String {
 }
 
 /// Writes the page to a file.
-///
-/// # Errors
-/// If the file can not be written.
-pub fn write(path: &Path, reports: &[Report], missing: &[Missing]) -> Result<(), Failure> {
+pub fn write(path: &Path, reports: &[Report], missing: &[FailedCombination]) -> Result<(), Failure> {
     std::fs::write(path, render(reports, missing)).map_err(|error| Failure::file(path, &error))
 }
 
-/// The JSON that a page made by [`render`] carries; `None` if it is no such page.
+/// Returns the JSON that [`render`] embedded in `page`, if any.
 pub fn embedded(page: &str) -> Option<&str> {
-    let begin = page.find(DATA_BEGIN)? + DATA_BEGIN.len();
-    let length = page[begin..].find(DATA_END)?;
-    Some(&page[begin..begin + length])
+    let start = page.find(DATA_BEGIN)? + DATA_BEGIN.len();
+    let length = page[start..].find(DATA_END)?;
+    Some(&page[start..start + length])
 }
 
-/// What one has to know before one reads a figure, under its heading; nothing where there is nothing to say.
-fn callout(heading: &str, said: &[String]) -> String {
-    if said.is_empty() {
+/// Returns a box of warnings under `heading`, or an empty string if there are none.
+fn callout(heading: &str, lines: &[String]) -> String {
+    if lines.is_empty() {
         return String::new();
     }
-    let said = said.iter().map(|line| format!("<p>{}</p>", escape(line)));
+    let lines = lines.iter().map(|line| format!("<p>{}</p>", escape(line)));
     format!(
         "<div class=\"callout\"><p><b class=\"warn\">{heading}</b></p>{}</div>\n",
-        said.collect::<String>()
+        lines.collect::<String>()
     )
 }
 
-/// What was to be measured beside this, and why it was not.
-fn not_measured(missing: &[Missing]) -> String {
-    let said = missing.iter().map(|Missing { settings, why }| format!("{}: {why}", title::of(settings)));
-    callout("Not measured", &said.collect::<Vec<_>>())
+/// Returns a box with the combinations that could not be measured, and their errors.
+fn not_measured(missing: &[FailedCombination]) -> String {
+    let lines =
+        missing.iter().map(|FailedCombination { settings, why }| format!("{}: {why}", title::of(settings)));
+    callout("Not measured", &lines.collect::<Vec<_>>())
 }
 
-/// The reports as JSON in which nothing can end the element that holds it.
+/// Serializes the reports as JSON, escaped so that it cannot close the `<script>` element.
 fn data(reports: &[Report]) -> String {
     let json = serde_json::to_string(reports).expect("a report is numbers and text, which JSON can hold");
     json.replace('&', "\\u0026").replace('<', "\\u003c").replace('>', "\\u003e")
@@ -105,15 +104,15 @@ mod tests {
         render(reports, &[])
     }
 
-    /// The part of a page that begins with that heading, up to the next.
+    /// Returns the part of a page from `heading` to the next heading.
     fn section<'a>(page: &'a str, heading: &str) -> &'a str {
-        let begin = page.find(&format!("<h2>{heading}</h2>")).unwrap_or_else(|| panic!("no {heading}"));
-        let rest = &page[begin + 4..];
+        let start = page.find(&format!("<h2>{heading}</h2>")).unwrap_or_else(|| panic!("no {heading}"));
+        let rest = &page[start + 4..];
         &rest[..rest.find("<h2>").unwrap_or(rest.len())]
     }
 
     #[test]
-    fn nothing_is_fetched_and_nothing_runs() {
+    fn page_has_no_external_resources_or_scripts() {
         for reports in [vec![five()], vec![five(), five()], vec![five(); 9]] {
             let page = page_of(&reports);
             for outside in
@@ -130,7 +129,7 @@ mod tests {
     fn every_repetition_is_drawn_and_listed() {
         let page = page_of(&[five()]);
         let throughput = section(&page, "Throughput");
-        // Once for wide pages and once for narrow ones.
+        // Each chart is drawn twice, for wide and narrow screens.
         assert_eq!(throughput.matches("class=\"line c0 faint\"").count(), 2 * 4);
         assert_eq!(throughput.matches("class=\"line c0\"").count(), 2);
         assert!(throughput.contains("strong line: repetition 3, the median; faint: the other 4"));
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_others_can_not_break_out() {
+    fn report_text_is_escaped() {
         let evil = "</script><script>alert(1)</script><b title=\"x\">&'";
         let mut report = five();
         report.title = evil.to_owned();
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_clean_stands_at_the_top() {
+    fn failures_are_shown_prominently() {
         let mut report = five();
         report.summary.is_clean = Some(false);
         report.summary.failed = 12;
@@ -185,8 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn what_latencies_wait_for_and_what_was_not_measured_is_said_before_the_figures() {
-        let missing = Missing { settings: sample::settings(), why: "<the disk is full>".to_owned() };
+    fn warnings_and_failed_combinations_precede_the_figures() {
+        let missing =
+            FailedCombination { settings: sample::settings(), why: "<the disk is full>".to_owned() };
         for reports in [vec![five()], vec![five(), five()], vec![five(); 8]] {
             let page = render(&reports, std::slice::from_ref(&missing));
             let figures = page.find("<h2>").expect("headings");
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_latency_says_from_which_instant_it_counts() {
+    fn page_states_whether_coordinated_omission_is_corrected() {
         let mut report = five();
         assert!(page_of(&[report.clone()]).contains("not corrected for coordinated omission"));
         report.runs.iter_mut().for_each(|run| run.latencies[0].is_corrected = true);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_are_claimed_only_beyond_the_spread() {
+    fn differences_are_significant_only_beyond_the_range() {
         let slow = sample::report("slow", &[100.0, 110.0, 120.0]);
         let fast = sample::report("fast", &[200.0, 220.0, 240.0]);
         let alike = sample::report("alike", &[118.0, 122.0, 130.0]);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_to_run_it_again_is_broken_only_between_flags() {
+    fn command_wraps_only_between_flags() {
         let page = page_of(&[five()]);
         let text = crate::setting::command(&five().settings);
         let shown =
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_and_machines_that_differ_are_told() {
+    fn differing_settings_and_machines_are_shown() {
         let mut other = five();
         other.settings.sync = "interval".to_owned();
         other.machine.cores = 64;
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn many_reports_are_bars_by_what_sets_them_apart() {
+    fn many_reports_are_bars_labelled_by_differing_settings() {
         let sizes = [100, 1_024, 4_096, 16_384, 32_768, 65_536, 131_072];
         let reports = sizes.map(|size| {
             let mut report = five();
@@ -250,12 +250,12 @@ mod tests {
         let page = page_of(&reports);
         let glance = section(&page, "At a glance");
         assert!(glance.contains("G  131,072 B") && glance.contains("Produced, bytes"), "{glance}");
-        assert!(!page.contains("<h2>Throughput</h2>"), "seven lines on each other tell nothing");
+        assert!(!page.contains("<h2>Throughput</h2>"), "seven reports are not overlaid");
     }
 
-    /// What a report may lack, or hold too much of, and still be shown.
+    /// Reports with missing or extreme values must still render.
     #[test]
-    fn odd_reports_have_a_page_too() {
+    fn empty_and_extreme_reports_render() {
         let bare = Run {
             latencies: Vec::new(),
             timeline: Vec::new(),

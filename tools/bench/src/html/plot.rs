@@ -1,4 +1,4 @@
-//! A drawing with two axes: where a value stands, the marks beside it, and labels that keep out of each other's way.
+//! A chart with two axes: coordinates, tick marks, and labels that do not overlap.
 
 use super::scale::Scale;
 use super::svg::{Anchor, Canvas};
@@ -6,20 +6,20 @@ use super::svg::{Anchor, Canvas};
 const TOP: f64 = 30.0;
 const BOTTOM: f64 = 30.0;
 const LABEL_LEFT: f64 = 54.0;
-/// About the width of a character in labels (pixels).
+/// The approximate width of a label character (pixels).
 pub const CHARACTER: f64 = 6.9;
 /// The height of a line of labels (pixels).
 const LINE: f64 = 15.0;
 
-/// How large a drawing is. Each is drawn once for wide pages and paper, and once for narrow screens, so that its text
-/// is never scaled out of reading.
+/// The size of a chart. Each chart is drawn at a wide and a narrow size, so that scaling never makes its text
+/// unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
     /// The page's width.
     Full,
-    /// Half of it, two beside each other.
+    /// Half the page's width.
     Half,
-    /// A telephone.
+    /// A phone screen.
     Narrow,
 }
 
@@ -32,12 +32,12 @@ impl Size {
         }
     }
 
-    /// About how many marks the axis of time has room for.
+    /// Returns about how many ticks fit on the time axis.
     pub fn marks(self) -> f64 {
         if self == Size::Full { 12.0 } else { 6.0 }
     }
 
-    /// The class under which the page shows it or hides it.
+    /// Returns the CSS class that shows or hides a chart by screen width.
     pub fn class(self) -> &'static str {
         if self == Size::Narrow { "narrow" } else { "wide" }
     }
@@ -46,20 +46,17 @@ impl Size {
 /// A label at the end of a line.
 #[derive(Debug, Clone)]
 pub struct EndLabel {
-    /// Its class, which is its colour.
+    /// The CSS class that sets its colour.
     pub class: String,
-    /// The value at which it would like to stand.
+    /// Its preferred position, as a y value.
     pub value: f64,
-    /// What it says.
     pub text: String,
 }
 
-/// A drawing with two axes.
+/// A chart with two axes.
 #[derive(Debug)]
 pub struct Plot {
-    /// What is drawn.
     pub canvas: Canvas,
-    /// How large it is.
     pub size: Size,
     x: Scale,
     y: Scale,
@@ -68,7 +65,7 @@ pub struct Plot {
 }
 
 impl Plot {
-    /// An empty one, with room for labels of so many characters at its right.
+    /// Creates an empty chart, with room for labels of `label_characters` on its right.
     pub fn new(size: Size, x: Scale, y: Scale, label_characters: usize) -> Plot {
         let (width, height) = size.pixels();
         let margin = if label_characters == 0 { 12.0 } else { label_characters as f64 * CHARACTER + 14.0 };
@@ -82,18 +79,18 @@ impl Plot {
         }
     }
 
-    /// Where that pair of values stands.
+    /// Converts a pair of values to pixel coordinates.
     pub fn at(&self, x: f64, y: f64) -> (f64, f64) {
         let (width, height) = (self.right - LABEL_LEFT, self.bottom - TOP);
         (LABEL_LEFT + self.x.place(x) * width, self.bottom - self.y.place(y) * height)
     }
 
-    /// The rectangle between the axes: its top left and its bottom right.
+    /// Returns the top left and bottom right corners of the plot area.
     pub fn corners(&self) -> ((f64, f64), (f64, f64)) {
         ((LABEL_LEFT, TOP), (self.right, self.bottom))
     }
 
-    /// The marks of the vertical axis with a line across each, and above them what they count.
+    /// Draws the vertical axis: its name, tick labels and grid lines.
     pub fn vertical(&mut self, name: &str, show: impl Fn(f64) -> String) {
         self.canvas.text("axis name", (0.0, 12.0), Anchor::Start, name);
         for mark in self.y.marks() {
@@ -105,7 +102,7 @@ impl Plot {
         self.canvas.line("base", (LABEL_LEFT, self.bottom), (self.right, self.bottom));
     }
 
-    /// Marks at the right: the same heights in another unit, of which one of the vertical axis is `factor`.
+    /// Draws a second vertical axis on the right, whose values are `factor` times those on the left.
     pub fn vertical_right(&mut self, name: &str, factor: f64, show: impl Fn(f64) -> String) {
         let Scale::Linear { high, .. } = self.y else { return };
         self.canvas.text("axis name", (self.canvas_width(), 12.0), Anchor::End, name);
@@ -118,7 +115,7 @@ impl Plot {
         }
     }
 
-    /// The marks of the horizontal axis; labels that would touch the one before are left out.
+    /// Draws the horizontal axis, omitting labels that would overlap the previous one.
     pub fn horizontal(&mut self, lines: bool, show: impl Fn(f64) -> String) {
         let mut free_from = 0.0;
         for mark in self.x.marks() {
@@ -137,7 +134,7 @@ impl Plot {
         }
     }
 
-    /// Labels at the right of the lines that they name, moved apart where they would overlap.
+    /// Draws labels to the right of their lines, moved apart if they would overlap.
     pub fn end_labels(&mut self, mut labels: Vec<EndLabel>) {
         labels.sort_by(|a, b| b.value.total_cmp(&a.value));
         let mut heights: Vec<f64> = labels.iter().map(|label| self.at(0.0, label.value).1).collect();
@@ -147,7 +144,7 @@ impl Plot {
         }
     }
 
-    /// The finished drawing.
+    /// Returns the SVG.
     pub fn finish(self, title: &str, description: &str) -> String {
         self.canvas.finish(self.size.class(), title, description)
     }
@@ -157,12 +154,12 @@ impl Plot {
     }
 }
 
-/// About how many characters wide the widest of these labels is.
+/// Returns the length of the longest label, in characters.
 pub fn widest<'a>(labels: impl Iterator<Item = &'a str>) -> usize {
     labels.map(|label| label.chars().count()).max().unwrap_or(0)
 }
 
-/// Moves ascending heights apart until none is nearer than a line to the next, and back within both ends.
+/// Moves ascending y coordinates at least one line apart, keeping them between `top` and `bottom`.
 fn spread_out(heights: &mut [f64], top: f64, bottom: f64) {
     for index in 1..heights.len() {
         heights[index] = heights[index].max(heights[index - 1] + LINE);
@@ -189,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn values_stand_between_the_axes() {
+    fn values_are_clamped_to_the_plot_area() {
         let plot = Plot::new(Size::Full, Scale::seconds(10.0, 5.0), Scale::from_zero(100.0, 4.0), 0);
         assert_eq!(plot.at(0.0, 0.0), (LABEL_LEFT, 270.0));
         assert_eq!(plot.at(10.0, 100.0), (908.0, TOP));
-        assert_eq!(plot.at(99.0, -5.0), (908.0, 270.0), "and what lies outside stands at the edge");
+        assert_eq!(plot.at(99.0, -5.0), (908.0, 270.0), "values out of range are clamped");
     }
 }

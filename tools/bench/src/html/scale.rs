@@ -1,25 +1,20 @@
-//! From a value to its place on an axis, and the values that are written beside it.
+//! Axis scales, which map values to positions and choose tick marks.
 
-/// An axis's values, from its beginning to its end.
+/// The range and kind of an axis.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Scale {
-    /// Equal steps are equal lengths.
     Linear {
-        /// The first value.
         low: f64,
-        /// The last value.
         high: f64,
-        /// Between two marks.
+        /// The distance between ticks.
         step: f64,
     },
-    /// Equal factors are equal lengths.
     Log {
-        /// The first value; above zero.
+        /// Above zero.
         low: f64,
-        /// The last value.
         high: f64,
     },
-    /// Shares of a whole, by their nines: 90 %, 99 % and 99.9 % stand at equal distances, and 100 % nowhere.
+    /// Percentiles: 90 %, 99 % and 99.9 % are equally spaced, and 100 % is at infinity.
     Nines {
         /// How many nines the axis has.
         nines: f64,
@@ -32,12 +27,12 @@ const SECONDS_STEPS: [f64; 16] = [
     1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1200.0, 1800.0, 3600.0, 7200.0, 14_400.0,
     43_200.0,
 ];
-/// The extremes of what is drawn: beyond them there is nothing that a benchmark measures.
+/// Values are clamped to this range, which covers everything that a benchmark measures.
 const SMALLEST: f64 = 1e-9;
 const LARGEST: f64 = 1e18;
 
 impl Scale {
-    /// From zero to a round number at or above `largest`, with about `marks` marks.
+    /// Returns a scale from zero to a round number at or above `largest`, with about `marks` ticks.
     pub fn from_zero(largest: f64, marks: f64) -> Scale {
         let largest = if largest > 0.0 { largest.clamp(SMALLEST, LARGEST) } else { 1.0 };
         let wanted = largest / marks;
@@ -46,7 +41,7 @@ impl Scale {
         Scale::up_to(largest, factor * power)
     }
 
-    /// The same for bytes of memory, in steps of a power of two.
+    /// Returns a scale from zero for bytes of memory, whose step is a power of two.
     pub fn from_zero_binary(largest: f64) -> Scale {
         let largest = if largest > 0.0 { largest.clamp(1.0, LARGEST) } else { 1.0 };
         Scale::up_to(largest, (largest / 5.0).log2().ceil().exp2())
@@ -56,7 +51,7 @@ impl Scale {
         Scale::Linear { low: 0.0, high: (largest / step - 1e-9).ceil().max(1.0) * step, step }
     }
 
-    /// From zero to exactly `seconds`, with marks at times that people count in.
+    /// Returns a scale from zero to exactly `seconds`, with ticks at round times.
     pub fn seconds(seconds: f64, marks: f64) -> Scale {
         let seconds = if seconds > 0.0 { seconds.min(LARGEST) } else { 1.0 };
         let small = (seconds < 2.0).then_some(0.2);
@@ -64,7 +59,8 @@ impl Scale {
         Scale::Linear { low: 0.0, high: seconds, step: step.unwrap_or(seconds / marks) }
     }
 
-    /// Around all of `values` that are above zero, to the next 1, 2 or 5 on both sides, over a factor of ten at least.
+    /// Returns a log scale around the positive `values`, rounded outwards to 1, 2 or 5, that spans at least a
+    /// factor of ten.
     pub fn log(values: impl Iterator<Item = f64>) -> Scale {
         let positive = values.filter(|value| *value > 0.0).map(|value| value.clamp(SMALLEST, LARGEST));
         let (smallest, largest) =
@@ -77,12 +73,12 @@ impl Scale {
         if high / low < 9.99 { Scale::Log { low, high: low * 10.0 } } else { Scale::Log { low, high } }
     }
 
-    /// As many nines as `count` values can tell apart.
+    /// Returns a percentile scale with as many nines as `count` samples can resolve.
     pub fn nines(count: u64) -> Scale {
         Scale::Nines { nines: (count.max(1) as f64).log10().clamp(2.0, 9.0) }
     }
 
-    /// Where `value` stands: 0 at the axis's beginning, 1 at its end, and never outside.
+    /// Returns the position of `value`, clamped between 0 at the start of the axis and 1 at its end.
     pub fn place(&self, value: f64) -> f64 {
         let place = match *self {
             Scale::Linear { low, high, .. } => (value - low) / (high - low),
@@ -93,7 +89,7 @@ impl Scale {
         if place.is_nan() { 0.0 } else { place.clamp(0.0, 1.0) }
     }
 
-    /// The values that get a mark and a label.
+    /// Returns the values that get a tick and a label.
     pub fn marks(&self) -> Vec<f64> {
         match *self {
             Scale::Linear { low, high, step } => {
@@ -114,14 +110,14 @@ impl Scale {
     }
 }
 
-/// `99.9 %` of 0.999.
+/// Formats a fraction as a percentile: 0.999 is `99.9 %`.
 pub fn percent(share: f64) -> String {
     let nines = -(1.0 - share).log10();
     let decimals = (nines.round() as usize).saturating_sub(2);
     format!("{:.decimals$} %", share * 100.0)
 }
 
-/// Every 1, 2 and 5 of each power of ten between both, inclusive.
+/// Returns 1, 2 and 5 times each power of ten from `low` to `high`, inclusive.
 fn log_values(low: f64, high: f64) -> Vec<f64> {
     let powers = low.log10().floor() as i32..=high.log10().ceil() as i32;
     let all = powers.flat_map(|power| LOG_STEPS.map(|step| step * 10f64.powi(power)));
@@ -184,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_counted_in_seconds_that_people_use() {
+    fn time_axis_has_round_ticks() {
         assert_eq!(Scale::seconds(30.0, 8.0).marks(), [0.0, 5.0, 10.0, 15.0, 20.0, 25.0, 30.0]);
         assert_eq!(Scale::seconds(47.3, 8.0).marks(), [0.0, 10.0, 20.0, 30.0, 40.0]);
         assert_eq!(Scale::seconds(3600.0, 8.0).marks().len(), 7);
@@ -192,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_breaks_a_scale() {
+    fn extreme_values_stay_within_every_scale() {
         let odd = [0.0, -1.0, f64::NAN, f64::INFINITY, f64::MAX, f64::MIN_POSITIVE, 1e300];
         for value in odd {
             let scales = [

@@ -1,4 +1,4 @@
-//! The page of one report.
+//! The HTML page of a single report.
 
 use quire_command::output::counted;
 use quire_protocol::Timestamp;
@@ -7,14 +7,14 @@ use super::charts;
 use super::scale::Scale;
 use super::svg::{Canvas, escape};
 use super::tables;
-use crate::figure::{FIGURES, Figure, Measured, REPETITIONS_MIN, Unit, latency_of};
+use crate::figure::{FIGURES, Figure, FigureValues, REPETITIONS_MIN, Unit, latency_of};
 use crate::report::{LatencyKind, Report};
-use crate::{Missing, remark, setting};
+use crate::{FailedCombination, remark, setting};
 
-/// The page's body.
-pub fn page(report: &Report, missing: &[Missing]) -> String {
+/// Returns the page's body.
+pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
     let reports = std::slice::from_ref(report);
-    let mut page = format!("<p class=\"over\">{}</p>\n<h1>{}</h1>\n", over(report), escape(&report.title));
+    let mut page = format!("<p class=\"over\">{}</p>\n<h1>{}</h1>\n", byline(report), escape(&report.title));
     page.push_str(&badges(report));
     page.push_str(&super::not_measured(missing));
     page.push_str(&super::callout("Read with care", &remark::of(reports)));
@@ -33,7 +33,7 @@ pub fn page(report: &Report, missing: &[Missing]) -> String {
             ));
         }
     }
-    page.push_str(&format!("<h2>Cost</h2>\n<p>{}</p>\n{}", whose_cost(report), charts::cost(reports)));
+    page.push_str(&format!("<h2>Cost</h2>\n<p>{}</p>\n{}", cost_note(report), charts::cost(reports)));
     page.push_str(&format!(
         "<h2>Every figure</h2>\n<p>Over {}.</p>\n{}",
         repetitions(report),
@@ -48,13 +48,13 @@ pub fn page(report: &Report, missing: &[Missing]) -> String {
     page
 }
 
-/// When it ran, and with what.
-pub fn over(report: &Report) -> String {
+/// Returns the line above the title, with the start time and Quire's version.
+pub fn byline(report: &Report) -> String {
     let started = quire_command::time::show(Timestamp(report.started_at));
     format!("quire bench · {} · Quire {}", escape(&started), escape(&report.version))
 }
 
-/// What one has to know before one believes a figure.
+/// Returns the badges for repetitions, verification and failures.
 pub fn badges(report: &Report) -> String {
     let mut badges = Vec::new();
     let is_enough = report.runs.len() >= REPETITIONS_MIN;
@@ -76,7 +76,7 @@ pub fn badges(report: &Report) -> String {
     format!("<ul class=\"badges\">\n{}</ul>\n", items.collect::<String>())
 }
 
-/// The figures one came for.
+/// Returns the tiles with the main figures.
 fn tiles(report: &Report) -> String {
     let chosen = [
         ("produced_records_per_second", "produced_bytes_per_second", ""),
@@ -117,8 +117,8 @@ fn tile(report: &Report, figure: &Figure, beside: Option<&Figure>, words: &str) 
     ))
 }
 
-/// The repetitions on a track from zero, which shows how wide they lie beside how large they are.
-fn strip(figure: &Figure, measured: &Measured) -> String {
+/// Marks each repetition on a track from zero, which shows their spread relative to their size.
+fn strip(figure: &Figure, measured: &FigureValues) -> String {
     const WIDTH: f64 = 270.0;
     let scale = Scale::Linear { low: 0.0, high: measured.spread.max.max(f64::MIN_POSITIVE), step: 1.0 };
     let x = |value: f64| scale.place(value) * (WIDTH - 2.0) + 1.0;
@@ -133,7 +133,7 @@ fn strip(figure: &Figure, measured: &Measured) -> String {
     drawn.replacen("<svg ", "<svg preserveAspectRatio=\"none\" ", 1)
 }
 
-/// `441k` and `records/s`, `3.4` and `ms`.
+/// Splits a formatted value into number and unit: `441k` and `records/s`, `3.4` and `ms`.
 fn split_unit(shown: &str, unit: Unit) -> (&str, &str) {
     match unit {
         Unit::RecordsPerSecond => (shown.trim_end_matches("/s"), "records/s"),
@@ -141,7 +141,7 @@ fn split_unit(shown: &str, unit: Unit) -> (&str, &str) {
     }
 }
 
-/// From which instant a latency counts.
+/// Explains where the latency starts and ends.
 fn since(report: &Report, kind: LatencyKind) -> String {
     let corrected =
         report.runs.iter().filter_map(|run| latency_of(run, kind)).map(|latency| latency.is_corrected);
@@ -166,7 +166,7 @@ fn since(report: &Report, kind: LatencyKind) -> String {
     }
 }
 
-fn whose_cost(report: &Report) -> String {
+fn cost_note(report: &Report) -> String {
     let shared = match report.machine.is_shared {
         true => "Client and broker share the machine's cores: each would be faster alone.",
         false => "The broker has a machine of its own.",
@@ -205,7 +205,7 @@ fn set_up(report: &Report) -> String {
     )
 }
 
-/// The command line that asks for the same again; lines are broken only between its flags.
+/// Returns the command line that reproduces the report, marked up to wrap only between flags.
 pub fn command(report: &Report) -> String {
     let command = setting::command(&report.settings);
     let mut parts = command.split(" --");
@@ -213,7 +213,7 @@ pub fn command(report: &Report) -> String {
     parts.fold(first, |line, flag| format!("{line} <span>--{}</span>", escape(flag)))
 }
 
-/// What the words and drawings mean.
+/// Returns the page's glossary.
 pub fn how_to_read() -> String {
     let terms = [
         (
@@ -246,6 +246,6 @@ pub fn how_to_read() -> String {
              encryption and replicas come on top.",
         ),
     ];
-    let said = terms.iter().map(|(term, text)| format!("<dt>{term}</dt><dd>{text}</dd>\n"));
-    format!("<h2>How to read this</h2>\n<dl>\n{}</dl>\n", said.collect::<String>())
+    let lines = terms.iter().map(|(term, text)| format!("<dt>{term}</dt><dd>{text}</dd>\n"));
+    format!("<h2>How to read this</h2>\n<dl>\n{}</dl>\n", lines.collect::<String>())
 }

@@ -1,8 +1,9 @@
-//! SVG as text: shapes with classes whose colours are the page's, so that one drawing serves light, dark and paper.
+//! Writes SVG. Shapes get their colours from the page's CSS classes, so that one drawing works in light mode,
+//! dark mode and print.
 
 use std::fmt::Write;
 
-/// A drawing under way. Coordinates are pixels from the top left; what is drawn later lies above.
+/// An SVG under construction. Coordinates are pixels from the top left, and later shapes cover earlier ones.
 #[derive(Debug)]
 pub struct Canvas {
     width: f64,
@@ -10,14 +11,14 @@ pub struct Canvas {
     body: String,
 }
 
-/// Where a text stands beside its coordinate.
+/// The alignment of a text relative to its coordinate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Anchor {
-    /// To the right of it.
+    /// Left-aligned.
     Start,
-    /// Around it.
+    /// Centred.
     Middle,
-    /// To the left of it.
+    /// Right-aligned.
     End,
 }
 
@@ -32,32 +33,30 @@ impl Anchor {
 }
 
 impl Canvas {
-    /// An empty one of that size.
     pub fn new(width: f64, height: f64) -> Canvas {
         Canvas { width, height, body: String::new() }
     }
 
-    /// A straight line.
     pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
         let [x1, y1, x2, y2] = [from.0, from.1, to.0, to.1].map(pixels);
         self.push(format_args!(r#"<line class="{class}" x1="{x1}" y1="{y1}" x2="{x2}" y2="{y2}"/>"#));
     }
 
-    /// A line through all points; nothing where there are none.
+    /// Draws a line through `points`, if there are any.
     pub fn path(&mut self, class: &str, points: &[(f64, f64)]) {
         if !points.is_empty() {
             self.push(format_args!(r#"<path class="{class}" d="{}"/>"#, path_data(points)));
         }
     }
 
-    /// A filled area within the points.
+    /// Draws a filled polygon.
     pub fn area(&mut self, class: &str, points: &[(f64, f64)]) {
         if !points.is_empty() {
             self.push(format_args!(r#"<path class="{class}" d="{}Z"/>"#, path_data(points)));
         }
     }
 
-    /// A rectangle between two corners.
+    /// Draws a rectangle between two corners.
     pub fn rect(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
         let [x, y, width, height] =
             [from.0.min(to.0), from.1.min(to.1), (to.0 - from.0).abs(), (to.1 - from.1).abs()].map(pixels);
@@ -66,13 +65,12 @@ impl Canvas {
         ));
     }
 
-    /// A dot.
     pub fn dot(&mut self, class: &str, at: (f64, f64), radius: f64) {
         let [x, y, r] = [at.0, at.1, radius].map(pixels);
         self.push(format_args!(r#"<circle class="{class}" cx="{x}" cy="{y}" r="{r}"/>"#));
     }
 
-    /// A line of text on its baseline.
+    /// Draws a line of text with its baseline at `at`.
     pub fn text(&mut self, class: &str, at: (f64, f64), anchor: Anchor, text: &str) {
         let [x, y] = [at.0, at.1].map(pixels);
         self.push(format_args!(
@@ -82,14 +80,14 @@ impl Canvas {
         ));
     }
 
-    /// What `draw` draws, as one group: a pointer over any of it is over all of it.
+    /// Wraps the shapes that `draw` adds in a group, so that they share one hover state.
     pub fn group(&mut self, class: &str, draw: impl FnOnce(&mut Canvas)) {
         self.push(format_args!(r#"<g class="{class}">"#));
         draw(self);
         self.push(format_args!("</g>"));
     }
 
-    /// The finished drawing, with what it shows in words for those who can not see it.
+    /// Returns the SVG, with a title and description for screen readers.
     pub fn finish(self, class: &str, title: &str, description: &str) -> String {
         let [width, height] = [self.width, self.height].map(pixels);
         format!(
@@ -102,12 +100,12 @@ impl Canvas {
     }
 
     fn push(&mut self, element: std::fmt::Arguments<'_>) {
-        // Writing to a string can not fail.
+        // Writing to a string cannot fail.
         let _ = self.body.write_fmt(element);
     }
 }
 
-/// `text` as it may stand in HTML and SVG, in an attribute or between tags. Control characters are not let through.
+/// Escapes text for an HTML or SVG element or attribute. Control characters become spaces.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -133,10 +131,10 @@ fn path_data(points: &[(f64, f64)]) -> String {
     data
 }
 
-/// A coordinate, to a tenth of a pixel; what is no number is the edge, so that a drawing is never broken.
+/// Formats a coordinate to a tenth of a pixel. NaN becomes 0, so that the SVG is always valid.
 fn pixels(value: f64) -> String {
     let clamped = if value.is_nan() { 0.0 } else { value.clamp(-1e5, 1e5) };
-    // Adding zero makes nothing of a negative zero.
+    // Adding zero turns -0 into 0.
     let rounded = (clamped * 10.0).round() / 10.0 + 0.0;
     format!("{rounded}")
 }
@@ -146,12 +144,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_others_stays_text() {
+    fn escape_replaces_markup_and_control_characters() {
         assert_eq!(escape("<b a='1'>&\"\u{1b}[0m"), "&lt;b a=&#39;1&#39;&gt;&amp;&quot; [0m");
     }
 
     #[test]
-    fn a_drawing_says_in_words_what_it_shows() {
+    fn svg_has_an_accessible_title_and_description() {
         let mut canvas = Canvas::new(20.0, 10.0);
         canvas.path("s", &[(0.0, 1.25), (f64::NAN, -0.01)]);
         canvas.text("t", (1.0, 2.0), Anchor::End, "a < b");

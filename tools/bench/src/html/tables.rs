@@ -1,4 +1,4 @@
-//! The tables of a page.
+//! The tables of the HTML report.
 
 use quire_command::output;
 
@@ -9,17 +9,17 @@ use crate::figure::{FIGURES, Figure, median_run};
 use crate::report::{Report, Run, Verification};
 use crate::setting::Row;
 
-/// A value that not every repetition has.
+/// The placeholder for a missing value.
 const NONE: &str = "–";
 
-/// Names and values, two columns.
+/// Returns a table of names and values.
 pub fn pairs(rows: &[Row]) -> String {
     let row =
         |(name, value): &Row| format!("<tr><th scope=\"row\">{name}</th><td>{}</td></tr>\n", escape(value));
     format!("<table>\n{}</table>\n", rows.iter().map(row).collect::<String>())
 }
 
-/// Names, and one value a report; rows in which they differ stand out.
+/// Returns a table with one column per report. Rows whose values differ are highlighted.
 pub fn beside(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String {
     let columns: Vec<_> = reports.iter().map(rows).collect();
     let mut body = String::new();
@@ -32,7 +32,7 @@ pub fn beside(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String 
     table(&header(reports, ""), &body)
 }
 
-/// The settings whose values differ, one column a report.
+/// Returns a table of the settings that differ, with one column per report.
 pub fn differing(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> String {
     let line = |(name, values): &(&str, Vec<String>)| {
         let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
@@ -41,7 +41,7 @@ pub fn differing(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> St
     table(&header(reports, ""), &rows.iter().map(line).collect::<String>())
 }
 
-/// Every figure over all repetitions: median, smallest, largest.
+/// Returns a table of every figure's median, minimum and maximum.
 pub fn figures(report: &Report) -> String {
     let row = |figure: &Figure| {
         let measured = figure.of(report)?;
@@ -53,7 +53,7 @@ pub fn figures(report: &Report) -> String {
     table(head, &FIGURES.iter().filter_map(row).collect::<String>())
 }
 
-/// Every repetition, one a row.
+/// Returns a table with one row per repetition.
 pub fn repetitions(report: &Report) -> String {
     let known: Vec<&Figure> = FIGURES.iter().filter(|figure| is_column(figure, report)).collect();
     let median = median_run(report);
@@ -81,7 +81,7 @@ pub fn repetitions(report: &Report) -> String {
     format!("<div class=\"dense\">{}</div>\n", table(&head, &body))
 }
 
-/// What the check of every record found, in words.
+/// Describes the result of a verification.
 pub fn verdict(found: &Verification) -> String {
     let of = |count: u64, what: &str| (count > 0).then(|| format!("{} {what}", output::thousands(count)));
     let faults: Vec<_> = [
@@ -100,7 +100,7 @@ pub fn verdict(found: &Verification) -> String {
     }
 }
 
-/// Every figure of every report, with the ratio to the first and what may be said about it.
+/// Returns a table of every figure of every report, with its ratio to the first report and its significance.
 pub fn comparison(reports: &[Report]) -> String {
     let mut body = String::new();
     for figure in FIGURES {
@@ -123,7 +123,7 @@ pub fn comparison(reports: &[Report]) -> String {
     table(&header(reports, " class=\"number\""), &body)
 }
 
-/// One letter a report, after an empty corner.
+/// Returns a header row: an empty corner, then each report's letter.
 fn header(reports: &[Report], class: &str) -> String {
     let letter = |index: usize| {
         format!("<th{class}><span class=\"chip {}\">{}</span></th>", chip(reports, index), label(index))
@@ -131,7 +131,7 @@ fn header(reports: &[Report], class: &str) -> String {
     format!("<th></th>{}", (0..reports.len()).map(letter).collect::<String>())
 }
 
-/// The colour of a report's letter: its own as long as there are enough colours.
+/// Returns the colour class of a report's letter. All reports share one colour if there are too many.
 pub fn chip(reports: &[Report], index: usize) -> String {
     if reports.len() > super::comparison::OVERLAID_MAX { colour(0) } else { colour(index) }
 }
@@ -142,7 +142,7 @@ fn table(head: &str, body: &str) -> String {
     )
 }
 
-/// Repetitions are told by throughput, latencies and costs; bytes a second follow from records a second.
+/// Returns whether the table of repetitions shows this figure. Derived and minor figures are omitted.
 fn is_column(figure: &Figure, report: &Report) -> bool {
     let is_left_out =
         ["_bytes_per_second", "_p999_us", "_anonymous_bytes_max", "syncs_per_record", "syncs_per_batch"]

@@ -1,4 +1,4 @@
-//! What happened over time: lines through the seconds of every repetition, and what they add up to.
+//! Time series charts, with a line for each repetition.
 
 use super::plot::{EndLabel, Plot, Size, widest};
 use super::scale::Scale;
@@ -6,34 +6,33 @@ use super::svg::Anchor;
 use crate::quantity;
 use crate::report::{Run, Second};
 
-/// Up to so many seconds, each is drawn as the step that it is.
+/// Series of up to this many seconds are drawn as steps.
 const STEPS_MAX: usize = 20;
-/// Points of a line; of more seconds the extremes are drawn.
+/// Most points in a line. Longer series are reduced to their local extremes.
 const POINTS_MAX: usize = 900;
-/// Columns that answer to the pointer.
+/// Most hover columns in a chart.
 const COLUMNS_MAX: usize = 90;
-/// A last second shorter than this is drawn as a part of the one before, whose rate it would else exaggerate.
+/// A final interval shorter than this (seconds) is merged into the previous one, because its rate is
+/// unreliable.
 const LAST_SECOND_MIN: f64 = 0.5;
 
-/// What one second came to.
+/// One value of a time series.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Interval {
-    /// Its beginning (seconds since the measured part began).
+    /// The start, in seconds since the measurement started.
     pub from: f64,
-    /// Its end.
     pub to: f64,
-    /// The value; `None` where nothing was measured.
+    /// `None` if nothing was measured.
     pub value: Option<f64>,
 }
 
-/// One line.
+/// One series of a chart.
 #[derive(Debug, Clone)]
 pub struct Line {
-    /// Its class: colour and weight.
+    /// The CSS class that sets its colour and weight.
     pub class: String,
-    /// Its name, at its end and under the pointer; `None` for lines in the background.
+    /// The label at its end and on hover; `None` for background lines.
     pub name: Option<String>,
-    /// Its values.
     pub intervals: Vec<Interval>,
 }
 
@@ -42,45 +41,41 @@ pub struct Line {
 pub enum Kind {
     /// Lines from zero.
     Linear,
-    /// Lines from zero, of bytes of memory.
+    /// Lines from zero, with ticks at powers of two.
     Memory,
     /// Lines on a log scale.
     Log,
-    /// Areas on top of each other, from zero.
+    /// Stacked areas from zero.
     Stacked,
 }
 
-/// The same heights in a second unit.
+/// A right-hand axis that shows the same values in another unit.
 #[derive(Debug, Clone, Copy)]
 pub struct SecondAxis {
-    /// What it counts.
     pub name: &'static str,
-    /// How many of it are one of the first.
+    /// Its values divided by those of the left axis.
     pub factor: f64,
-    /// A mark's label.
+    /// Formats a tick label.
     pub show: fn(f64) -> String,
 }
 
-/// Values over time.
+/// A time series chart.
 #[derive(Debug)]
 pub struct Timeline {
-    /// What is shown.
     pub title: String,
-    /// What the vertical axis counts.
+    /// The name of the vertical axis.
     pub name: String,
-    /// How.
     pub kind: Kind,
-    /// A value with its unit.
+    /// Formats a value with its unit.
     pub show: fn(f64) -> String,
-    /// The lines, those in the background first.
+    /// Background lines come first.
     pub lines: Vec<Line>,
-    /// The marks at the right.
     pub right: Option<SecondAxis>,
-    /// A level to be seen beside the values, and its name.
+    /// A horizontal reference line and its label.
     pub level: Option<(f64, String)>,
 }
 
-/// The value of each second of a repetition: `value` is given the second and its length.
+/// Converts a repetition's timeline to a series. `value` receives each entry and its length in seconds.
 pub fn intervals(run: &Run, value: impl Fn(&Second, f64) -> Option<f64>) -> Vec<Interval> {
     let mut from = 0.0;
     let mut intervals: Vec<Interval> = Vec::with_capacity(run.timeline.len());
@@ -96,7 +91,7 @@ pub fn intervals(run: &Run, value: impl Fn(&Second, f64) -> Option<f64>) -> Vec<
     intervals
 }
 
-/// Makes a short last second a part of the one before: their mean, by their lengths.
+/// Merges a short last interval into the previous one, with their mean weighted by length.
 fn join_short_end(intervals: &mut Vec<Interval>) {
     let [.., before, last] = intervals.as_mut_slice() else { return };
     let lengths = (before.to - before.from, last.to - last.from);
@@ -112,12 +107,10 @@ fn join_short_end(intervals: &mut Vec<Interval>) {
 }
 
 impl Timeline {
-    /// Whether there is anything to draw.
     pub fn is_empty(&self) -> bool {
         self.values().next().is_none()
     }
 
-    /// Draws it in that size.
     pub fn draw(&self, size: Size) -> String {
         let end = self.lines.iter().flat_map(|line| line.intervals.last()).map(|last| last.to);
         let seconds = Scale::seconds(end.fold(0.0, f64::max), size.marks());
@@ -175,7 +168,7 @@ impl Timeline {
         }
     }
 
-    /// Each line as the area between the sum of those before it and the sum with it.
+    /// Draws each series as an area on top of the previous ones.
     fn draw_stack(&self, plot: &mut Plot) {
         let mut floor: Vec<f64> = Vec::new();
         let mut labels = Vec::new();
@@ -223,30 +216,30 @@ impl Timeline {
         plot.canvas.text("axis", (left + 6.0, y - 5.0), Anchor::Start, name);
     }
 
-    /// Invisible columns; the one under the pointer shows its values.
+    /// Draws invisible columns that show their values on hover.
     fn draw_columns(&self, plot: &mut Plot) {
         let named: Vec<_> = self.lines.iter().filter(|line| line.name.is_some()).collect();
         let longest = named.iter().max_by_key(|line| line.intervals.len());
         let (Some(longest), false) = (longest, plot.size == Size::Narrow) else { return };
         let stride = longest.intervals.len().div_ceil(COLUMNS_MAX).max(1);
-        // The name of the axis at the right ends above it.
+        // Leave room for the name of the right-hand axis.
         let beside_name = if self.right.is_some() { 44.0 } else { 0.0 };
         for index in (0..longest.intervals.len()).step_by(stride) {
             let interval = longest.intervals[index];
             let end = longest.intervals[(index + stride - 1).min(longest.intervals.len() - 1)].to;
-            let says = self.says(&named, index);
+            let hover_text = self.hover_text(&named, index);
             let ((_, top), (_, bottom)) = plot.corners();
             let (from, to) = (plot.at(interval.from, 0.0).0, plot.at(end, 0.0).0);
             let ((right, _), middle) = (plot.corners().1, (from + to) / 2.0);
             plot.canvas.group("column", |canvas| {
                 canvas.rect("hit", (from, top), (to, bottom));
                 canvas.line("hair", (middle, top), (middle, bottom));
-                canvas.text("readout", (right - beside_name, top - 8.0), Anchor::End, &says);
+                canvas.text("readout", (right - beside_name, top - 8.0), Anchor::End, &hover_text);
             });
         }
     }
 
-    fn says(&self, named: &[&Line], index: usize) -> String {
+    fn hover_text(&self, named: &[&Line], index: usize) -> String {
         let values = named.iter().filter_map(|line| {
             let value = (self.show)(line.intervals.get(index)?.value?);
             let second =
@@ -276,12 +269,13 @@ impl Timeline {
     }
 }
 
-/// The stretches without a gap.
+/// Splits a series at its missing values.
 fn pieces(intervals: &[Interval]) -> impl Iterator<Item = &[Interval]> {
     intervals.split(|interval| interval.value.is_none()).filter(|piece| !piece.is_empty())
 }
 
-/// The points of a stretch: steps where there are few, else the middles, and the extremes where there are too many.
+/// Returns the points of a gapless series: steps if it is short, local extremes if it is very long, and
+/// otherwise midpoints.
 fn outline(piece: &[Interval]) -> Vec<(f64, f64)> {
     let value = |interval: &Interval| interval.value.unwrap_or(0.0);
     let middle = |interval: &Interval| (interval.from + interval.to) / 2.0;
@@ -329,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_last_second_does_not_exaggerate() {
+    fn short_last_interval_is_merged() {
         let mut intervals =
             steps(&[(0.0, 1.0, Some(100.0)), (1.0, 2.0, Some(100.0)), (2.0, 2.1, Some(210.0))]);
         join_short_end(&mut intervals);
@@ -356,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_run_the_extremes_are_kept() {
+    fn long_series_keeps_its_extremes() {
         let mut long: Vec<_> = (0..10_000)
             .map(|at| Interval { from: f64::from(at), to: f64::from(at + 1), value: Some(5.0) })
             .collect();
@@ -371,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stack_reaches_the_sum() {
+    fn stacked_scale_covers_the_sum() {
         let one = steps(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, Some(1.0))]);
         let stack = timeline(Kind::Stacked, vec![one.clone(), one]);
         assert_eq!(stack.tops(), [2.0, 2.0]);
@@ -379,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_no_drawing() {
+    fn timeline_without_values_is_empty() {
         assert!(timeline(Kind::Log, vec![steps(&[(0.0, 1.0, None)])]).is_empty());
         assert!(timeline(Kind::Log, Vec::new()).is_empty());
     }

@@ -1,4 +1,5 @@
-//! One consumer: takes records as they come, and times those that were sent for the measurement.
+//! A benchmark consumer, which counts records and measures the end-to-end latency of those in the measured
+//! phase.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,25 +11,25 @@ use tokio::sync::{Notify, watch};
 use crate::measure::{Clock, Meter, Tally};
 use crate::payload::{Phase, Stamp};
 
-/// Records taken between two looks at whether it is over.
+/// Records consumed between two checks of the stop signal.
 const RECORDS_PER_TURN: usize = 256;
 
-/// Which records count, and how.
+/// Which records a consumer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Counting {
-    /// All; they are not timed.
+    /// All records, without latencies.
     Every,
-    /// Those that were sent for the measurement, with their latency from when they were due.
+    /// Only records of the measured phase, with their latency since their scheduled send time.
     Measured,
 }
 
-/// How many records consumers have, for whoever waits for the last of them.
+/// The number of records that all consumers have received, which a task can wait on.
 #[derive(Debug)]
 pub struct Arrivals {
     count: AtomicU64,
     awaited: AtomicU64,
     reached: Notify,
-    /// When records came last (nanoseconds of the load's clock).
+    /// When the last record arrived (nanoseconds on the [`Clock`]).
     last_ns: AtomicU64,
 }
 
@@ -44,17 +45,17 @@ impl Default for Arrivals {
 }
 
 impl Arrivals {
-    /// Records so far.
+    /// Returns the records received so far.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Acquire)
     }
 
-    /// When records came last (nanoseconds of the load's clock).
+    /// Returns when the last record arrived (nanoseconds on the [`Clock`]).
     pub fn last_ns(&self) -> u64 {
         self.last_ns.load(Ordering::Acquire)
     }
 
-    /// Waits until there are so many.
+    /// Waits until `count` records have arrived.
     pub async fn reach(&self, count: u64) {
         self.awaited.store(count, Ordering::SeqCst);
         while self.count.load(Ordering::SeqCst) < count {
@@ -71,37 +72,34 @@ impl Arrivals {
     }
 }
 
-/// A consumer with a connection of its own.
+/// A consumer with its own connection.
 #[derive(Debug, Clone)]
 pub struct LoadConsumer {
     /// Its connection.
     pub client: Client,
-    /// What it reads.
+    /// The topic to read.
     pub topic: Arc<str>,
     /// Its partitions, which no other consumer reads.
     pub partitions: Vec<PartitionIndex>,
-    /// The load's clock.
+    /// The clock for latencies.
     pub clock: Clock,
-    /// Where it counts.
+    /// This consumer's counters.
     pub meter: Arc<Meter>,
-    /// Where all consumers count together.
+    /// The count shared by all consumers.
     pub arrivals: Arc<Arrivals>,
 }
 
 impl LoadConsumer {
-    /// Opens its streams at the beginning; `follow` for what is yet to come.
-    ///
-    /// # Errors
-    /// If the topic can not be read.
+    /// Opens a consumer at the log start. With `follow` it waits for new records at the end.
     pub async fn open(&self, follow: bool) -> Result<Consumer, ConsumeError> {
         let consumer = self.client.consumer().topic(&*self.topic).partitions(self.partitions.iter().copied());
         consumer.from(Position::Beginning).follow(follow).build().await
     }
 
-    /// Takes records until the consumer's end, or until it is over.
+    /// Consumes until the consumer ends or `is_over` is set.
     ///
     /// # Errors
-    /// If a partition can not be read any further.
+    /// If a partition cannot be read any further.
     pub async fn run(
         &self,
         mut consumer: Consumer,
@@ -119,12 +117,12 @@ impl LoadConsumer {
             if *is_over.borrow() {
                 return Ok(());
             }
-            // A consumer that always has records would leave its thread to nobody else.
+            // A consumer that always has records would otherwise starve the other tasks on its thread.
             tokio::task::consume_budget().await;
         }
     }
 
-    /// Counts a record, and those behind it that are there already.
+    /// Counts `first` and the records that are already buffered after it.
     fn take(
         &self,
         first: ConsumedRecord,
@@ -159,7 +157,7 @@ impl LoadConsumer {
     }
 }
 
-/// The partitions of one of `consumers`: every partition has one reader.
+/// Returns the partitions of one consumer. Every partition has exactly one.
 pub fn partitions_of(consumer: u32, consumers: u32, partitions: u32) -> Vec<PartitionIndex> {
     (consumer..partitions).step_by(consumers as usize).map(PartitionIndex).collect()
 }
@@ -179,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_arrival_wakes_whoever_waits_for_it() {
+    async fn last_arrival_wakes_the_waiter() {
         let arrivals = Arc::new(Arrivals::default());
         arrivals.add(1, 5);
         let waiting = tokio::spawn({

@@ -1,4 +1,4 @@
-//! The load itself: tasks that produce and consume, each with a connection of its own.
+//! The tasks that produce and consume, each with its own connection.
 
 pub mod consume;
 pub mod outstanding;

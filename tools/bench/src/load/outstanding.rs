@@ -1,7 +1,7 @@
-//! Records on their way: each is timed when its acknowledgement is there, at the cost of one wake-up a batch.
+//! Tracks records in flight and times their acknowledgements, with one wake-up per batch.
 //!
-//! Batches of one partition are acknowledged in order, so that only the oldest record of each partition is waited for;
-//! those behind it that were acknowledged with it are there too, and are taken without waiting.
+//! A partition's batches are acknowledged in order, so only the oldest record of each partition is awaited.
+//! Later records that were acknowledged with it are collected without waiting.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -13,64 +13,64 @@ use quire_client::{Chain, Delivery, Offset, RecordMetadata, SendError};
 
 use crate::measure::{Clock, Meter};
 
-/// A record that was handed over.
+/// A record that the producer has enqueued.
 #[derive(Debug)]
 pub struct Sent {
-    /// What becomes of it.
+    /// Resolves to its acknowledgement or error.
     pub delivery: Delivery,
-    /// Its number among those of its producer.
+    /// Its sequence number within its producer.
     pub sequence: u64,
     /// Bytes of its key and value.
     pub bytes: u64,
-    /// From when on its latency counts (nanoseconds of the load's clock).
+    /// When its latency starts (nanoseconds on the [`Clock`]).
     pub since_ns: u64,
 }
 
-/// What became of records.
+/// The outcomes of one producer's records.
 #[derive(Debug, Default)]
-pub struct Account {
-    /// Sequences that were refused or timed out.
+pub struct Outcomes {
+    /// Sequence numbers of records that were rejected or timed out.
     pub failed: Vec<u64>,
-    /// Why the first of them failed.
+    /// The first error.
     pub first_failure: Option<SendError>,
-    /// When the last acknowledgement came (nanoseconds of the load's clock).
+    /// When the last acknowledgement arrived (nanoseconds on the [`Clock`]).
     pub last_ns: u64,
-    /// The newest acknowledged record of each partition, and the chain up to its batch.
+    /// For each partition, the last acknowledged offset and the hash chain up to its batch.
     pub chains: BTreeMap<u32, (Offset, Chain)>,
 }
 
-impl Account {
-    /// A record that will never be acknowledged.
+impl Outcomes {
+    /// Marks a record as failed.
     pub fn fail(&mut self, sequence: u64, error: SendError) {
         self.failed.push(sequence);
         self.first_failure.get_or_insert(error);
     }
 }
 
-/// One producer's records on their way.
+/// One producer's records in flight.
 #[derive(Debug, Default)]
 pub struct Outstanding {
     /// The oldest record of each partition that has any.
-    fronts: FuturesUnordered<Front>,
-    /// What is behind them, by partition.
+    fronts: FuturesUnordered<OldestRecord>,
+    /// The later records, by partition.
     lanes: Vec<VecDeque<Sent>>,
-    /// Whether a partition's oldest is among the fronts.
+    /// Whether a partition has a record in `fronts`.
     has_front: Vec<bool>,
     count: usize,
 }
 
 impl Outstanding {
-    /// Records on their way.
+    /// Returns the number of records in flight.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns whether no record is in flight.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Adds a record, which is the newest of its partition.
+    /// Adds a record as the newest of its partition.
     pub fn push(&mut self, sent: Sent) {
         let lane = sent.delivery.partition().0 as usize;
         if lane >= self.lanes.len() {
@@ -82,20 +82,20 @@ impl Outstanding {
             self.lanes[lane].push_back(sent);
         } else {
             self.has_front[lane] = true;
-            self.fronts.push(Front { lane, sent: Some(sent) });
+            self.fronts.push(OldestRecord { lane, sent: Some(sent) });
         }
     }
 
-    /// Waits until records have arrived, and takes all that have; for ever if there are none. Dropping the future loses
-    /// nothing.
-    pub async fn arrived(&mut self, clock: Clock, meter: &Meter, account: &mut Account) {
-        std::future::poll_fn(|context| self.poll_arrived(context, clock, meter, account)).await;
+    /// Waits until a record completes, then collects all completed ones. Never returns if none is in flight.
+    /// Cancel-safe.
+    pub async fn arrived(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
+        std::future::poll_fn(|context| self.poll_arrived(context, clock, meter, outcomes)).await;
     }
 
-    /// Takes what has arrived by now.
-    pub async fn take_arrived(&mut self, clock: Clock, meter: &Meter, account: &mut Account) {
+    /// Collects the completed records without waiting.
+    pub async fn take_arrived(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
         std::future::poll_fn(|context| {
-            let _ = self.poll_arrived(context, clock, meter, account);
+            let _ = self.poll_arrived(context, clock, meter, outcomes);
             Poll::Ready(())
         })
         .await;
@@ -106,31 +106,36 @@ impl Outstanding {
         context: &mut Context<'_>,
         clock: Clock,
         meter: &Meter,
-        account: &mut Account,
+        outcomes: &mut Outcomes,
     ) -> Poll<()> {
         let Poll::Ready(Some(first)) = Pin::new(&mut self.fronts).poll_next(context) else {
             return Poll::Pending;
         };
         let now_ns = clock.now_ns();
-        let mut arrival = Arrival { now_ns, meter, account };
-        self.take_lane(first, context, &mut arrival);
+        let mut completion = Completion { now_ns, meter, outcomes };
+        self.take_lane(first, context, &mut completion);
         while let Poll::Ready(Some(next)) = Pin::new(&mut self.fronts).poll_next(context) {
-            self.take_lane(next, context, &mut arrival);
+            self.take_lane(next, context, &mut completion);
         }
         Poll::Ready(())
     }
 
-    /// Takes a front that arrived, and everything behind it that did too.
-    fn take_lane(&mut self, front: Arrived, context: &mut Context<'_>, arrival: &mut Arrival<'_>) {
-        let Arrived { lane, sent, outcome } = front;
-        let mut tally = arrival.meter.tally();
+    /// Collects a partition's oldest record, which has completed, and the completed records after it.
+    fn take_lane(
+        &mut self,
+        front: CompletedRecord,
+        context: &mut Context<'_>,
+        completion: &mut Completion<'_>,
+    ) {
+        let CompletedRecord { lane, sent, outcome } = front;
+        let mut tally = completion.meter.tally();
         let mut newest = None;
         let mut take = |sent: &Sent, outcome: Result<RecordMetadata, SendError>| match outcome {
             Ok(metadata) => {
-                tally.count_with(sent.bytes, arrival.now_ns.saturating_sub(sent.since_ns));
+                tally.count_with(sent.bytes, completion.now_ns.saturating_sub(sent.since_ns));
                 newest = Some((metadata.offset, metadata.chain));
             }
-            Err(error) => arrival.account.fail(sent.sequence, error),
+            Err(error) => completion.outcomes.fail(sent.sequence, error),
         };
         take(&sent, outcome);
         let mut taken = 1;
@@ -141,43 +146,43 @@ impl Outstanding {
             taken += 1;
         }
         self.count -= taken;
-        arrival.account.last_ns = arrival.now_ns;
-        arrival.account.chains.extend(newest.map(|newest| (lane as u32, newest)));
+        completion.outcomes.last_ns = completion.now_ns;
+        completion.outcomes.chains.extend(newest.map(|newest| (lane as u32, newest)));
         match self.lanes[lane].pop_front() {
-            Some(next) => self.fronts.push(Front { lane, sent: Some(next) }),
+            Some(next) => self.fronts.push(OldestRecord { lane, sent: Some(next) }),
             None => self.has_front[lane] = false,
         }
     }
 }
 
-/// Where arrivals are written down.
-struct Arrival<'a> {
+/// The time of a completion, and the counters that it updates.
+struct Completion<'a> {
     now_ns: u64,
     meter: &'a Meter,
-    account: &'a mut Account,
+    outcomes: &'a mut Outcomes,
 }
 
-/// The oldest record of a partition.
+/// A future for the oldest record in flight of a partition.
 #[derive(Debug)]
-struct Front {
+struct OldestRecord {
     lane: usize,
     sent: Option<Sent>,
 }
 
-struct Arrived {
+struct CompletedRecord {
     lane: usize,
     sent: Sent,
     outcome: Result<RecordMetadata, SendError>,
 }
 
-impl Future for Front {
-    type Output = Arrived;
+impl Future for OldestRecord {
+    type Output = CompletedRecord;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Arrived> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CompletedRecord> {
         let front = self.get_mut();
-        let sent = front.sent.as_mut().expect("a front is not polled after it arrived");
+        let sent = front.sent.as_mut().expect("a completed future is not polled again");
         let outcome = ready!(Pin::new(&mut sent.delivery).poll(context));
-        let sent = front.sent.take().expect("it was there above");
-        Poll::Ready(Arrived { lane: front.lane, sent, outcome })
+        let sent = front.sent.take().expect("checked above");
+        Poll::Ready(CompletedRecord { lane: front.lane, sent, outcome })
     }
 }

@@ -1,4 +1,4 @@
-//! One producer: hands records over on schedule or as fast as they are taken, and times each until its acknowledgement.
+//! A benchmark producer, which sends at a fixed rate or as fast as possible and times each acknowledgement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,129 +6,129 @@ use std::time::Duration;
 use quire_client::{Client, Producer};
 use quire_command::schedule::Schedule;
 
-use super::outstanding::{Account, Outstanding, Sent};
+use super::outstanding::{Outcomes, Outstanding, Sent};
 use crate::measure::{Clock, Meter, nanos};
-use crate::pacer::Gate;
-use crate::payload::{Phase, RecordMaker, Stamp};
+use crate::pacer::DueSignal;
+use crate::payload::{Phase, RecordGenerator, Stamp};
 
-/// Work between two pauses in which other tasks of the thread have their turn; a record is one and its size more.
+/// Work units between two yields to the runtime. A record costs one unit, plus one per `BYTES_PER_WORK`.
 const WORK_PER_TURN: u64 = 64;
 const BYTES_PER_WORK: u64 = 4096;
 
-/// When records are handed over.
+/// When a producer sends its records.
 #[derive(Debug, Clone)]
 pub enum Pace {
-    /// Each as soon as the one before was taken.
+    /// As soon as the client accepts them.
     FlatOut,
-    /// Each when it is due, or at once if that is over; the schedule starts at this time of the load's clock
-    /// (nanoseconds).
+    /// Each record at its scheduled time, or at once if that has passed.
     Scheduled {
-        /// When.
+        /// The send times.
         schedule: Schedule,
-        /// Its start.
+        /// The start of the schedule (nanoseconds on the [`Clock`]).
         start_ns: u64,
-        /// Tells how many are due.
-        gate: Arc<Gate>,
+        /// Signals how many records are due.
+        gate: Arc<DueSignal>,
     },
 }
 
-/// What ends a part of the load.
+/// The end of a load phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// So many records.
+    /// After this many records.
     Records(u64),
-    /// This time of the load's clock (nanoseconds).
+    /// At this time (nanoseconds on the [`Clock`]).
     Until(u64),
 }
 
-/// A part of the load: before the measurement, or measured.
+/// One producer's instructions for a phase of the load.
 #[derive(Debug, Clone)]
-pub struct Part {
-    /// What its records are there for.
+pub struct PhasePlan {
+    /// The phase that its records are stamped with.
     pub phase: Phase,
-    /// When they are handed over.
+    /// When records are sent.
     pub pace: Pace,
-    /// What ends it.
+    /// When the phase ends.
     pub limit: Limit,
 }
 
-/// A producer with a connection of its own.
+/// A producer with its own connection.
 #[derive(Debug)]
 pub struct LoadProducer {
     number: u32,
     client: Client,
     producer: Producer,
     topic: Arc<str>,
-    maker: RecordMaker,
+    generator: RecordGenerator,
     next_sequence: u64,
     in_flight_max: usize,
     clock: Clock,
     meter: Arc<Meter>,
     outstanding: Outstanding,
-    account: Account,
-    /// Work since the last pause.
+    outcomes: Outcomes,
+    /// Work units since the last yield.
     work: u64,
 }
 
-/// What a [`LoadProducer`] is made of.
+/// The arguments of [`LoadProducer::new`].
 #[derive(Debug)]
 pub struct LoadProducerParts {
-    /// Its number.
+    /// Its index among the producers.
     pub number: u32,
     /// Its connection.
     pub client: Client,
-    /// What sends.
+    /// The client's producer.
     pub producer: Producer,
-    /// Where to.
+    /// The topic to write to.
     pub topic: Arc<str>,
-    /// What makes its records.
-    pub maker: RecordMaker,
-    /// Unacknowledged records it may have.
+    /// Generates its records.
+    pub generator: RecordGenerator,
+    /// Limit on unacknowledged records.
     pub in_flight_max: usize,
-    /// The load's clock.
+    /// The clock for schedules and latencies.
     pub clock: Clock,
-    /// Where it counts.
+    /// Its counters.
     pub meter: Arc<Meter>,
 }
 
 impl LoadProducer {
-    /// A producer that has sent nothing.
+    /// Creates a producer that starts at sequence 0.
     pub fn new(parts: LoadProducerParts) -> LoadProducer {
-        let LoadProducerParts { number, client, producer, topic, maker, in_flight_max, clock, meter } = parts;
+        let LoadProducerParts { number, client, producer, topic, generator, in_flight_max, clock, meter } =
+            parts;
         LoadProducer {
             number,
             client,
             producer,
             topic,
-            maker,
+            generator,
             next_sequence: 0,
             in_flight_max,
             clock,
             meter,
             outstanding: Outstanding::default(),
-            account: Account::default(),
+            outcomes: Outcomes::default(),
             work: 0,
         }
     }
 
-    /// What it counts into.
+    /// Returns its counters.
     pub fn meter(&self) -> &Arc<Meter> {
         &self.meter
     }
 
-    /// Records handed over or refused so far: their sequences are below it.
+    /// Returns the next sequence number, which equals the number of records enqueued or rejected so far.
     pub fn next_sequence(&self) -> u64 {
         self.next_sequence
     }
 
-    /// What became of its records.
-    pub fn account(&self) -> &Account {
-        &self.account
+    /// Returns the outcomes of its records.
+    pub fn outcomes(&self) -> &Outcomes {
+        &self.outcomes
     }
 
-    /// Sends this part's records and waits until the last of them is acknowledged or has failed. A failure that no
-    /// retry mends ends it early.
-    pub async fn run(&mut self, part: &Part) {
+    /// Sends a phase's records and waits until each is acknowledged or has failed. A non-retriable error ends
+    /// the phase early.
+    pub async fn run(&mut self, part: &PhasePlan) {
         let mut number = 0;
         while !self.is_over(part.limit, number) {
             let since_ns = match &part.pace {
@@ -149,72 +149,73 @@ impl LoadProducer {
         }
     }
 
-    /// Takes leave of the broker.
+    /// Closes the producer and its connection.
     pub async fn close(self) {
-        // Everything was awaited, so that nothing is left to fail.
+        // Every record was awaited, so closing has nothing left to fail.
         let _ = self.producer.close().await;
         self.client.close().await;
     }
 
     fn is_over(&self, limit: Limit, number: u64) -> bool {
-        let is_hopeless = self.account.first_failure.as_ref().is_some_and(|error| !error.is_retriable());
-        is_hopeless
+        let is_fatal = self.outcomes.first_failure.as_ref().is_some_and(|error| !error.is_retriable());
+        is_fatal
             || match limit {
                 Limit::Records(records) => number >= records,
                 Limit::Until(time_ns) => self.clock.now_ns() >= time_ns,
             }
     }
 
-    async fn wait_until_due(&mut self, number: u64, gate: &Gate) {
+    async fn wait_until_due(&mut self, number: u64, gate: &DueSignal) {
         while gate.due() <= number {
             tokio::select! {
                 biased;
                 () = gate.changed() => {}
-                () = self.outstanding.arrived(self.clock, &self.meter, &mut self.account) => {}
+                () = self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes) => {}
             }
         }
     }
 
     async fn arrived(&mut self) {
-        self.outstanding.arrived(self.clock, &self.meter, &mut self.account).await;
+        self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes).await;
     }
 
     async fn send(&mut self, phase: Phase, since_ns: u64) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         let stamp = Stamp { producer: self.number, phase, sequence, time_ns: since_ns };
-        let (record, bytes) = self.maker.make(stamp);
+        let (record, bytes) = self.generator.generate(stamp);
         let enqueued = {
             let mut enqueue = std::pin::pin!(self.producer.enqueue(&self.topic, record));
             loop {
                 tokio::select! {
                     biased;
                     enqueued = &mut enqueue => break enqueued,
-                    () = self.outstanding.arrived(self.clock, &self.meter, &mut self.account) => {}
+                    () = self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes) => {}
                 }
             }
         };
         match enqueued {
             Ok(delivery) => self.outstanding.push(Sent { delivery, sequence, bytes, since_ns }),
-            Err(error) => self.account.fail(sequence, error),
+            Err(error) => self.outcomes.fail(sequence, error),
         }
         self.work += 1 + bytes / BYTES_PER_WORK;
         if self.work >= WORK_PER_TURN {
             self.work = 0;
-            // Sending may never have to wait: whoever shares this thread would not run, nor would arrivals be seen.
+            // Enqueuing may never block. Yield, so that other tasks run and acknowledgements are timed
+            // promptly.
             tokio::task::yield_now().await;
-            self.outstanding.take_arrived(self.clock, &self.meter, &mut self.account).await;
+            self.outstanding.take_arrived(self.clock, &self.meter, &mut self.outcomes).await;
         }
     }
 }
 
-/// How many of `total` records fall to this one of `producers`.
+/// Returns how many of `total` records `producer` sends.
 pub fn share(total: u64, producers: u32, producer: u32) -> u64 {
     let (each, rest) = (total / u64::from(producers), total % u64::from(producers));
     each + u64::from(u64::from(producer) < rest)
 }
 
-/// How many records are due of a producer before the end of a part of this length.
+/// Returns how many of a producer's records are scheduled before `length` has passed.
 pub fn due_before(schedule: Schedule, producer: u32, length: Duration) -> u64 {
     schedule.due_count(producer, length.saturating_sub(Duration::from_nanos(1)))
 }
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduled_part_has_as_many_records_as_its_rate_says() {
+    fn scheduled_record_count_matches_the_rate() {
         let schedule = Schedule::new(1000.0, 3);
         let sum: u64 = (0..3).map(|producer| due_before(schedule, producer, Duration::from_secs(2))).sum();
         assert_eq!(sum, 2000);

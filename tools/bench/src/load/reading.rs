@@ -1,4 +1,4 @@
-//! Consumers at work: all of them together, until they are done, are told to end, or one fails.
+//! Runs the benchmark's consumers as a set of tasks, until they finish, are stopped, or one fails.
 
 use std::time::Duration;
 
@@ -10,30 +10,26 @@ use tokio::time::timeout;
 
 use super::consume::{Arrivals, Counting, LoadConsumer};
 
-/// A record that was acknowledged and has not come to its consumer for so long counts as failed.
+/// After this long without any arrival, acknowledged records that were not consumed count as failed.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 type Ended = Result<Result<(), ConsumeError>, JoinError>;
 
-/// Consumers at work. They end when it is dropped.
+/// The running consumer tasks. Dropping it aborts them.
 #[derive(Debug)]
-pub struct Reading {
+pub struct ConsumerTasks {
     tasks: JoinSet<Result<(), ConsumeError>>,
     over: watch::Sender<bool>,
 }
 
-/// Nobody reads yet.
-impl Default for Reading {
-    fn default() -> Reading {
-        Reading { tasks: JoinSet::new(), over: watch::Sender::new(false) }
+impl Default for ConsumerTasks {
+    fn default() -> ConsumerTasks {
+        ConsumerTasks { tasks: JoinSet::new(), over: watch::Sender::new(false) }
     }
 }
 
-impl Reading {
-    /// They read from the beginning, and wait for what is yet to come.
-    ///
-    /// # Errors
-    /// If the topic can not be read.
+impl ConsumerTasks {
+    /// Starts consumers that read from the log start and then wait for new records.
     pub async fn follow(&mut self, consumers: &[LoadConsumer], counting: Counting) -> Result<(), Failure> {
         for load in consumers {
             let (load, consumer, mut over) = (load.clone(), load.open(true).await?, self.over.subscribe());
@@ -42,7 +38,7 @@ impl Reading {
         Ok(())
     }
 
-    /// They read once from the beginning to the end.
+    /// Starts consumers that read the topic once.
     pub fn read_once(&mut self, consumers: &[LoadConsumer]) {
         for load in consumers {
             let (load, mut over) = (load.clone(), self.over.subscribe());
@@ -51,8 +47,8 @@ impl Reading {
         }
     }
 
-    /// They read from the beginning to the end, again and again.
-    pub fn read_on(&mut self, consumers: &[LoadConsumer]) {
+    /// Starts consumers that read the topic repeatedly.
+    pub fn read_repeatedly(&mut self, consumers: &[LoadConsumer]) {
         for load in consumers {
             let (load, mut over) = (load.clone(), self.over.subscribe());
             self.tasks.spawn(async move {
@@ -64,7 +60,7 @@ impl Reading {
         }
     }
 
-    /// Waits for one to fail; for ever if none does. Dropping the future loses nothing.
+    /// Waits until a consumer fails, and never returns if none does. Cancel-safe.
     pub async fn failed(&mut self) -> Failure {
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(failure) = outcome(ended) {
@@ -74,10 +70,7 @@ impl Reading {
         std::future::pending().await
     }
 
-    /// Waits until so many records have arrived, and gives how many of them have not, though none came for long.
-    ///
-    /// # Errors
-    /// If a partition can not be read any further.
+    /// Waits until `count` records have arrived or arrivals stall, and returns how many are missing.
     pub async fn await_arrivals(&mut self, arrivals: &Arrivals, count: u64) -> Result<u64, Failure> {
         loop {
             let then = arrivals.count();
@@ -91,10 +84,7 @@ impl Reading {
         }
     }
 
-    /// Lets them read for so long, and ends them.
-    ///
-    /// # Errors
-    /// If a partition can not be read any further.
+    /// Lets the consumers run for `length`, then stops them.
     pub async fn until(mut self, length: Duration) -> Result<(), Failure> {
         match timeout(length, self.failed()).await {
             Ok(failed) => Err(failed),
@@ -102,19 +92,13 @@ impl Reading {
         }
     }
 
-    /// Tells them to end, and waits for it.
-    ///
-    /// # Errors
-    /// If a partition can not be read any further.
+    /// Stops the consumers and waits for them.
     pub async fn end(self) -> Result<(), Failure> {
         self.over.send_replace(true);
         self.finish().await
     }
 
-    /// Waits for them to be done.
-    ///
-    /// # Errors
-    /// If a partition can not be read any further.
+    /// Waits until the consumers finish.
     pub async fn finish(mut self) -> Result<(), Failure> {
         while let Some(ended) = self.tasks.join_next().await {
             outcome(ended)?;

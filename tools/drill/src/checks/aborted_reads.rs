@@ -1,26 +1,26 @@
-//! Aborted reads: a value whose write certainly failed was read.
+//! Aborted reads: a value was read although its write definitely failed.
 
-use super::account::{Account, Outcome};
-use super::{Check, Event, Findings, Moment};
+use super::state::{HistoryState, Outcome};
+use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct AbortedReads;
 
 impl Check for AbortedReads {
-    fn see(&mut self, moment: &Moment, event: &Event, account: &Account, found: &mut Findings) {
+    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let (value, is_aborted) = match *event {
-            // Told once, however often it is read.
+            // Report it only on the first read.
             Event::Read { read, .. } => {
-                let sent = account.sent(read.value).filter(|sent| sent.read_at.is_none());
+                let sent = state.sent(read.value).filter(|sent| sent.read_at.is_none());
                 (read.value, sent.is_some_and(|sent| sent.outcome == Outcome::Refused))
             }
             Event::Refused { value } => {
-                let sent = account.sent(value).filter(|sent| sent.outcome == Outcome::Pending);
+                let sent = state.sent(value).filter(|sent| sent.outcome == Outcome::Pending);
                 (value, sent.is_some_and(|sent| sent.read_at.is_some()))
             }
             _ => return,
         };
         if is_aborted {
-            found.add(|| format!("{value} failed and was read, as operation {} shows", moment.index));
+            found.add(|| format!("{value} failed and was read, as operation {} shows", context.index));
         }
     }
 }

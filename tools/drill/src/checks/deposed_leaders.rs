@@ -1,29 +1,31 @@
-//! Deposed leaders: a leader acknowledged a record when another leadership had taken its place.
+//! Deposed leaders: a leader acknowledged a record after it had been replaced.
 //!
-//! It shows in two ways: a record that was sent after a later leadership had acknowledged something is acknowledged as of an
-//! earlier one; or what stands at the offset of an acknowledgement, on a replica, is of another leadership than it said.
+//! This shows in two ways:
+//! - A record is acknowledged in an older leader epoch than one that had acknowledged before the record was
+//!   sent.
+//! - A replica stores a different leader epoch at an acknowledged offset than the acknowledgement named.
 
 use std::collections::BTreeMap;
 
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 
-use super::account::Account;
-use super::{Check, Event, Findings, Moment};
+use super::state::HistoryState;
+use super::{Check, Event, EventContext, Findings};
 use crate::history::Value;
 
 #[derive(Default)]
 pub(super) struct DeposedLeaders {
-    /// The latest leadership of each partition that acknowledged anything.
+    /// The highest leader epoch in any acknowledgement, by partition.
     latest: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// What that was when a value was sent.
+    /// The partition's `latest` at the time when each value was sent.
     latest_before: BTreeMap<Value, LeaderEpoch>,
     acknowledged: BTreeMap<(TopicPartition, Offset), (Value, LeaderEpoch)>,
-    /// The leadership of each frame, by its first offset.
+    /// The leader epoch of each stored batch, by base offset.
     frames: BTreeMap<(TopicPartition, Offset), LeaderEpoch>,
 }
 
 impl Check for DeposedLeaders {
-    fn see(&mut self, moment: &Moment, event: &Event, _: &Account, found: &mut Findings) {
+    fn observe(&mut self, context: &EventContext, event: &Event, _: &HistoryState, found: &mut Findings) {
         match *event {
             Event::Invoked { partition, value } => {
                 if let Some(latest) = self.latest.get(&partition) {
@@ -38,7 +40,7 @@ impl Check for DeposedLeaders {
                         format!(
                             "{partition} {value} was sent after leadership {before} had acknowledged, and was acknowledged \
                              by leadership {epoch} (operation {})",
-                            moment.index
+                            context.index
                         )
                     });
                 } else {
@@ -52,16 +54,16 @@ impl Check for DeposedLeaders {
         }
     }
 
-    fn conclude(&mut self, _: &Account, found: &mut Findings) {
+    fn conclude(&mut self, _: &HistoryState, found: &mut Findings) {
         for ((partition, offset), (value, epoch)) in &self.acknowledged {
-            let place = (*partition, Offset::ZERO)..=(*partition, *offset);
-            // Where no replica was read, or retention has been, nothing shows.
-            let Some((_, stands)) = self.frames.range(place).next_back() else { continue };
-            if stands != epoch {
+            let range = (*partition, Offset::ZERO)..=(*partition, *offset);
+            // Nothing can be checked if no replica was read, or retention deleted the batch.
+            let Some((_, stored)) = self.frames.range(range).next_back() else { continue };
+            if stored != epoch {
                 found.add(|| {
                     format!(
                         "{partition} offset {offset}: {value} was acknowledged by leadership {epoch}; what stands there is \
-                         of leadership {stands}"
+                         of leadership {stored}"
                     )
                 });
             }

@@ -1,4 +1,5 @@
-//! Generated histories: clean ones pass, and one violation planted into one fails its property and no other.
+//! Tests with generated histories: a clean one passes, and one with a planted violation fails exactly that
+//! property.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,11 +16,11 @@ const PARTITIONS: u32 = 2;
 const PRODUCERS: u32 = 3;
 const CONSUMERS: u32 = 2;
 const BROKERS: u32 = 3;
-/// Whoever comes for a plant, beside the producers and consumers of every history.
-const STRANGER: Process = Process(50);
+/// The process that planted violations use, apart from the regular producers and consumers.
+const PLANTER: Process = Process(50);
 const FINAL_READER: Process = Process(100);
 
-/// A partition that behaves, and whoever uses it: the history is what they see.
+/// A model of correct partitions and their clients, which generates a history.
 struct World {
     seed: u64,
     drawn: u64,
@@ -29,7 +30,7 @@ struct World {
     next_counter: u64,
     /// Sent and not yet appended, by producer, in order.
     waiting: Vec<VecDeque<(u32, Value)>>,
-    /// Appended and not yet answered.
+    /// Appended and not yet acknowledged.
     appended: Vec<(Process, u32, Value, Offset)>,
     positions: Vec<Vec<usize>>,
 }
@@ -51,7 +52,7 @@ impl World {
             appended: Vec::new(),
             positions: vec![vec![0; PARTITIONS as usize]; CONSUMERS as usize],
         };
-        // Enough for every plant to stand on.
+        // Enough records for every planted violation to refer to.
         for round in 0..4 * PARTITIONS {
             world.write(Process(9), round % PARTITIONS);
         }
@@ -63,14 +64,14 @@ impl World {
         hash(self.seed, self.drawn) % below
     }
 
-    fn happen(&mut self, process: Process, kind: Kind, action: Action) {
+    fn push(&mut self, process: Process, kind: Kind, action: Action) {
         let index = self.history.len() as u64;
         let time = Duration::from_millis(index);
         self.history.push(Operation { index, time, process, kind, action });
     }
 
     fn send(&mut self, process: Process, kind: Kind, index: u32, value: Value, offset: Option<Offset>) {
-        self.happen(process, kind, Action::Send { partition: partition(index), value, offset, epoch: None });
+        self.push(process, kind, Action::Send { partition: partition(index), value, offset, epoch: None });
     }
 
     fn invoke(&mut self, process: Process, index: u32) -> Value {
@@ -86,7 +87,7 @@ impl World {
         Offset(log.len() as u64 - 1)
     }
 
-    /// A value from its invocation to its acknowledgement.
+    /// Sends, appends and acknowledges a value.
     fn write(&mut self, process: Process, index: u32) -> Value {
         let value = self.invoke(process, index);
         let offset = self.append(index, value);
@@ -94,26 +95,26 @@ impl World {
         value
     }
 
-    /// A value of which nobody knows that it was not written.
-    fn lose_sight(&mut self, process: Process, index: u32) -> Value {
+    /// Sends a value that is not appended, and whose outcome is unknown to the client.
+    fn send_with_unknown_outcome(&mut self, process: Process, index: u32) -> Value {
         let value = self.invoke(process, index);
         self.send(process, Kind::Info, index, value, None);
         value
     }
 
-    /// A value from its invocation to its acknowledgement in a leadership.
+    /// Sends, appends and acknowledges a value in `epoch`.
     fn write_in(&mut self, epoch: LeaderEpoch) -> Offset {
-        let value = self.invoke(STRANGER, 0);
+        let value = self.invoke(PLANTER, 0);
         let offset = self.append(0, value);
         let partition = partition(0);
         let acknowledged = Action::Send { partition, value, offset: Some(offset), epoch: Some(epoch) };
-        self.happen(STRANGER, Kind::Ok, acknowledged);
+        self.push(PLANTER, Kind::Ok, acknowledged);
         offset
     }
 
     fn read_frame(&mut self, broker: BrokerId, offset: u64, epoch: LeaderEpoch, chain: u8) {
         let (partition, offset, chain) = (partition(0), Offset(offset), Chain([chain; 32]));
-        self.happen(FINAL_READER, Kind::Ok, Action::Frame { partition, broker, offset, epoch, chain });
+        self.push(FINAL_READER, Kind::Ok, Action::Frame { partition, broker, offset, epoch, chain });
     }
 
     fn end(&self, index: u32) -> Offset {
@@ -121,14 +122,14 @@ impl World {
     }
 
     fn seek(&mut self, process: Process, index: u32, offset: u64) {
-        self.happen(process, Kind::Ok, Action::Seek { partition: partition(index), offset: Offset(offset) });
+        self.push(process, Kind::Ok, Action::Seek { partition: partition(index), offset: Offset(offset) });
     }
 
     fn poll(&mut self, process: Process, phase: Phase, index: u32, offsets: impl IntoIterator<Item = usize>) {
         let log = &self.logs[index as usize];
         let read = |offset: usize| Read { offset: Offset(offset as u64), value: log[offset] };
         let records = offsets.into_iter().map(read).collect();
-        self.happen(process, Kind::Ok, Action::Poll { partition: partition(index), phase, records });
+        self.push(process, Kind::Ok, Action::Poll { partition: partition(index), phase, records });
     }
 
     fn step(&mut self) {
@@ -143,7 +144,7 @@ impl World {
                 let producer = self.draw(u64::from(PRODUCERS)) as usize;
                 self.append_or_not(producer);
             }
-            6..=7 => self.answer(),
+            6..=7 => self.complete_one(),
             8 => {
                 let consumer = self.draw(u64::from(CONSUMERS)) as usize;
                 let index = self.draw(u64::from(PARTITIONS)) as usize;
@@ -177,7 +178,7 @@ impl World {
         }
     }
 
-    fn answer(&mut self) {
+    fn complete_one(&mut self) {
         if self.appended.is_empty() {
             return;
         }
@@ -192,7 +193,7 @@ impl World {
     fn move_log_start(&mut self, index: u32, start: usize) {
         self.log_starts[index as usize] = start;
         let offset = Offset(start as u64);
-        self.happen(STRANGER, Kind::Info, Action::LogStart { partition: partition(index), offset });
+        self.push(PLANTER, Kind::Info, Action::LogStart { partition: partition(index), offset });
         for consumer in 0..CONSUMERS {
             let position = &mut self.positions[consumer as usize][index as usize];
             if *position < start {
@@ -204,11 +205,11 @@ impl World {
 
     fn settle(&mut self) {
         while !self.appended.is_empty() {
-            self.answer();
+            self.complete_one();
         }
     }
 
-    /// Everything is read by one reader, but for the offset of a partition that it steps over.
+    /// Runs the final read, which skips the partition and offset in `stepped_over`.
     fn read_finally(&mut self, stepped_over: Option<(u32, usize)>) {
         for index in 0..PARTITIONS {
             let (start, end) = (self.log_starts[index as usize], self.logs[index as usize].len());
@@ -239,63 +240,63 @@ impl World {
         let mut records: Vec<Read> = (start..log.len()).map(read).collect();
         spoil(&mut records);
         let (partition, from, to) = (partition(index), Offset(start as u64), self.end(index));
-        self.happen(FINAL_READER, Kind::Ok, Action::Replica { partition, broker, records });
-        self.happen(FINAL_READER, Kind::Ok, Action::ReplicaRead { partition, broker, from, to });
+        self.push(FINAL_READER, Kind::Ok, Action::Replica { partition, broker, records });
+        self.push(FINAL_READER, Kind::Ok, Action::ReplicaRead { partition, broker, from, to });
     }
 }
 
-/// A world after a while, with everything answered and nothing yet read to the end.
-fn lived(seed: u64, steps: usize) -> World {
+/// Returns a model after `steps` random steps, with every append completed and no final read yet.
+fn simulate(seed: u64, steps: usize) -> World {
     let mut world = World::new(seed);
     (0..steps).for_each(|_| world.step());
     world.settle();
     world
 }
 
-/// Plants one violation and finishes the history; says what must be found.
+/// Plants one violation, finishes the history, and returns the properties that must fail.
 fn plant(world: &mut World, property: Property) -> Vec<Property> {
     let start = world.log_starts[0];
     let mut stepped_over = None;
     match property {
         Property::InconsistentOffsets => {
-            let other = world.lose_sight(STRANGER, 0);
-            world.seek(STRANGER, 0, start as u64);
+            let other = world.send_with_unknown_outcome(PLANTER, 0);
+            world.seek(PLANTER, 0, start as u64);
             let records = vec![Read { offset: Offset(start as u64), value: other }];
             let poll = Action::Poll { partition: partition(0), phase: Phase::Live, records };
-            world.happen(STRANGER, Kind::Ok, poll);
+            world.push(PLANTER, Kind::Ok, poll);
         }
         Property::Duplicates => {
             let value = world.logs[0][start];
             world.append(0, value);
         }
         Property::LostWrites => {
-            world.write(STRANGER, 0);
+            world.write(PLANTER, 0);
             stepped_over = Some((0, world.logs[0].len() - 1));
-            world.write(STRANGER, 0);
+            world.write(PLANTER, 0);
         }
         Property::Unseen => {
-            let value = world.invoke(STRANGER, 0);
+            let value = world.invoke(PLANTER, 0);
             let end = world.end(0);
-            world.send(STRANGER, Kind::Ok, 0, value, Some(end));
+            world.send(PLANTER, Kind::Ok, 0, value, Some(end));
         }
         Property::AbortedReads => {
-            let value = world.invoke(STRANGER, 0);
-            world.send(STRANGER, Kind::Fail, 0, value, None);
+            let value = world.invoke(PLANTER, 0);
+            world.send(PLANTER, Kind::Fail, 0, value, None);
             world.append(0, value);
         }
         Property::Skips => {
-            world.seek(STRANGER, 0, start as u64);
-            world.poll(STRANGER, Phase::Live, 0, [start, start + 2]);
+            world.seek(PLANTER, 0, start as u64);
+            world.poll(PLANTER, Phase::Live, 0, [start, start + 2]);
         }
         Property::NonMonotonicPolls => {
-            world.seek(STRANGER, 0, start as u64);
-            world.poll(STRANGER, Phase::Live, 0, [start, start + 1, start]);
+            world.seek(PLANTER, 0, start as u64);
+            world.poll(PLANTER, Phase::Live, 0, [start, start + 1, start]);
         }
         Property::NonMonotonicSends => {
-            let (first, second) = (world.invoke(STRANGER, 0), world.invoke(STRANGER, 0));
+            let (first, second) = (world.invoke(PLANTER, 0), world.invoke(PLANTER, 0));
             let (below, above) = (world.append(0, second), world.append(0, first));
-            world.send(STRANGER, Kind::Ok, 0, first, Some(above));
-            world.send(STRANGER, Kind::Ok, 0, second, Some(below));
+            world.send(PLANTER, Kind::Ok, 0, first, Some(above));
+            world.send(PLANTER, Kind::Ok, 0, second, Some(below));
         }
         Property::ExternalOrder => {
             let first = world.invoke(Process(60), 0);
@@ -311,8 +312,8 @@ fn plant(world: &mut World, property: Property) -> Vec<Property> {
         }
         Property::Resurrections => {
             world.move_log_start(0, start.max(1));
-            world.seek(STRANGER, 0, 0);
-            world.poll(STRANGER, Phase::Live, 0, [0]);
+            world.seek(PLANTER, 0, 0);
+            world.poll(PLANTER, Phase::Live, 0, [0]);
         }
         Property::DeposedLeaders => match world.draw(2) {
             0 => {
@@ -353,7 +354,7 @@ fn verdict(world: &World) -> Verdict {
 proptest! {
     #[test]
     fn a_clean_history_passes(seed: u64, steps in 0usize..400) {
-        let mut world = lived(seed, steps);
+        let mut world = simulate(seed, steps);
         world.read_finally(None);
         world.read_replicas();
         let verdict = verdict(&world);
@@ -363,7 +364,7 @@ proptest! {
 
     #[test]
     fn a_planted_violation_fails_its_property_and_no_other(seed: u64, steps in 0usize..200, which in 0..Property::ALL.len()) {
-        let mut world = lived(seed, steps);
+        let mut world = simulate(seed, steps);
         let expected = plant(&mut world, Property::ALL[which]);
         let verdict = verdict(&world);
         prop_assert_eq!(verdict.violated(), expected, "{}", verdict);
@@ -372,27 +373,26 @@ proptest! {
     }
 }
 
-/// What an unclean election does to an acknowledged record: another stands in its place. It is lost, and its offset has two
-/// values.
+/// An unclean election replaces an acknowledged record. The record is lost, and its offset has two values.
 #[test]
-fn an_acknowledged_record_that_was_written_over_is_lost() {
+fn overwritten_acknowledged_record_is_lost() {
     let mut world = World::new(1);
     world.write(Process(1), 0);
-    let other = world.lose_sight(Process(2), 0);
+    let other = world.send_with_unknown_outcome(Process(2), 0);
     *world.logs[0].last_mut().expect("just written") = other;
     world.read_finally(None);
     world.read_replicas();
     assert_eq!(verdict(&world).violated(), [Property::InconsistentOffsets, Property::LostWrites]);
 }
 
-/// A record that was read, and is no longer there at the end, is lost even if nobody acknowledged it.
+/// A record that was read and is gone at the end is lost, even if it was never acknowledged.
 #[test]
 fn a_record_that_was_read_and_is_gone_is_lost() {
     let mut world = World::new(1);
-    let value = world.lose_sight(Process(2), 0);
+    let value = world.send_with_unknown_outcome(Process(2), 0);
     let offset = world.append(0, value);
-    world.seek(STRANGER, 0, offset.0);
-    world.poll(STRANGER, Phase::Live, 0, [offset.0 as usize]);
+    world.seek(PLANTER, 0, offset.0);
+    world.poll(PLANTER, Phase::Live, 0, [offset.0 as usize]);
     world.logs[0].pop();
     world.read_finally(None);
     assert_eq!(verdict(&world).violated(), [Property::LostWrites]);
@@ -408,12 +408,12 @@ fn one_offset_is_not_acknowledged_twice() {
 }
 
 #[test]
-fn the_worst_lag_is_that_of_live_reads() {
+fn max_lag_counts_only_live_reads() {
     let mut world = World::new(1);
     let written = world.history.last().expect("it is acknowledged").time;
     let end = world.logs[1].len();
     for _ in 0..500 {
-        world.happen(STRANGER, Kind::Info, Action::Note("time goes by".to_owned()));
+        world.push(PLANTER, Kind::Info, Action::Note("time goes by".to_owned()));
     }
     world.poll(Process(20), Phase::Live, 1, end - 1..end);
     let read = world.history.last().expect("it is read").time;

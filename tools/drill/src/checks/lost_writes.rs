@@ -1,20 +1,22 @@
-//! Lost writes: a value that was certainly written lies below something that was read, and is not there.
+//! Lost writes: a value that was definitely written is missing, although a higher offset was read.
 //!
-//! A write is certain if it was acknowledged, or if somebody read it. Where there was a final phase, it is what counts: what
-//! it does not find is gone, whoever read it before.
+//! A write is definite if it was acknowledged or read. If there was a final read, a value that it did not
+//! return is lost, even if it was read earlier.
 
-use super::account::{Account, Outcome, Partition, Sent};
-use super::{Check, Event, Findings, Moment};
+use super::state::{HistoryState, Outcome, Partition, Sent};
+use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct LostWrites;
 
 impl Check for LostWrites {
-    fn see(&mut self, _: &Moment, _: &Event, _: &Account, _: &mut Findings) {}
+    fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
 
-    fn conclude(&mut self, account: &Account, found: &mut Findings) {
-        for (value, sent) in account.all_sent() {
-            let Some(partition) = account.partition(sent.partition) else { continue };
-            let Some(offset) = sent.place().filter(|offset| *offset >= partition.log_start) else { continue };
+    fn conclude(&mut self, state: &HistoryState, found: &mut Findings) {
+        for (value, sent) in state.all_sent() {
+            let Some(partition) = state.partition(sent.partition) else { continue };
+            let Some(offset) = sent.offset().filter(|offset| *offset >= partition.log_start) else {
+                continue;
+            };
             if is_lost(sent, partition) {
                 let how = match (sent.outcome, sent.read_at) {
                     (Outcome::Acknowledged { .. }, None) => "acknowledged, never read",
@@ -28,18 +30,19 @@ impl Check for LostWrites {
 }
 
 fn is_lost(sent: &Sent, partition: &Partition) -> bool {
-    let Some(place) = sent.place() else { return false };
+    let Some(offset) = sent.offset() else { return false };
     let is_acknowledged = matches!(sent.outcome, Outcome::Acknowledged { .. });
     if partition.final_end.is_none() {
-        return is_acknowledged && sent.read_at.is_none() && place < partition.read_end;
+        return is_acknowledged && sent.read_at.is_none() && offset < partition.read_end;
     }
     if sent.is_read_finally {
         return false;
     }
     if is_acknowledged {
-        // What nobody read, with nothing read above it, is merely unseen.
-        return place < partition.judged_end() || sent.read_at.is_some();
+        // A value that was never read, with no read above it, is only unseen.
+        return offset < partition.judged_end() || sent.read_at.is_some();
     }
-    // It was read without an acknowledgement; where another value took its place, that is told as such.
-    partition.slots.get(&place).is_none_or(|slot| !slot.is_read_finally)
+    // It was read but not acknowledged. If another value replaced it, that is reported as an inconsistent
+    // offset.
+    partition.slots.get(&offset).is_none_or(|slot| !slot.is_read_finally)
 }

@@ -1,8 +1,7 @@
-//! What must hold of every history, one property a file, and the checker that holds a history against all of them.
+//! The safety properties of a history, one per file, and the checker that applies them all.
 //!
-//! Definitions follow Jepsen's `kafka` workload. The checker is pure and takes operations one by one, so that a history need
-//! not be in memory; what it remembers grows with the number of values sent, and with nothing else. A history of n values
-//! takes n log n steps.
+//! Definitions follow Jepsen's `kafka` workload. The checker is pure and incremental, so the history need not be in
+//! memory. Its state grows only with the number of values sent, and n values take O(n log n) time.
 //!
 //! ```
 //! use quire_drill::checks::{Checker, Property};
@@ -16,13 +15,12 @@
 //! }
 //! let verdict = checker.verdict();
 //! assert_eq!(verdict.acknowledged, 1);
-//! // It was acknowledged, and nobody read it.
+//! // The value was acknowledged but never read.
 //! assert_eq!(verdict.violated(), [Property::Unseen]);
 //! # Ok::<(), quire_drill::history::InvalidOperation>(())
 //! ```
 
 mod aborted_reads;
-mod account;
 mod deposed_leaders;
 mod duplicates;
 mod external_order;
@@ -34,6 +32,7 @@ mod phantoms;
 mod replica_divergence;
 mod resurrections;
 mod skips;
+mod state;
 mod unseen;
 
 #[cfg(test)]
@@ -46,39 +45,39 @@ use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
 use super::history::{Action, Kind, Operation, Phase, Process, Read, Value};
-use account::Account;
+use state::HistoryState;
 
-/// Violations of one property that are told in full; further ones are counted.
+/// Violations of one property that are described in full. Further ones are only counted.
 const EXAMPLES_MAX: usize = 10;
 
-/// What must hold of every history.
+/// A safety property of histories, named after its violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Property {
     /// One offset of a partition has one value.
     InconsistentOffsets,
     /// One value has one offset.
     Duplicates,
-    /// What was acknowledged, or read by anybody, stays.
+    /// A record that was acknowledged or read stays in the log.
     LostWrites,
-    /// What was acknowledged is read by the end.
+    /// Every acknowledged record is eventually read.
     Unseen,
     /// A write that failed is never read.
     AbortedReads,
-    /// A reader is given the record behind its last one, not a later one.
+    /// A consumer never skips an offset.
     Skips,
-    /// A reader is given the record behind its last one, not an earlier one.
+    /// A consumer never goes back to an earlier offset.
     NonMonotonicPolls,
-    /// A producer's records stand in the order in which it sent them.
+    /// A producer's records are stored in the order in which it sent them.
     NonMonotonicSends,
-    /// What is sent after an acknowledgement stands behind what was acknowledged.
+    /// A record sent after an acknowledgement gets a higher offset than the acknowledged one.
     ExternalOrder,
-    /// What is read was sent.
+    /// Every record that is read was sent.
     Phantoms,
-    /// What retention removed does not come back.
+    /// Records that retention deleted never reappear.
     Resurrections,
-    /// A leader that was deposed acknowledges nothing.
+    /// A deposed leader acknowledges nothing.
     DeposedLeaders,
-    /// Replicas hold the same below their high watermarks.
+    /// Replicas are identical below their high watermarks.
     ReplicaDivergence,
 }
 
@@ -100,7 +99,7 @@ impl Property {
         Property::ReplicaDivergence,
     ];
 
-    /// Its name in reports.
+    /// Returns its name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Property::InconsistentOffsets => "inconsistent offsets",
@@ -126,14 +125,14 @@ impl fmt::Display for Property {
     }
 }
 
-/// One step of a history, as small as a check can use: a poll is a step a record.
+/// The smallest unit that a check observes. A poll becomes one event per record.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Invoked { partition: TopicPartition, value: Value },
     Acknowledged { partition: TopicPartition, value: Value, offset: Offset, epoch: Option<LeaderEpoch> },
     Refused { value: Value },
     Unknown { value: Value },
-    Sought { partition: TopicPartition, offset: Offset },
+    Seek { partition: TopicPartition, offset: Offset },
     Read { partition: TopicPartition, phase: Phase, read: Read },
     Replica { partition: TopicPartition, broker: BrokerId, read: Read },
     Frame { partition: TopicPartition, broker: BrokerId, offset: Offset, epoch: LeaderEpoch, chain: Chain },
@@ -141,21 +140,21 @@ enum Event {
     LogStart { partition: TopicPartition, offset: Offset },
 }
 
-/// When an event happened, and to whom.
+/// The index, time and process of an event.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct EventContext {
     index: u64,
     time: Duration,
     process: Process,
 }
 
-/// One property. It keeps what it alone needs; what several need is in the account.
+/// The checker of one property. State that several checks need is in the [`HistoryState`].
 trait Check {
-    /// Sees an event, with the account as it was before it.
-    fn see(&mut self, moment: &Moment, event: &Event, account: &Account, found: &mut Findings);
+    /// Observes an event. `state` does not include the event yet.
+    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings);
 
-    /// Judges what only the end of the history tells.
-    fn conclude(&mut self, _account: &Account, _found: &mut Findings) {}
+    /// Reports the violations that can only be detected at the end of the history.
+    fn conclude(&mut self, _account: &HistoryState, _found: &mut Findings) {}
 }
 
 /// Violations of one property.
@@ -166,17 +165,17 @@ struct Findings {
 }
 
 impl Findings {
-    fn add(&mut self, tell: impl FnOnce() -> String) {
+    fn add(&mut self, describe: impl FnOnce() -> String) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(tell());
+            self.examples.push(describe());
         }
     }
 }
 
-/// Holds a history against every property.
+/// Checks a history against every property.
 pub struct Checker {
-    account: Account,
+    state: HistoryState,
     checks: Vec<(Property, Box<dyn Check + Send>, Findings)>,
 }
 
@@ -200,14 +199,15 @@ impl Default for Checker {
             }
         };
         let checks = Property::ALL.map(|property| (property, check(property), Findings::default()));
-        Checker { account: Account::default(), checks: checks.into() }
+        Checker { state: HistoryState::default(), checks: checks.into() }
     }
 }
 
 impl Checker {
-    /// Takes the next operation of the history.
+    /// Observes the next operation of the history.
     pub fn observe(&mut self, operation: &Operation) {
-        let moment = Moment { index: operation.index, time: operation.time, process: operation.process };
+        let context =
+            EventContext { index: operation.index, time: operation.time, process: operation.process };
         match &operation.action {
             Action::Send { partition, value, offset, epoch } => {
                 let (partition, value, epoch) = (*partition, *value, *epoch);
@@ -217,44 +217,47 @@ impl Checker {
                     (Kind::Fail, _) => Event::Refused { value },
                     (Kind::Info | Kind::Ok, _) => Event::Unknown { value },
                 };
-                self.see(&moment, &event);
+                self.observe_event(&context, &event);
             }
             Action::Seek { partition, offset } => {
-                self.see(&moment, &Event::Sought { partition: *partition, offset: *offset });
+                self.observe_event(&context, &Event::Seek { partition: *partition, offset: *offset });
             }
             Action::Poll { partition, phase, records } => {
                 for read in records {
-                    self.see(&moment, &Event::Read { partition: *partition, phase: *phase, read: *read });
+                    self.observe_event(
+                        &context,
+                        &Event::Read { partition: *partition, phase: *phase, read: *read },
+                    );
                 }
             }
             Action::Replica { partition, broker, records } => {
                 for read in records {
                     let (partition, broker, read) = (*partition, *broker, *read);
-                    self.see(&moment, &Event::Replica { partition, broker, read });
+                    self.observe_event(&context, &Event::Replica { partition, broker, read });
                 }
             }
             Action::Frame { partition, broker, offset, epoch, chain } => {
                 let (partition, broker, offset) = (*partition, *broker, *offset);
                 let event = Event::Frame { partition, broker, offset, epoch: *epoch, chain: *chain };
-                self.see(&moment, &event);
+                self.observe_event(&context, &event);
             }
             Action::ReplicaRead { partition, broker, from, to } => {
                 let (partition, broker, from, to) = (*partition, *broker, *from, *to);
-                self.see(&moment, &Event::ReplicaRead { partition, broker, from, to });
+                self.observe_event(&context, &Event::ReplicaRead { partition, broker, from, to });
             }
             Action::LogStart { partition, offset } => {
-                self.see(&moment, &Event::LogStart { partition: *partition, offset: *offset });
+                self.observe_event(&context, &Event::LogStart { partition: *partition, offset: *offset });
             }
             Action::Note(_) => {}
         }
     }
 
-    /// The verdict over everything observed.
+    /// Returns the verdict on all observed operations.
     pub fn verdict(mut self) -> Verdict {
         for (_, check, found) in &mut self.checks {
-            check.conclude(&self.account, found);
+            check.conclude(&self.state, found);
         }
-        let tally = self.account.tally();
+        let tally = self.state.tally();
         Verdict {
             sent: tally.sent,
             acknowledged: tally.acknowledged,
@@ -266,17 +269,17 @@ impl Checker {
         }
     }
 
-    fn see(&mut self, moment: &Moment, event: &Event) {
+    fn observe_event(&mut self, context: &EventContext, event: &Event) {
         for (_, check, found) in &mut self.checks {
-            check.see(moment, event, &self.account, found);
+            check.observe(context, event, &self.state, found);
         }
-        self.account.apply(moment, event);
+        self.state.apply(context, event);
     }
 }
 
 impl fmt::Debug for Checker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checker").field("tally", &self.account.tally()).finish_non_exhaustive()
+        f.debug_struct("Checker").field("tally", &self.state.tally()).finish_non_exhaustive()
     }
 }
 
@@ -287,57 +290,57 @@ pub fn check<'a>(history: impl IntoIterator<Item = &'a Operation>) -> Verdict {
     checker.verdict()
 }
 
-/// What a history adds up to, and every way in which it is wrong.
+/// The totals of a history and its violations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     /// Values sent.
     pub sent: u64,
     /// Values acknowledged.
     pub acknowledged: u64,
-    /// Values whose write failed for certain.
+    /// Values whose write definitely failed.
     pub refused: u64,
-    /// Values of which nobody was told whether they were written.
+    /// Values whose outcome is unknown.
     pub unknown: u64,
-    /// Acknowledged values that somebody read, each counted once.
+    /// Distinct acknowledged values that were read.
     pub read_back: u64,
-    /// The longest time between an acknowledgement and the first read of its value, while there was load.
+    /// The longest time from an acknowledgement to the first read of its value, during the load.
     pub lag_max: Duration,
     findings: Vec<(Property, Findings)>,
 }
 
 impl Verdict {
-    /// Whether every property holds.
+    /// Returns whether every property holds.
     pub fn is_clean(&self) -> bool {
         self.findings.iter().all(|(_, found)| found.count == 0)
     }
 
-    /// How often a property was violated.
+    /// Returns how often a property was violated.
     pub fn count(&self, property: Property) -> u64 {
         self.findings.iter().find(|(found, _)| *found == property).map_or(0, |(_, found)| found.count)
     }
 
-    /// The first violations of a property, each in a sentence.
+    /// Returns the first violations of a property, one sentence each.
     pub fn examples(&self, property: Property) -> &[String] {
         let found = self.findings.iter().find(|(found, _)| *found == property);
         found.map_or(&[], |(_, found)| &found.examples)
     }
 
-    /// The properties that were violated.
+    /// Returns the properties that were violated.
     pub fn violated(&self) -> Vec<Property> {
         self.findings.iter().filter(|(_, found)| found.count > 0).map(|(property, _)| *property).collect()
     }
 
-    /// Records that are not where an acknowledgement, or a read, said they are.
+    /// Returns the number of acknowledged or read records that are missing.
     pub fn lost(&self) -> u64 {
         self.count(Property::LostWrites) + self.count(Property::Unseen)
     }
 
-    /// Records that stand twice.
+    /// Returns the number of duplicate records.
     pub fn duplicated(&self) -> u64 {
         self.count(Property::Duplicates)
     }
 
-    /// Records that were written or read out of order.
+    /// Returns the number of records that were written or read out of order.
     pub fn reordered(&self) -> u64 {
         [Property::Skips, Property::NonMonotonicPolls, Property::NonMonotonicSends, Property::ExternalOrder]
             .map(|property| self.count(property))
@@ -346,7 +349,7 @@ impl Verdict {
     }
 }
 
-/// One line a violation that is told in full.
+/// Writes the totals, then one line per example of a violation.
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Verdict { sent, acknowledged, refused, unknown, read_back, .. } = self;

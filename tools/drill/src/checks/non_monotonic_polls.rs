@@ -1,17 +1,17 @@
-//! Non-monotonic polls: a reader with a fixed assignment was given a record again, or an earlier one.
+//! Non-monotonic polls: a consumer with a fixed assignment received a record again, or an earlier one.
 
-use super::account::Account;
-use super::{Check, Event, Findings, Moment};
+use super::state::HistoryState;
+use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct NonMonotonicPolls;
 
 impl Check for NonMonotonicPolls {
-    fn see(&mut self, moment: &Moment, event: &Event, account: &Account, found: &mut Findings) {
+    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let Event::Read { partition, read, .. } = *event else { return };
-        let position = account.position(moment.process, partition);
+        let position = state.position(context.process, partition);
         if let Some(position) = position.filter(|position| read.offset < *position) {
             found.add(|| {
-                let (process, index) = (moment.process, moment.index);
+                let (process, index) = (context.process, context.index);
                 let offset = read.offset;
                 format!("{partition} reader {process} was at {position} and was given {offset} (operation {index})")
             });

@@ -2,17 +2,17 @@
 
 use quire_protocol::{Offset, TopicPartition};
 
-use super::account::{Account, Outcome};
-use super::{Check, Event, Findings, Moment};
+use super::state::{HistoryState, Outcome};
+use super::{Check, Event, EventContext, Findings};
 use crate::history::{Process, Value};
 
 pub(super) struct NonMonotonicSends;
 
 impl Check for NonMonotonicSends {
-    fn see(&mut self, _: &Moment, _: &Event, _: &Account, _: &mut Findings) {}
+    fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
 
-    fn conclude(&mut self, account: &Account, found: &mut Findings) {
-        let acknowledged = account.all_sent().filter_map(|(value, sent)| match sent.outcome {
+    fn conclude(&mut self, state: &HistoryState, found: &mut Findings) {
+        let acknowledged = state.all_sent().filter_map(|(value, sent)| match sent.outcome {
             Outcome::Acknowledged { offset, .. } => {
                 Some((sent.process, sent.partition, sent.invoked, offset, *value))
             }

@@ -1,19 +1,19 @@
-//! Replica divergence: below their high watermarks two replicas differ, or one differs from what clients were told, or lacks
-//! a record.
+//! Replica divergence: below the high watermark, a replica differs from another or from what clients saw, or
+//! lacks a record.
 
 use std::collections::BTreeMap;
 
 use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 
-use super::account::Account;
-use super::{Check, Event, Findings, Moment};
+use super::state::HistoryState;
+use super::{Check, Event, EventContext, Findings};
 
-/// Each replica as far as it was read in this pass.
+/// Tracks the progress of the current pass over each replica.
 #[derive(Default)]
 pub(super) struct ReplicaDivergence {
     passes: BTreeMap<(TopicPartition, BrokerId), Pass>,
-    /// The first chain that was told of each frame.
+    /// The first hash chain value reported for each stored batch.
     chains: BTreeMap<(TopicPartition, Offset), (BrokerId, Chain)>,
 }
 
@@ -24,7 +24,7 @@ struct Pass {
 }
 
 impl Check for ReplicaDivergence {
-    fn see(&mut self, _: &Moment, event: &Event, account: &Account, found: &mut Findings) {
+    fn observe(&mut self, _: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         match *event {
             Event::Replica { partition, broker, read } => {
                 let (offset, value) = (read.offset, read.value);
@@ -32,18 +32,18 @@ impl Check for ReplicaDivergence {
                 let pass = self.passes.entry((partition, broker)).or_insert(start);
                 pass.is_dense &= pass.next == offset;
                 pass.next = Offset(offset.0 + 1);
-                let slot = account.slot(partition, offset);
+                let slot = state.slot(partition, offset);
                 let other = slot.replica.filter(|(_, other)| *other != value);
-                let told = slot.told().filter(|told| *told != value && !slot.is_contested);
+                let seen = slot.client_value().filter(|seen| *seen != value && !slot.is_contested);
                 if let Some((by, other)) = other {
                     found.add(|| {
                         format!(
                             "{partition} offset {offset}: {other} on broker {by}, {value} on broker {broker}"
                         )
                     });
-                } else if let Some(told) = told {
+                } else if let Some(seen) = seen {
                     found.add(|| {
-                        format!("{partition} offset {offset}: {told} for clients, {value} on broker {broker}")
+                        format!("{partition} offset {offset}: {seen} for clients, {value} on broker {broker}")
                     });
                 }
             }

@@ -1,32 +1,33 @@
-//! Resurrections: a record below the log start came back.
+//! Resurrections: a record below the log start offset reappeared.
 //!
-//! A reader may still be given what it had in hand when the log start moved; one that begins to read afterwards may not.
+//! A consumer may still receive records that it had buffered when the log start moved. One that starts
+//! reading later may not.
 
 use std::collections::BTreeMap;
 
 use quire_protocol::{Offset, TopicPartition};
 
-use super::account::Account;
-use super::{Check, Event, Findings, Moment};
+use super::state::HistoryState;
+use super::{Check, Event, EventContext, Findings};
 use crate::history::Process;
 
-/// The log start offsets at which readers began to read.
+/// Tracks the log start offset at the time of each consumer's last seek.
 #[derive(Default)]
 pub(super) struct Resurrections {
     floors: BTreeMap<(Process, TopicPartition), Offset>,
 }
 
 impl Check for Resurrections {
-    fn see(&mut self, moment: &Moment, event: &Event, account: &Account, found: &mut Findings) {
+    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         match *event {
-            Event::Sought { partition, .. } => {
-                self.floors.insert((moment.process, partition), account.log_start(partition));
+            Event::Seek { partition, .. } => {
+                self.floors.insert((context.process, partition), state.log_start(partition));
             }
             Event::Read { partition, read, .. } => {
-                let floor = self.floors.get(&(moment.process, partition));
+                let floor = self.floors.get(&(context.process, partition));
                 if let Some(floor) = floor.filter(|floor| read.offset < **floor) {
                     found.add(|| {
-                        let (process, index, offset) = (moment.process, moment.index, read.offset);
+                        let (process, index, offset) = (context.process, context.index, read.offset);
                         format!(
                             "{partition} reader {process} began when the log start was {floor} and was given {offset} (operation {index})"
                         )

@@ -1,19 +1,20 @@
-//! Skips: a reader with a fixed assignment was given a record beyond the next one.
+//! Skips: a consumer with a fixed assignment received a record beyond its next offset.
 //!
-//! Records are dense: nothing here compacts or writes markers. Retention that overtakes a reader makes it seek.
+//! Offsets have no gaps, because the drill uses no compaction or control records. A consumer that retention
+//! overtakes seeks.
 
-use super::account::Account;
-use super::{Check, Event, Findings, Moment};
+use super::state::HistoryState;
+use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct Skips;
 
 impl Check for Skips {
-    fn see(&mut self, moment: &Moment, event: &Event, account: &Account, found: &mut Findings) {
+    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let Event::Read { partition, read, .. } = *event else { return };
-        let position = account.position(moment.process, partition);
+        let position = state.position(context.process, partition);
         if let Some(position) = position.filter(|position| read.offset > *position) {
             found.add(|| {
-                let (process, index) = (moment.process, moment.index);
+                let (process, index) = (context.process, context.index);
                 let offset = read.offset;
                 format!("{partition} reader {process} was at {position} and was given {offset} (operation {index})")
             });

@@ -1,12 +1,12 @@
-//! A relay between processes that spoils what passes: delay, jitter, loss, duplication, reordering, corruption and cuts, in
-//! each direction by itself, and for one sender by itself.
+//! A proxy that injects network faults: delay, jitter, loss, duplication, reordering, corruption and cuts, configured per
+//! direction and per sender.
 //!
 //! ```text
-//! sender ──► [conditions ─► decider (seed)] ─► queue by due time ─► target
-//! sender ◄── queue by due time ◄─ [decider (seed) ◄─ conditions] ◄── target
+//! sender ──► [conditions ─► injector (seed)] ─► queue by due time ─► target
+//! sender ◄── queue by due time ◄─ [injector (seed) ◄─ conditions] ◄── target
 //! ```
-//! What happens to the n-th datagram of a direction of a sender follows from the seed and the conditions alone
-//! ([`Decider`], pure); when it happens is the machine's. Sockets, senders and what waits are bounded.
+//! The faults of the n-th datagram of a sender and direction depend only on the seed and the conditions ([`FaultInjector`]); only
+//! timing depends on the machine. Sockets, senders and queues are bounded.
 
 mod tcp;
 mod udp;
@@ -22,41 +22,41 @@ use std::time::Duration;
 use quire_command::random::hash;
 use tokio::sync::watch;
 
-/// Senders that one relay keeps apart; the one that was silent for longest makes room.
+/// Most senders per relay. The UDP relay evicts the one that has been idle longest.
 pub const SENDERS_MAX: usize = 256;
-/// Datagrams that wait for their time in one direction of one sender; further ones are lost, as in a router.
+/// Most delayed datagrams per sender and direction. Further ones are dropped, as in a router.
 pub const QUEUED_MAX: usize = 2048;
 
-/// Which way.
+/// A direction through a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// From whoever sends to the relay, to the process behind it.
+    /// From a sender to the process behind the relay.
     ToTarget,
-    /// Back.
+    /// From that process back to the sender.
     FromTarget,
 }
 
-/// What a direction does to what passes. The default does nothing.
+/// The network faults applied in one direction. The default has none.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Conditions {
-    /// Nothing passes.
+    /// Whether the link is down.
     pub is_cut: bool,
-    /// Everything is late by this much.
+    /// A fixed delay.
     pub delay: Duration,
-    /// And by up to this much more, each by itself: what is sent later may arrive sooner.
+    /// The maximum random extra delay of each datagram, which can reorder datagrams.
     pub jitter: Duration,
-    /// The share that is lost, from 0 to 1.
+    /// The fraction that is lost, from 0 to 1.
     pub loss: f64,
-    /// The share that arrives twice.
+    /// The fraction that arrives twice.
     pub duplication: f64,
-    /// The share that is held back for [`Decider::HELD_BACK`] more, so that others overtake it.
+    /// The fraction that is delayed by another [`FaultInjector::HELD_BACK`], so that others overtake it.
     pub reordering: f64,
-    /// The share that arrives with one bit flipped.
+    /// The fraction that arrives with one bit flipped.
     pub corruption: f64,
 }
 
 impl Conditions {
-    /// Nothing passes.
+    /// A link that is down.
     pub const CUT: Conditions = Conditions {
         is_cut: true,
         delay: Duration::ZERO,
@@ -68,40 +68,40 @@ impl Conditions {
     };
 }
 
-/// One copy of a datagram, to be delivered.
+/// One copy of a datagram to deliver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// After so long.
+    /// Its delay.
     pub after: Duration,
-    /// With this bit flipped, counted from the datagram's first, modulo its length.
+    /// The index of a bit to flip, modulo the datagram's length in bits.
     pub flipped_bit: Option<u64>,
 }
 
-/// Decides what becomes of one datagram after the other.
+/// Decides from a seed which faults hit each successive datagram.
 #[derive(Debug, Clone)]
-pub struct Decider {
+pub struct FaultInjector {
     seed: u64,
     decided: u64,
 }
 
-impl Decider {
-    /// How much longer a datagram takes that others are to overtake.
+impl FaultInjector {
+    /// The extra delay of a reordered datagram.
     pub const HELD_BACK: Duration = Duration::from_millis(10);
 
-    /// The decisions of this seed.
-    pub fn new(seed: u64) -> Decider {
-        Decider { seed, decided: 0 }
+    /// Starts the sequence of decisions for `seed`.
+    pub fn new(seed: u64) -> FaultInjector {
+        FaultInjector { seed, decided: 0 }
     }
 
-    /// The copies of the next datagram that arrive: none, one or two.
+    /// Returns the copies of the next datagram that arrive: none, one or two.
     pub fn decide(&mut self, conditions: &Conditions) -> impl Iterator<Item = Arrival> + use<> {
-        // Each question has a die of its own: a condition that is added changes no other decision.
+        // Each decision has its own random number, so enabling one fault does not change the others.
         let place = hash(self.seed, self.decided);
         self.decided += 1;
         let happens = |question: u64, share: f64| share > 0.0 && fraction(hash(place, question)) < share;
         let copy = |number: u64| {
             let jitter = conditions.jitter.mul_f64(fraction(hash(place, 10 + number)));
-            let held_back = happens(20 + number, conditions.reordering).then_some(Decider::HELD_BACK);
+            let held_back = happens(20 + number, conditions.reordering).then_some(FaultInjector::HELD_BACK);
             let flipped_bit = happens(30 + number, conditions.corruption).then(|| hash(place, 40 + number));
             Arrival { after: conditions.delay + jitter + held_back.unwrap_or_default(), flipped_bit }
         };
@@ -111,14 +111,14 @@ impl Decider {
     }
 }
 
-/// From 0 up to, but not including, 1.
+/// Maps a random number to `0.0..1.0`.
 fn fraction(number: u64) -> f64 {
     (number >> 11) as f64 / (1u64 << 53) as f64
 }
 
-/// The conditions of a relay: changed by whoever holds it, asked by what passes. Cheap to clone.
+/// A shared handle to a relay's network conditions, which can be changed while it runs. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Weather {
+pub struct LinkControl {
     shared: Arc<RwLock<Rules>>,
     changed: watch::Sender<()>,
 }
@@ -126,41 +126,41 @@ pub struct Weather {
 #[derive(Debug, Default)]
 struct Rules {
     general: BTreeMap<Direction, Conditions>,
-    /// Of all senders at one address, in place of the general ones.
+    /// Conditions by IP address. They override `general`.
     of_hosts: BTreeMap<(IpAddr, Direction), Conditions>,
-    /// Of one sender, in place of both.
+    /// Conditions by socket address. They override both.
     particular: BTreeMap<(SocketAddr, Direction), Conditions>,
 }
 
-impl Default for Weather {
-    fn default() -> Weather {
-        Weather { shared: Arc::default(), changed: watch::Sender::new(()) }
+impl Default for LinkControl {
+    fn default() -> LinkControl {
+        LinkControl { shared: Arc::default(), changed: watch::Sender::new(()) }
     }
 }
 
-impl Weather {
-    /// For all senders but those that have conditions of their own.
+impl LinkControl {
+    /// Sets the conditions for senders that have none of their own.
     pub fn set(&self, direction: Direction, conditions: Conditions) {
         self.change(|rules| {
             rules.general.insert(direction, conditions);
         });
     }
 
-    /// For one sender, known by its address: a broker sends from the port that it listens on.
-    pub fn set_of(&self, sender: SocketAddr, direction: Direction, conditions: Conditions) {
+    /// Sets the conditions for one socket address. A broker sends from the port that it listens on.
+    pub fn set_for_sender(&self, sender: SocketAddr, direction: Direction, conditions: Conditions) {
         self.change(|rules| {
             rules.particular.insert((sender, direction), conditions);
         });
     }
 
-    /// For all senders at one address, from whatever port.
-    pub fn set_of_host(&self, host: IpAddr, direction: Direction, conditions: Conditions) {
+    /// Sets the conditions for all senders at an IP address.
+    pub fn set_for_host(&self, host: IpAddr, direction: Direction, conditions: Conditions) {
         self.change(|rules| {
             rules.of_hosts.insert((host, direction), conditions);
         });
     }
 
-    /// Nothing passes any more, either way, whoever sends.
+    /// Cuts both directions for every sender.
     pub fn cut(&self) {
         self.change(|rules| {
             rules.particular.clear();
@@ -171,12 +171,12 @@ impl Weather {
         });
     }
 
-    /// Everything passes as it is.
+    /// Removes all faults.
     pub fn clear(&self) {
         self.change(|rules| *rules = Rules::default());
     }
 
-    /// What holds for a sender now.
+    /// Returns the current conditions for a sender.
     pub fn of(&self, sender: SocketAddr, direction: Direction) -> Conditions {
         let rules = self.shared.read().unwrap_or_else(PoisonError::into_inner);
         let of_host = || rules.of_hosts.get(&(sender.ip(), direction));
@@ -192,7 +192,7 @@ impl Weather {
             if !conditions.is_cut {
                 return conditions;
             }
-            // The sender lives in self: it does not end while this waits.
+            // `self` owns the channel's sender, so this cannot fail.
             let _ = changed.changed().await;
         }
     }
@@ -203,7 +203,7 @@ impl Weather {
     }
 }
 
-/// Flips a bit, wherever it lies in so many bytes.
+/// Flips the bit at index `bit`, modulo the length of `bytes` in bits.
 fn flip(bytes: &mut [u8], bit: u64) {
     let bits = bytes.len() as u64 * 8;
     if let Some(bit) = bit.checked_rem(bits) {
@@ -226,18 +226,18 @@ mod tests {
     };
 
     fn decisions(seed: u64, conditions: &Conditions) -> Vec<Vec<Arrival>> {
-        let mut decider = Decider::new(seed);
-        (0..10_000).map(|_| decider.decide(conditions).collect()).collect()
+        let mut injector = FaultInjector::new(seed);
+        (0..10_000).map(|_| injector.decide(conditions).collect()).collect()
     }
 
     #[test]
-    fn the_same_seed_decides_the_same() {
+    fn same_seed_gives_the_same_faults() {
         assert_eq!(decisions(7, &ROUGH), decisions(7, &ROUGH));
         assert_ne!(decisions(7, &ROUGH), decisions(8, &ROUGH));
     }
 
     #[test]
-    fn shares_are_those_asked_for() {
+    fn fault_rates_match_the_conditions() {
         let decided = decisions(7, &ROUGH);
         let share = |is_one: &dyn Fn(&Vec<Arrival>) -> bool| {
             decided.iter().filter(|copies| is_one(copies)).count() as f64 / decided.len() as f64
@@ -252,42 +252,44 @@ mod tests {
         let late = ROUGH.delay + ROUGH.jitter;
         assert!(is_near(share(&|copies| copies.first().is_some_and(|copy| copy.after > late)), 0.9 * 0.3));
         let all = decided.iter().flatten();
-        assert!(all.into_iter().all(|copy| (ROUGH.delay..late + Decider::HELD_BACK).contains(&copy.after)));
+        assert!(
+            all.into_iter().all(|copy| (ROUGH.delay..late + FaultInjector::HELD_BACK).contains(&copy.after))
+        );
     }
 
     #[test]
-    fn a_condition_that_is_added_changes_no_other_decision() {
+    fn enabling_one_fault_does_not_change_the_others() {
         let more = Conditions { corruption: 0.0, duplication: 0.0, ..ROUGH };
         let lost = |conditions| -> Vec<bool> { decisions(7, conditions).iter().map(Vec::is_empty).collect() };
         assert_eq!(lost(&ROUGH), lost(&more));
     }
 
     #[test]
-    fn nothing_passes_a_cut_and_everything_good_weather() {
+    fn cut_drops_everything_and_default_drops_nothing() {
         assert!(decisions(7, &Conditions::CUT).iter().all(Vec::is_empty));
         let untouched = Arrival { after: Duration::ZERO, flipped_bit: None };
         assert!(decisions(7, &Conditions::default()).iter().all(|copies| *copies == [untouched]));
     }
 
     #[test]
-    fn a_senders_own_conditions_stand_in_place_of_the_general_ones() {
+    fn sender_conditions_override_general_ones() {
         let (one, other) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2)));
-        let weather = Weather::default();
-        weather.set(Direction::ToTarget, ROUGH);
-        weather.set_of(one, Direction::ToTarget, Conditions::CUT);
-        assert_eq!(weather.of(one, Direction::ToTarget), Conditions::CUT);
-        assert_eq!(weather.of(other, Direction::ToTarget), ROUGH);
-        assert_eq!(weather.of(one, Direction::FromTarget), Conditions::default());
-        weather.set_of_host(one.ip(), Direction::FromTarget, Conditions::CUT);
-        assert_eq!(weather.of(other, Direction::FromTarget), Conditions::CUT);
+        let link = LinkControl::default();
+        link.set(Direction::ToTarget, ROUGH);
+        link.set_for_sender(one, Direction::ToTarget, Conditions::CUT);
+        assert_eq!(link.of(one, Direction::ToTarget), Conditions::CUT);
+        assert_eq!(link.of(other, Direction::ToTarget), ROUGH);
+        assert_eq!(link.of(one, Direction::FromTarget), Conditions::default());
+        link.set_for_host(one.ip(), Direction::FromTarget, Conditions::CUT);
+        assert_eq!(link.of(other, Direction::FromTarget), Conditions::CUT);
         let elsewhere = SocketAddr::from(([127, 0, 0, 2], 1));
-        assert_eq!(weather.of(elsewhere, Direction::FromTarget), Conditions::default());
-        weather.clear();
-        assert_eq!(weather.of(one, Direction::ToTarget), Conditions::default());
+        assert_eq!(link.of(elsewhere, Direction::FromTarget), Conditions::default());
+        link.clear();
+        assert_eq!(link.of(one, Direction::ToTarget), Conditions::default());
     }
 
     #[test]
-    fn one_bit_is_flipped_wherever_it_lies() {
+    fn flip_wraps_the_bit_index() {
         let mut bytes = [0; 3];
         flip(&mut bytes, 24 + 9);
         assert_eq!(bytes, [0, 2, 0]);

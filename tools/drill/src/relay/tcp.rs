@@ -1,5 +1,5 @@
-//! The relay for byte streams. A stream hides loss, duplication and order, so that only delay, damage and cuts are felt: what
-//! is cut waits, as it would behind a cable that was pulled, and goes on when the cut ends.
+//! The TCP relay. TCP hides loss, duplication and reordering, so only delay, corruption and cuts apply.
+//! During a cut, data waits as it would behind an unplugged cable.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,40 +11,37 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::{Conditions, Decider, Direction, SENDERS_MAX, Weather, flip};
+use super::{Conditions, Direction, FaultInjector, LinkControl, SENDERS_MAX, flip};
 
-/// Bytes that one direction of a connection holds at most.
+/// The buffer of one direction of a connection.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// A relay in front of one TCP address. Ends when dropped, with every connection.
+/// A relay in front of one TCP address. Dropping it closes every connection.
 #[derive(Debug)]
 pub struct TcpRelay {
     address: SocketAddr,
-    weather: Weather,
+    link: LinkControl,
     running: JoinHandle<()>,
 }
 
 impl TcpRelay {
-    /// Starts a relay to `target`, on a free port of loopback.
-    ///
-    /// # Errors
-    /// If the system gives no socket.
+    /// Starts a relay to `target` on a free loopback port.
     pub async fn start(target: SocketAddr, seed: u64) -> io::Result<TcpRelay> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        let weather = Weather::default();
-        let running = tokio::spawn(accept(listener, target, seed, weather.clone()));
-        Ok(TcpRelay { address, weather, running })
+        let link = LinkControl::default();
+        let running = tokio::spawn(accept(listener, target, seed, link.clone()));
+        Ok(TcpRelay { address, link, running })
     }
 
-    /// Where to connect to.
+    /// Returns the address to connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What passes, and how. Connections are known by the address they come from.
-    pub fn weather(&self) -> &Weather {
-        &self.weather
+    /// Returns the handle to its network conditions. Connections are identified by their source address.
+    pub fn link(&self) -> &LinkControl {
+        &self.link
     }
 }
 
@@ -54,7 +51,7 @@ impl Drop for TcpRelay {
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, seed: u64, weather: Weather) {
+async fn accept(listener: TcpListener, target: SocketAddr, seed: u64, link: LinkControl) {
     let mut connections = JoinSet::new();
     let mut accepted = 0;
     loop {
@@ -62,36 +59,37 @@ async fn accept(listener: TcpListener, target: SocketAddr, seed: u64, weather: W
             Some(_) = connections.join_next() => {}
             connection = listener.accept(), if connections.len() < SENDERS_MAX => {
                 let Ok((stream, from)) = connection else { continue };
-                connections.spawn(carry(stream, from, target, hash(seed, accepted), weather.clone()));
+                connections.spawn(carry(stream, from, target, hash(seed, accepted), link.clone()));
                 accepted += 1;
             }
         }
     }
 }
 
-/// Until both sides have ended, or one is lost.
-async fn carry(stream: TcpStream, from: SocketAddr, target: SocketAddr, seed: u64, weather: Weather) {
-    weather.open(from, Direction::ToTarget).await;
-    // A target that is away shows as a connection that is closed.
+/// Forwards a connection until both sides have closed, or one fails.
+async fn carry(stream: TcpStream, from: SocketAddr, target: SocketAddr, seed: u64, link: LinkControl) {
+    link.open(from, Direction::ToTarget).await;
+    // If the target is down, the client sees a closed connection.
     let Ok(onwards) = TcpStream::connect(target).await else { return };
     let ((near_read, near_write), (far_read, far_write)) = (stream.into_split(), onwards.into_split());
     let there = Lane {
-        weather: weather.clone(),
+        link: link.clone(),
         from,
         direction: Direction::ToTarget,
-        decider: Decider::new(hash(seed, 0)),
+        injector: FaultInjector::new(hash(seed, 0)),
     };
-    let back = Lane { weather, from, direction: Direction::FromTarget, decider: Decider::new(hash(seed, 1)) };
-    // Whichever side fails first, the other is closed by that.
+    let back =
+        Lane { link, from, direction: Direction::FromTarget, injector: FaultInjector::new(hash(seed, 1)) };
+    // An error in either direction closes both.
     let _ = tokio::try_join!(there.run(near_read, far_write), back.run(far_read, near_write));
 }
 
 /// One direction of a connection.
 struct Lane {
-    weather: Weather,
+    link: LinkControl,
     from: SocketAddr,
     direction: Direction,
-    decider: Decider,
+    injector: FaultInjector,
 }
 
 impl Lane {
@@ -99,17 +97,17 @@ impl Lane {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let len = reader.read(&mut buffer).await?;
-            let conditions = self.weather.open(self.from, self.direction).await;
+            let conditions = self.link.open(self.from, self.direction).await;
             if len == 0 {
                 return writer.shutdown().await;
             }
-            // What a stream would hide is no decision here.
+            // Ignore the faults that TCP hides.
             let felt = Conditions { loss: 0.0, duplication: 0.0, reordering: 0.0, ..conditions };
-            for copy in self.decider.decide(&felt) {
+            for copy in self.injector.decide(&felt) {
                 sleep(copy.after).await;
                 copy.flipped_bit.into_iter().for_each(|bit| flip(&mut buffer[..len], bit));
-                // A cut that came meanwhile holds for what is late, too.
-                self.weather.open(self.from, self.direction).await;
+                // A cut that started during the delay also holds this data back.
+                self.link.open(self.from, self.direction).await;
                 writer.write_all(&buffer[..len]).await?;
             }
         }
@@ -130,12 +128,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let relay = TcpRelay::start(listener.local_addr().expect("bound"), 7).await.expect("a socket");
         let near = TcpStream::connect(relay.address()).await.expect("the relay listens");
-        let (far, _) = timeout(SOON, listener.accept()).await.expect("it comes").expect("loopback");
+        let (far, _) = timeout(SOON, listener.accept()).await.expect("it arrives in time").expect("loopback");
         (relay, near, far)
     }
 
     #[tokio::test]
-    async fn bytes_pass_both_ways_and_ends_are_ends() {
+    async fn bytes_and_eof_pass_both_ways() {
         let (_relay, mut near, mut far) = pair().await;
         let long: Vec<u8> = (0..100_000u32).map(|number| number as u8).collect();
         let (sent, got) = tokio::join!(
@@ -159,22 +157,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_cut_waits_and_goes_on() {
+    async fn data_waits_during_a_cut_and_then_arrives() {
         let (relay, mut near, mut far) = pair().await;
-        relay.weather().cut();
+        relay.link().cut();
         near.write_all(b"late").await.expect("the relay's system takes it");
         let mut buffer = [0; 4];
         assert!(timeout(A_WHILE, far.read_exact(&mut buffer)).await.is_err());
-        relay.weather().clear();
-        timeout(SOON, far.read_exact(&mut buffer)).await.expect("it comes").expect("loopback");
+        relay.link().clear();
+        timeout(SOON, far.read_exact(&mut buffer)).await.expect("it arrives in time").expect("loopback");
         assert_eq!(&buffer, b"late");
     }
 
     #[tokio::test]
-    async fn damage_is_one_bit_and_loss_is_not_felt() {
+    async fn corruption_flips_one_bit_and_loss_is_ignored() {
         let (relay, mut near, mut far) = pair().await;
         let conditions = Conditions { loss: 1.0, duplication: 1.0, corruption: 1.0, ..Conditions::default() };
-        relay.weather().set(Direction::ToTarget, conditions);
+        relay.link().set(Direction::ToTarget, conditions);
         near.write_all(b"word").await.expect("it is read");
         near.shutdown().await.expect("loopback");
         let mut got = Vec::new();

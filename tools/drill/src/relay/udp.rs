@@ -1,4 +1,4 @@
-//! The relay for datagrams: each sender gets a socket of its own towards the target, as behind a translated address.
+//! The UDP relay. Like a NAT, it gives each sender its own socket towards the target.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -13,47 +13,43 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Conditions, Decider, Direction, QUEUED_MAX, SENDERS_MAX, Weather, flip};
+use super::{Conditions, Direction, FaultInjector, LinkControl, QUEUED_MAX, SENDERS_MAX, flip};
 
-/// The largest datagram there is (bytes).
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(1);
 
-/// Where a datagram leaves.
-type Onwards = Arc<dyn Fn(&[u8]) + Send + Sync>;
+/// Sends a datagram to its destination.
+type Forward = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
-/// A relay in front of one UDP address. Ends when dropped.
+/// A relay in front of one UDP address. Dropping it stops it.
 #[derive(Debug)]
 pub struct UdpRelay {
     address: SocketAddr,
-    weather: Weather,
+    link: LinkControl,
     running: JoinHandle<()>,
 }
 
 impl UdpRelay {
-    /// Starts a relay to `target`, on a free port of loopback.
-    ///
-    /// # Errors
-    /// If the system gives no socket.
+    /// Starts a relay to `target` on a free loopback port.
     pub async fn start(target: SocketAddr, seed: u64) -> io::Result<UdpRelay> {
         let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
         let address = socket.local_addr()?;
-        // Sending without waiting works from the first readiness on.
+        // `try_send` fails until the socket has been reported writable once.
         socket.writable().await?;
-        let weather = Weather::default();
+        let link = LinkControl::default();
         let relaying =
-            Relaying { socket, target, seed, weather: weather.clone(), senders: BTreeMap::new(), known: 0 };
-        Ok(UdpRelay { address, weather, running: tokio::spawn(relaying.run()) })
+            Relaying { socket, target, seed, link: link.clone(), senders: BTreeMap::new(), known: 0 };
+        Ok(UdpRelay { address, link, running: tokio::spawn(relaying.run()) })
     }
 
-    /// Where to send to.
+    /// Returns the address to send to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What passes, and how.
-    pub fn weather(&self) -> &Weather {
-        &self.weather
+    /// Returns the handle to its network conditions.
+    pub fn link(&self) -> &LinkControl {
+        &self.link
     }
 }
 
@@ -67,17 +63,17 @@ struct Relaying {
     socket: Arc<UdpSocket>,
     target: SocketAddr,
     seed: u64,
-    weather: Weather,
+    link: LinkControl,
     senders: BTreeMap<SocketAddr, Sender>,
-    /// Senders so far: the seed of the next one's decisions.
+    /// The number of senders so far, which seeds the next one's faults.
     known: u64,
 }
 
-/// One sender's way there; its way back runs by itself.
+/// One sender's path to the target. A background task runs the return path.
 struct Sender {
     to_target: Lane,
-    last_heard: Instant,
-    /// Dropped with it.
+    last_active: Instant,
+    /// Aborted when the sender is dropped.
     _tasks: JoinSet<()>,
 }
 
@@ -85,12 +81,12 @@ impl Relaying {
     async fn run(mut self) {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            // An error here is that of a datagram sent before, to an address where nobody is.
+            // Such an error refers to an earlier datagram that was sent to a closed port.
             let Ok((len, from)) = self.socket.recv_from(&mut buffer).await else {
                 tokio::time::sleep(PAUSE_AFTER_ERROR).await;
                 continue;
             };
-            let conditions = self.weather.of(from, Direction::ToTarget);
+            let conditions = self.link.of(from, Direction::ToTarget);
             match self.sender(from).await {
                 Ok(sender) => sender.to_target.pass(&buffer[..len], &conditions),
                 Err(error) => tracing::warn!(%error, %from, "no socket for a sender: its datagram is lost"),
@@ -105,7 +101,7 @@ impl Relaying {
             self.senders.insert(from, sender);
         }
         let sender = self.senders.get_mut(&from).expect("it is there, or was just added");
-        sender.last_heard = Instant::now();
+        sender.last_active = Instant::now();
         Ok(sender)
     }
 
@@ -117,70 +113,75 @@ impl Relaying {
         let seed = hash(self.seed, self.known);
         self.known += 1;
         let mut tasks = JoinSet::new();
-        let to_target = Lane::new(Decider::new(hash(seed, 0)), &mut tasks, {
+        let to_target = Lane::new(FaultInjector::new(hash(seed, 0)), &mut tasks, {
             let socket = Arc::clone(&socket);
             move |bytes| drop(socket.try_send(bytes))
         });
-        let mut from_target = Lane::new(Decider::new(hash(seed, 1)), &mut tasks, {
+        let mut from_target = Lane::new(FaultInjector::new(hash(seed, 1)), &mut tasks, {
             let socket = Arc::clone(&self.socket);
             move |bytes| drop(socket.try_send_to(bytes, from))
         });
-        let weather = self.weather.clone();
+        let link = self.link.clone();
         tasks.spawn(async move {
             let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
             loop {
                 match socket.recv(&mut buffer).await {
                     Ok(len) => {
-                        from_target.pass(&buffer[..len], &weather.of(from, Direction::FromTarget));
+                        from_target.pass(&buffer[..len], &link.of(from, Direction::FromTarget));
                     }
-                    // Nobody is there at the moment: a broker that was killed comes back.
+                    // The target is down, but a killed broker will be restarted.
                     Err(_) => tokio::time::sleep(PAUSE_AFTER_ERROR).await,
                 }
             }
         });
-        Ok(Sender { to_target, last_heard: Instant::now(), _tasks: tasks })
+        Ok(Sender { to_target, last_active: Instant::now(), _tasks: tasks })
     }
 
     fn make_room(&mut self) {
         if self.senders.len() < SENDERS_MAX {
             return;
         }
-        let silent = self.senders.iter().min_by_key(|(_, sender)| sender.last_heard).map(|(from, _)| *from);
+        let silent = self.senders.iter().min_by_key(|(_, sender)| sender.last_active).map(|(from, _)| *from);
         silent.and_then(|from| self.senders.remove(&from));
     }
 }
 
-/// One direction of one sender. A datagram that is not late leaves at once; a full socket loses it, as a network does.
+/// One direction of one sender. Undelayed datagrams are sent at once, and dropped if the socket's buffer is
+/// full.
 struct Lane {
-    decider: Decider,
-    send: Onwards,
+    injector: FaultInjector,
+    send: Forward,
     late: mpsc::Sender<(Instant, Vec<u8>)>,
 }
 
 impl Lane {
-    fn new(decider: Decider, tasks: &mut JoinSet<()>, send: impl Fn(&[u8]) + Send + Sync + 'static) -> Lane {
-        let send: Onwards = Arc::new(send);
+    fn new(
+        injector: FaultInjector,
+        tasks: &mut JoinSet<()>,
+        send: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) -> Lane {
+        let send: Forward = Arc::new(send);
         let (late, queue) = mpsc::channel(QUEUED_MAX);
         tasks.spawn(deliver_late(queue, Arc::clone(&send)));
-        Lane { decider, send, late }
+        Lane { injector, send, late }
     }
 
     fn pass(&mut self, bytes: &[u8], conditions: &Conditions) {
-        for copy in self.decider.decide(conditions) {
+        for copy in self.injector.decide(conditions) {
             if copy.after.is_zero() && copy.flipped_bit.is_none() {
                 (self.send)(bytes);
                 continue;
             }
             let mut bytes = bytes.to_vec();
             copy.flipped_bit.into_iter().for_each(|bit| flip(&mut bytes, bit));
-            // A full queue loses it.
+            // A full queue drops the datagram.
             let _ = self.late.try_send((Instant::now() + copy.after, bytes));
         }
     }
 }
 
-/// Sends each datagram when it is due; those that are due together in the order in which they came.
-async fn deliver_late(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: Onwards) {
+/// Sends each delayed datagram when it is due. Ties are sent in arrival order.
+async fn deliver_late(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: Forward) {
     let mut waiting: BinaryHeap<Reverse<(Instant, u64, Vec<u8>)>> = BinaryHeap::new();
     let mut arrived = 0;
     loop {
@@ -206,14 +207,14 @@ mod tests {
     use tokio::time::timeout;
 
     const SOON: Duration = Duration::from_secs(5);
-    /// Long enough for a datagram on loopback to have come if it comes.
+    /// Long enough for a datagram to arrive on loopback.
     const A_WHILE: Duration = Duration::from_millis(100);
 
     struct Pair {
         relay: UdpRelay,
         near: UdpSocket,
         far: UdpSocket,
-        /// Where the far end sees the near one.
+        /// The source address that `far` sees for `near`.
         near_from_far: SocketAddr,
     }
 
@@ -225,7 +226,7 @@ mod tests {
         near.send(b"hello").await.expect("loopback");
         let mut buffer = [0; 100];
         let (_, near_from_far) =
-            timeout(SOON, far.recv_from(&mut buffer)).await.expect("it comes").expect("loopback");
+            timeout(SOON, far.recv_from(&mut buffer)).await.expect("it arrives in time").expect("loopback");
         Pair { relay, near, far, near_from_far }
     }
 
@@ -255,17 +256,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_has_one_direction_or_two_and_ends() {
+    async fn cut_drops_one_or_both_directions_until_cleared() {
         let pair = pair().await;
-        pair.relay.weather().set(Direction::FromTarget, Conditions::CUT);
+        pair.relay.link().set(Direction::FromTarget, Conditions::CUT);
         pair.back(b"lost").await;
         pair.there(b"passes").await;
         assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"passes"[..]));
         assert_eq!(received(&pair.near, A_WHILE).await, None);
-        pair.relay.weather().cut();
+        pair.relay.link().cut();
         pair.there(b"lost").await;
         assert_eq!(received(&pair.far, A_WHILE).await, None);
-        pair.relay.weather().clear();
+        pair.relay.link().clear();
         pair.there(b"again").await;
         assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"again"[..]));
     }
@@ -274,7 +275,7 @@ mod tests {
     async fn one_sender_can_be_cut_off_alone() {
         let pair = pair().await;
         let near = pair.near.local_addr().expect("bound");
-        pair.relay.weather().set_of(near, Direction::ToTarget, Conditions::CUT);
+        pair.relay.link().set_for_sender(near, Direction::ToTarget, Conditions::CUT);
         pair.there(b"lost").await;
         let other = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         other.send_to(b"passes", pair.relay.address()).await.expect("loopback");
@@ -283,17 +284,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_late_twice_or_damaged_arrives_so() {
+    async fn delay_duplication_and_corruption_apply() {
         let pair = pair().await;
         let delay = Duration::from_millis(50);
-        pair.relay.weather().set(
+        pair.relay.link().set(
             Direction::ToTarget,
             Conditions { delay, duplication: 1.0, corruption: 1.0, ..Conditions::default() },
         );
         let sent = Instant::now();
         pair.there(b"word").await;
         for _ in 0..2 {
-            let bytes = received(&pair.far, SOON).await.expect("it comes twice");
+            let bytes = received(&pair.far, SOON).await.expect("both copies arrive");
             let flipped: u32 = bytes.iter().zip(b"word").map(|(a, b)| (a ^ b).count_ones()).sum();
             assert_eq!((bytes.len(), flipped), (4, 1));
         }
@@ -302,16 +303,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_comes_later_may_arrive_sooner() {
+    async fn reordering_changes_order_without_loss() {
         let pair = pair().await;
         let conditions = Conditions { reordering: 0.5, ..Conditions::default() };
-        pair.relay.weather().set(Direction::ToTarget, conditions);
+        pair.relay.link().set(Direction::ToTarget, conditions);
         for number in 0..50u8 {
             pair.there(&[number]).await;
         }
         let mut arrived = Vec::new();
         for _ in 0..50 {
-            arrived.extend(received(&pair.far, SOON).await.expect("all of them come"));
+            arrived.extend(received(&pair.far, SOON).await.expect("no datagram is lost"));
         }
         assert!(!arrived.is_sorted(), "some are overtaken");
         arrived.sort_unstable();

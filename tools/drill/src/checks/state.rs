@@ -1,19 +1,19 @@
-//! What several checks need to know of a history so far: each value with its fate, each partition with its offsets.
+//! The state that several checks share: the outcome of each value, and the contents of each partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 
-use super::{Event, Moment};
+use super::{Event, EventContext};
 use crate::history::{Phase, Process, Value};
 
-/// The history so far.
+/// A summary of the history so far.
 #[derive(Debug, Default)]
-pub(super) struct Account {
+pub(super) struct HistoryState {
     sent: BTreeMap<Value, Sent>,
     partitions: BTreeMap<TopicPartition, Partition>,
-    /// The next offset that each reader should be given.
+    /// The next offset that each consumer should receive.
     positions: BTreeMap<(Process, TopicPartition), Offset>,
     lag_max: Duration,
 }
@@ -23,12 +23,12 @@ pub(super) struct Account {
 pub(super) struct Sent {
     pub process: Process,
     pub partition: TopicPartition,
-    /// Its place in the history.
+    /// The index of its invocation in the history.
     pub invoked: u64,
     /// The highest offset of its partition that was acknowledged when it was sent.
     pub acknowledged_before: Option<Offset>,
     pub outcome: Outcome,
-    /// Where it was first read.
+    /// The offset at which it was first read.
     pub read_at: Option<Offset>,
     pub is_read_finally: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct Sent {
 /// How a send ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Not at all so far, which is as much as [`Outcome::Unknown`] says.
+    /// Not completed yet, which counts as [`Outcome::Unknown`].
     Pending,
     Acknowledged {
         offset: Offset,
@@ -55,22 +55,23 @@ pub(super) struct Partition {
     pub acknowledged: Option<Offset>,
     /// The first offset above everything read.
     pub read_end: Offset,
-    /// The first offset above everything read in the final phase, if it has begun.
+    /// The first offset above everything read in the final phase, if that has started.
     pub final_end: Option<Offset>,
 }
 
-/// What is known of one offset: the first of each kind, since another is a violation.
+/// The values observed at one offset. Only the first of each kind is kept, because a different one is a
+/// violation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Slot {
     pub acknowledged: Option<Value>,
     pub read: Option<Value>,
     pub is_read_finally: bool,
     pub replica: Option<(BrokerId, Value)>,
-    /// Clients were told of two values.
+    /// Whether clients saw two different values.
     pub is_contested: bool,
 }
 
-/// Counts over values.
+/// Totals over all values.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub sent: u64,
@@ -81,12 +82,12 @@ pub(super) struct Tally {
     pub lag_max: Duration,
 }
 
-impl Account {
+impl HistoryState {
     pub fn sent(&self, value: Value) -> Option<&Sent> {
         self.sent.get(&value)
     }
 
-    /// Every value, in the order of producers and counters.
+    /// Returns every value, ordered by producer and counter.
     pub fn all_sent(&self) -> impl Iterator<Item = (&Value, &Sent)> {
         self.sent.iter()
     }
@@ -104,7 +105,7 @@ impl Account {
         self.partitions.get(&partition).map_or(Offset::ZERO, |partition| partition.log_start)
     }
 
-    /// The next offset that this process should be given, if it has begun to read.
+    /// Returns the next offset that this process should receive, if it has started reading.
     pub fn position(&self, process: Process, partition: TopicPartition) -> Option<Offset> {
         self.positions.get(&(process, partition)).copied()
     }
@@ -125,14 +126,14 @@ impl Account {
         tally
     }
 
-    pub fn apply(&mut self, moment: &Moment, event: &Event) {
+    pub fn apply(&mut self, context: &EventContext, event: &Event) {
         match *event {
             Event::Invoked { partition, value } => {
                 let acknowledged_before = self.partitions.entry(partition).or_default().acknowledged;
                 self.sent.entry(value).or_insert(Sent {
-                    process: moment.process,
+                    process: context.process,
                     partition,
-                    invoked: moment.index,
+                    invoked: context.index,
                     acknowledged_before,
                     outcome: Outcome::Pending,
                     read_at: None,
@@ -140,7 +141,7 @@ impl Account {
                 });
             }
             Event::Acknowledged { partition, value, offset, .. } => {
-                self.complete(value, Outcome::Acknowledged { offset, time: moment.time });
+                self.complete(value, Outcome::Acknowledged { offset, time: context.time });
                 let partition = self.partitions.entry(partition).or_default();
                 partition.acknowledged = partition.acknowledged.max(Some(offset));
                 let slot = partition.slots.entry(offset).or_default();
@@ -149,12 +150,12 @@ impl Account {
             }
             Event::Refused { value } => self.complete(value, Outcome::Refused),
             Event::Unknown { value } => self.complete(value, Outcome::Unknown),
-            Event::Sought { partition, offset } => {
-                self.positions.insert((moment.process, partition), offset);
+            Event::Seek { partition, offset } => {
+                self.positions.insert((context.process, partition), offset);
             }
             Event::Read { partition, phase, read } => {
-                self.positions.insert((moment.process, partition), Offset(read.offset.0 + 1));
-                self.read_value(moment, phase, read.value, read.offset);
+                self.positions.insert((context.process, partition), Offset(read.offset.0 + 1));
+                self.read_value(context, phase, read.value, read.offset);
                 let partition = self.partitions.entry(partition).or_default();
                 partition.read(phase, read.value, read.offset);
             }
@@ -171,28 +172,28 @@ impl Account {
         }
     }
 
-    /// The first outcome counts; another says nothing about what happened.
+    /// Records the outcome of a send. Only the first outcome counts.
     fn complete(&mut self, value: Value, outcome: Outcome) {
         if let Some(sent) = self.sent.get_mut(&value).filter(|sent| sent.outcome == Outcome::Pending) {
             sent.outcome = outcome;
         }
     }
 
-    fn read_value(&mut self, moment: &Moment, phase: Phase, value: Value, offset: Offset) {
+    fn read_value(&mut self, context: &EventContext, phase: Phase, value: Value, offset: Offset) {
         let Some(sent) = self.sent.get_mut(&value) else { return };
         sent.is_read_finally |= phase == Phase::Final;
         if sent.read_at.replace(sent.read_at.unwrap_or(offset)).is_some() || phase == Phase::Final {
             return;
         }
         if let Outcome::Acknowledged { time, .. } = sent.outcome {
-            self.lag_max = self.lag_max.max(moment.time.saturating_sub(time));
+            self.lag_max = self.lag_max.max(context.time.saturating_sub(time));
         }
     }
 }
 
 impl Sent {
-    /// Where it stands, as far as anybody was told.
-    pub fn place(&self) -> Option<Offset> {
+    /// Returns the offset at which the value was acknowledged, or else read.
+    pub fn offset(&self) -> Option<Offset> {
         match self.outcome {
             Outcome::Acknowledged { offset, .. } => Some(offset),
             _ => self.read_at,
@@ -201,8 +202,8 @@ impl Sent {
 }
 
 impl Slot {
-    /// What clients were told first: what was read counts for more than what was acknowledged.
-    pub fn told(&self) -> Option<Value> {
+    /// Returns the value that clients saw. A read takes precedence over an acknowledgement.
+    pub fn client_value(&self) -> Option<Value> {
         self.read.or(self.acknowledged)
     }
 }
@@ -210,7 +211,7 @@ impl Slot {
 impl Partition {
     fn read(&mut self, phase: Phase, value: Value, offset: Offset) {
         let slot = self.slots.entry(offset).or_default();
-        slot.is_contested |= slot.told().is_some_and(|told| told != value);
+        slot.is_contested |= slot.client_value().is_some_and(|seen| seen != value);
         slot.read.get_or_insert(value);
         slot.is_read_finally |= phase == Phase::Final;
         let end = Offset(offset.0 + 1);
@@ -220,7 +221,8 @@ impl Partition {
         }
     }
 
-    /// The first offset above all that should have been read by the end.
+    /// Returns the end of the final read, or of all reads if there was none. Every lower offset should have
+    /// been read.
     pub fn judged_end(&self) -> Offset {
         self.final_end.unwrap_or(self.read_end)
     }

@@ -1,4 +1,4 @@
-//! The one record of a drill: every operation is numbered, written down, checked and counted in one place, under one lock.
+//! The journal of a drill, which numbers, writes, checks and counts every operation under one lock.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -12,12 +12,12 @@ use super::availability::Availability;
 use super::checks::{Checker, Verdict};
 use super::history::{Action, Kind, Process, Recorder};
 
-/// Whoever notes faults in the history.
+/// The process under which faults and notes appear in the history.
 const CHAOS: Process = Process(1000);
 
-/// Where everybody who takes part tells what happened.
+/// The shared journal to which all clients report their operations.
 #[derive(Debug)]
-pub struct Record {
+pub struct Journal {
     started: Instant,
     inner: Mutex<Inner>,
 }
@@ -28,29 +28,26 @@ struct Inner {
     checker: Checker,
     availability: Availability,
     progress: Counts,
-    /// The first failure to write; the record is worth nothing from there on.
+    /// The first write error. After it the history is incomplete.
     failure: Option<io::Error>,
 }
 
-/// How far the load has come.
+/// The progress of the load.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     /// Values sent.
     pub sent: u64,
     /// Values acknowledged.
     pub acknowledged: u64,
-    /// Records read while there was load.
+    /// Records read during the load.
     pub read: u64,
     /// Records read in the final phase.
     pub read_finally: u64,
 }
 
-impl Record {
-    /// Begins a record of load on so many partitions, written to `path`.
-    ///
-    /// # Errors
-    /// If the file can not be made.
-    pub fn begin(path: &Path, partitions: u32) -> io::Result<Record> {
+impl Journal {
+    /// Creates a journal that writes its history to `path`.
+    pub fn create(path: &Path, partitions: u32) -> io::Result<Journal> {
         let inner = Inner {
             recorder: Recorder::new(BufWriter::new(File::create(path)?)),
             checker: Checker::default(),
@@ -58,19 +55,19 @@ impl Record {
             progress: Counts::default(),
             failure: None,
         };
-        Ok(Record { started: Instant::now(), inner: Mutex::new(inner) })
+        Ok(Journal { started: Instant::now(), inner: Mutex::new(inner) })
     }
 
-    /// Since it began.
+    /// Returns the time since the journal was created.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Something happened just now.
-    pub fn tell(&self, process: Process, kind: Kind, action: Action) {
+    /// Appends an operation with the current time.
+    pub fn append(&self, process: Process, kind: Kind, action: Action) {
         let mut guard = self.lock();
         let inner = &mut *guard;
-        // Under the lock: times and places agree.
+        // Read the clock under the lock, so that times and indexes have the same order.
         let now = self.started.elapsed();
         inner.count(kind, &action, now);
         match inner.recorder.record(now, process, kind, action) {
@@ -79,39 +76,39 @@ impl Record {
         }
     }
 
-    /// A fault begins: what is out from now on is counted to it.
+    /// Records the start of a fault, to which later outages are attributed. Returns the current time.
     pub fn fault(&self, what: &str) -> Duration {
-        self.tell(CHAOS, Kind::Info, Action::Note(what.to_owned()));
+        self.append(CHAOS, Kind::Info, Action::Note(what.to_owned()));
         let now = self.elapsed();
         self.lock().availability.fault(now);
         now
     }
 
-    /// Something that is good to know when reading the history.
+    /// Adds a comment to the history.
     pub fn note(&self, what: &str) {
-        self.tell(CHAOS, Kind::Info, Action::Note(what.to_owned()));
+        self.append(CHAOS, Kind::Info, Action::Note(what.to_owned()));
     }
 
-    /// The fault is over, and everybody had time to come back: how long writes stood still.
+    /// Ends the current fault, and returns how long writes were unavailable.
     pub fn end_fault(&self) -> Option<Duration> {
         let now = self.elapsed();
         self.lock().availability.end_fault(now)
     }
 
-    /// Whether every partition acknowledged something since then.
+    /// Returns whether every partition has acknowledged a write since `time`.
     pub fn is_all_acknowledging_since(&self, time: Duration) -> bool {
         self.lock().availability.is_all_since(time)
     }
 
-    /// How far the load has come.
+    /// Returns the progress of the load.
     pub fn counts(&self) -> Counts {
         self.lock().progress
     }
 
-    /// Ends the record with its verdict and the outages of its faults.
+    /// Flushes the history, and returns its verdict and each fault's outage.
     ///
     /// # Errors
-    /// If a part of it could not be written.
+    /// If any part of the history could not be written.
     pub fn end(&self) -> io::Result<(Verdict, Vec<Duration>)> {
         let mut inner = self.lock();
         let written = inner.recorder.flush();
