@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::coordinator::Input;
-use quire_engine::group::{CoordinatorError, GroupSettings, Groups};
+use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Groups};
 use quire_protocol::{ErrorCode, limits};
 
-use super::harness::{ClassicHarness, REBALANCE, SESSION, again, consumer, rebalancing, static_consumer};
-use crate::groups::harness::{apply, compacted, topics};
+use super::harness::{
+    ClassicHarness, REBALANCE, SESSION, again, consumer, leaver, rebalancing, static_consumer,
+};
+use crate::groups::harness::{apply, compacted, join, topics};
 
 #[test]
 fn stable_group_survives_failover() {
@@ -113,4 +115,22 @@ fn classic_group_replays_from_compacted_and_full_log() {
     };
     assert_eq!(rebuilt(&classic.harness.log), *classic.harness.coordinator().groups());
     assert_eq!(rebuilt(&compacted(&classic.harness.log)), *classic.harness.coordinator().groups());
+}
+
+/// A replica that was offline for longer than tombstones are kept has members of both protocols in its log.
+#[test]
+fn members_of_the_other_protocol_with_missed_tombstones_are_dropped() {
+    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    classic.harness.joins(join("m1", &["a"]));
+    classic.harness.leaves("m1", Generation::LEAVES).expect("it leaves");
+    let (members, _) = classic.stable(1);
+    let reload = |classic: &mut ClassicHarness| {
+        classic.harness.log.retain(|(_, value)| value.is_some());
+        classic.harness.lead();
+        classic.describe().members.into_iter().map(|it| it.member).collect::<Vec<_>>()
+    };
+    assert_eq!(reload(&mut classic), members);
+    classic.leave(vec![leaver(&members[0])]);
+    classic.harness.joins(join("m1", &["a"]));
+    assert_eq!(reload(&mut classic), ["m1".into()]);
 }
