@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  all partitions ── excess ──► assignor ── fit ──► targets
-//!                      └─ more than all members together can read ─┘ (assigned if a member has room after all)
+//!                      └─ more than all members together can read ─┘ (assigned if a member has capacity)
 //! ```
 //! A partition counts for its preferred leader. A failover therefore moves no partition between members.
 

@@ -13,7 +13,7 @@ use quire_engine::group::{Assignor, Partitions, Topics};
 use quire_engine::machine::Replicated;
 use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
 
-use crate::groups::harness::{partitions, topic_id, topics};
+use crate::groups::rig::{partitions, topic_id, topics};
 
 type Members = BTreeMap<Arc<str>, Subscriber>;
 type Assignment = BTreeMap<Arc<str>, Partitions>;

@@ -9,7 +9,7 @@ use quire_engine::group::request::HeartbeatResponse;
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 use quire_protocol::TopicPartition;
 
-use crate::groups::harness::GROUP;
+use crate::groups::rig::GROUP;
 
 /// A member's own view of its membership.
 #[derive(Debug, Clone)]

@@ -13,87 +13,85 @@ use quire_engine::group::{
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 
-use crate::groups::harness::{
-    GROUP, Harness, beat, commit, join, offset, owns, partition, partitions, topics,
-};
+use crate::groups::rig::{GROUP, Rig, beat, commit, join, offset, owns, partition, partitions, topics};
 
 #[test]
 fn responses_wait_for_commit() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.joins(join("m2", &["a"]));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.holds_appends = true;
-    let (given_up, at_once) = harness.send(Request::Heartbeat(owns("m1", 1, partitions("a", 0..1))));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.joins(join("m2", &["a"]));
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.holds_appends = true;
+    let (given_up, at_once) = rig.send(Request::Heartbeat(owns("m1", 1, partitions("a", 0..1))));
     assert_eq!(at_once, []);
     // The member epoch has advanced, but that is not committed yet.
-    let (stale, at_once) = harness.send(commit("m1", 1, vec![offset(partition("a", 0), 5)]));
+    let (stale, at_once) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 5)]));
     assert_eq!(at_once, [], "an error also depends on uncommitted state");
-    let (taken, at_once) = harness.send(Request::Heartbeat(beat("m2", 2)));
+    let (taken, at_once) = rig.send(Request::Heartbeat(beat("m2", 2)));
     assert_eq!(at_once, []);
-    let (list, at_once) = harness.send(Request::List);
+    let (list, at_once) = rig.send(Request::List);
     assert_eq!(at_once, [], "and so does a read");
-    let sizes: Vec<usize> = harness.held.iter().map(|(_, records)| records.len()).collect();
+    let sizes: Vec<usize> = rig.held.iter().map(|(_, records)| records.len()).collect();
     assert_eq!(sizes, [1, 1], "each change is sent at once, up to the limit in flight");
     for expected in [&[(given_up, "Ok(Heartbeat")][..], &[(stale, "Err(Stale"), (taken, "Ok(Heartbeat")]] {
-        let answers = harness.commit_one();
+        let answers = rig.commit_one();
         assert_eq!(answers.len(), expected.len(), "{answers:?}");
         for ((answered, result), (id, begins)) in answers.into_iter().zip(expected) {
             assert!(answered == *id && format!("{result:?}").starts_with(begins), "{result:?}");
         }
     }
-    assert_eq!(harness.held[0].1.len(), 0, "it makes sure that it still leads");
-    let answers = harness.commit_one();
+    assert_eq!(rig.held[0].1.len(), 0, "it makes sure that it still leads");
+    let answers = rig.commit_one();
     assert!(matches!(answers[..], [(id, Ok(Response::Groups(_)))] if id == list), "{answers:?}");
     let all = topics(&[("a", 2)]);
-    assert_eq!(harness.rebuilt(all), *harness.coordinator().groups());
+    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
 }
 
 #[test]
 fn out_of_order_commit_waits_for_earlier_appends() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.holds_appends = true;
-    let (one, _) = harness.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
-    let (two, _) = harness.send(commit("m1", 1, vec![offset(partition("a", 0), 10)]));
-    let [first, second] = [harness.held[0].0, harness.held[1].0];
-    assert_eq!(harness.handle(Input::Committed(second)), []);
-    let answers = harness.handle(Input::Committed(first));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.holds_appends = true;
+    let (one, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
+    let (two, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 10)]));
+    let [first, second] = [rig.held[0].0, rig.held[1].0];
+    assert_eq!(rig.handle(Input::Committed(second)), []);
+    let answers = rig.handle(Input::Committed(first));
     assert_eq!(answers.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), [one, two]);
 }
 
 #[test]
 fn queued_records_share_one_append() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.holds_appends = true;
+    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.holds_appends = true;
     for at in 1..=10 {
-        assert_eq!(harness.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).1, []);
+        assert_eq!(rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).1, []);
     }
-    assert_eq!(harness.held.len(), 1);
-    assert_eq!(harness.commit_one().len(), 1);
-    assert_eq!(harness.held.len(), 1);
-    assert_eq!(harness.commit_one().len(), 9, "in one");
-    harness.holds_appends = false;
-    assert_eq!(harness.offsets(), [(partition("a", 0), 10)].into());
+    assert_eq!(rig.held.len(), 1);
+    assert_eq!(rig.commit_one().len(), 1);
+    assert_eq!(rig.held.len(), 1);
+    assert_eq!(rig.commit_one().len(), 9, "in one");
+    rig.holds_appends = false;
+    assert_eq!(rig.offsets(), [(partition("a", 0), 10)].into());
 }
 
 #[test]
 fn failed_append_discards_uncommitted_state() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
-    harness.holds_appends = true;
-    let (write, _) = harness.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
-    let (read, _) = harness.send(Request::List);
-    let serial = harness.held[0].0;
-    let answers = harness.handle(Input::Failed(serial));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    rig.holds_appends = true;
+    let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
+    let (read, _) = rig.send(Request::List);
+    let serial = rig.held[0].0;
+    let answers = rig.handle(Input::Failed(serial));
     assert_eq!(answers, [(write, Err(CoordinatorError::Unknown)), (read, Err(CoordinatorError::Loading))]);
-    assert_eq!(harness.handle(Input::Committed(serial)), [], "it is not waited for any more");
-    harness.holds_appends = false;
-    assert_eq!(harness.offsets(), [(partition("a", 0), 5)].into());
-    assert_eq!(harness.heartbeat(beat("m1", 1)).expect("the member is there").epoch, Generation(1));
+    assert_eq!(rig.handle(Input::Committed(serial)), [], "it is not waited for any more");
+    rig.holds_appends = false;
+    assert_eq!(rig.offsets(), [(partition("a", 0), 5)].into());
+    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member is there").epoch, Generation(1));
 }
 
 #[test]
@@ -149,87 +147,87 @@ fn follower_and_loading_coordinator_reject_requests() {
 /// Requests must neither wait forever nor cause a reload of the log.
 #[test]
 fn requests_are_rejected_while_isr_is_too_small() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.holds_appends = true;
-    let (write, _) = harness.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
-    let (read, _) = harness.send(Request::List);
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.holds_appends = true;
+    let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
+    let (read, _) = rig.send(Request::List);
     let short = || CoordinatorError::NotAppended { code: ErrorCode::NotEnoughReplicas };
-    let answers = harness.handle(Input::Replicas { are_enough: false });
+    let answers = rig.handle(Input::Replicas { are_enough: false });
     assert_eq!(answers, [(write, Err(CoordinatorError::Unknown)), (read, Err(short()))]);
-    let held = harness.held.len();
-    assert_eq!(harness.request(Request::Heartbeat(beat("m1", 1))), Err(short()));
+    let held = rig.held.len();
+    assert_eq!(rig.request(Request::Heartbeat(beat("m1", 1))), Err(short()));
     assert_eq!(short().code(), ErrorCode::NotEnoughReplicas);
     assert!(short().code().is_retriable());
-    harness.handle(Input::Topics(topics(&[("a", 2), ("b", 1)])));
-    assert_eq!(harness.coordinator().deadline(), None, "no session expires meanwhile");
-    harness.wait(10 * limits::GROUP_SESSION_DEFAULT);
-    assert_eq!((harness.held.len(), harness.removed.len()), (held, 0), "and nothing is handed out");
-    assert_eq!(harness.commit_one(), [], "the append in flight is still committed");
-    harness.holds_appends = false;
-    assert_eq!(harness.handle(Input::Replicas { are_enough: true }), []);
-    harness.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_millis(1));
-    assert_eq!(harness.removed.len(), 0, "every member has a full session");
-    assert_eq!(harness.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(1));
-    assert_eq!(harness.offsets(), [(partition("a", 0), 9)].into());
-    assert_eq!(harness.epoch, 1, "and nothing was read again");
+    rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1)])));
+    assert_eq!(rig.coordinator().deadline(), None, "no session expires meanwhile");
+    rig.wait(10 * limits::GROUP_SESSION_DEFAULT);
+    assert_eq!((rig.held.len(), rig.removed.len()), (held, 0), "and nothing is handed out");
+    assert_eq!(rig.commit_one(), [], "the append in flight is still committed");
+    rig.holds_appends = false;
+    assert_eq!(rig.handle(Input::Replicas { are_enough: true }), []);
+    rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_millis(1));
+    assert_eq!(rig.removed.len(), 0, "every member has a full session");
+    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(1));
+    assert_eq!(rig.offsets(), [(partition("a", 0), 9)].into());
+    assert_eq!(rig.epoch, 1, "and nothing was read again");
 }
 
 #[test]
 fn rejected_append_fails_requests_as_not_appended() {
     let settings = GroupSettings { appends_max: 4, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.holds_appends = true;
-    let puts = [5, 6, 7].map(|at| harness.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).0);
-    let (read, _) = harness.send(Request::List);
-    let refused = harness.held[1].0;
+    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.holds_appends = true;
+    let puts = [5, 6, 7].map(|at| rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).0);
+    let (read, _) = rig.send(Request::List);
+    let refused = rig.held[1].0;
     let code = ErrorCode::DiskFull;
-    let first = harness.held[0].0;
-    assert_eq!(harness.handle(Input::Committed(first)).len(), 1);
+    let first = rig.held[0].0;
+    assert_eq!(rig.handle(Input::Committed(first)).len(), 1);
     let not_made = || Err(CoordinatorError::NotAppended { code });
-    let answers = harness.handle(Input::Rejected { serial: refused, code });
+    let answers = rig.handle(Input::Rejected { serial: refused, code });
     assert_eq!(answers, [(puts[1], not_made()), (puts[2], not_made()), (read, not_made())]);
-    assert_eq!(harness.coordinator().waiting(), 0);
+    assert_eq!(rig.coordinator().waiting(), 0);
 }
 
 #[test]
 fn waiting_requests_are_limited() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.holds_appends = true;
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.holds_appends = true;
     for _ in 0..limits::GROUP_REQUESTS_MAX {
-        assert_eq!(harness.send(Request::List).1, []);
+        assert_eq!(rig.send(Request::List).1, []);
     }
-    assert_eq!(harness.request(Request::List), Err(CoordinatorError::Busy));
-    while !harness.held.is_empty() {
-        harness.commit_one();
+    assert_eq!(rig.request(Request::List), Err(CoordinatorError::Busy));
+    while !rig.held.is_empty() {
+        rig.commit_one();
     }
-    assert_eq!(harness.send(Request::List).1, [], "the limit is no longer reached");
+    assert_eq!(rig.send(Request::List).1, [], "the limit is no longer reached");
 }
 
 #[test]
 fn new_coordinator_gives_every_member_a_full_session() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.joins(join("m2", &["a"]));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
-    harness.lead();
-    harness.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
-    assert_eq!(harness.removed.len(), 0);
-    let answer = harness.heartbeat(beat("m1", 1)).expect("the member exists");
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.joins(join("m2", &["a"]));
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
+    rig.lead();
+    rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
+    assert_eq!(rig.removed.len(), 0);
+    let answer = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     let left = limits::GROUP_REBALANCE_DEFAULT + Duration::from_secs(1) - limits::GROUP_SESSION_DEFAULT;
     assert_eq!((answer.epoch, answer.revoke_within), (Generation(1), Some(left)));
-    harness.wait(Duration::from_secs(1));
-    assert_eq!(harness.removed, ["m2 Silent"]);
+    rig.wait(Duration::from_secs(1));
+    assert_eq!(rig.removed, ["m2 Silent"]);
 }
 
 #[test]
 fn full_append_queue_rejects_requests_as_busy() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 400)]));
-    harness.joins(join("m1", &["a"]));
-    harness.holds_appends = true;
+    let mut rig = Rig::of(settings, topics(&[("a", 400)]));
+    rig.joins(join("m1", &["a"]));
+    rig.holds_appends = true;
     let mut busy = 0;
     for round in 0..10 {
         let text = "x".repeat(limits::COMMIT_METADATA_BYTES_MAX);
@@ -238,41 +236,41 @@ fn full_append_queue_rejects_requests_as_busy() {
             offset.metadata = text.as_str().into();
             offset
         };
-        let (_, answers) = harness.send(commit("m1", 1, (0..400).map(wordy).collect()));
+        let (_, answers) = rig.send(commit("m1", 1, (0..400).map(wordy).collect()));
         busy += answers.iter().filter(|(_, result)| *result == Err(CoordinatorError::Busy)).count();
     }
     assert_eq!(busy, 10 - 1 - limits::GROUP_QUEUED_APPENDS_MAX);
     let mut taken = 0;
-    while !harness.held.is_empty() {
-        taken += harness.commit_one().len();
+    while !rig.held.is_empty() {
+        taken += rig.commit_one().len();
     }
     assert_eq!(taken, 10 - busy);
-    harness.holds_appends = false;
-    let outcomes = harness.commits("m1", 1, vec![offset(partition("a", 0), 99)]);
+    rig.holds_appends = false;
+    let outcomes = rig.commits("m1", 1, vec![offset(partition("a", 0), 99)]);
     assert_eq!(outcomes, Ok(vec![CommitOutcome::Accepted]), "the limit is no longer reached");
-    let described = harness.request(Request::Describe { group: GROUP.into() });
+    let described = rig.request(Request::Describe { group: GROUP.into() });
     assert!(matches!(described, Ok(Response::Description(_))), "{described:?}");
-    harness.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m1", 1) }).expect("the member exists");
+    rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m1", 1) }).expect("the member exists");
 }
 
 #[test]
 fn a_hundred_members_share_a_thousand_partitions() {
     let all = topics(&[("a", 1000)]);
-    let mut harness = Harness::with(all.clone());
+    let mut rig = Rig::with(all.clone());
     let started = Instant::now();
     let mut has: BTreeMap<String, (Generation, Partitions)> = BTreeMap::new();
     for number in 0..100 {
         let id = format!("m{number:02}");
-        let (epoch, assignment) = harness.joins(join(&id, &["a"]));
+        let (epoch, assignment) = rig.joins(join(&id, &["a"]));
         has.insert(id, (Generation(epoch), assignment));
     }
     let joined = started.elapsed();
     let mut rounds = 0;
-    while !harness.coordinator().groups().is_stable(GROUP) {
+    while !rig.coordinator().groups().is_stable(GROUP) {
         rounds += 1;
         assert!(rounds < 10, "it settles");
         for (id, (epoch, owned)) in &mut has {
-            let answer = harness.heartbeat(owns(id, epoch.0, owned.clone())).expect("the member exists");
+            let answer = rig.heartbeat(owns(id, epoch.0, owned.clone())).expect("the member exists");
             *epoch = answer.epoch;
             *owned = answer.assignment.unwrap_or(std::mem::take(owned));
         }
@@ -282,5 +280,5 @@ fn a_hundred_members_share_a_thousand_partitions() {
         started.elapsed() - joined
     );
     assert!(has.values().all(|(_, owned)| owned.len() == 10));
-    assert_eq!(harness.rebuilt(all), *harness.coordinator().groups());
+    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
 }

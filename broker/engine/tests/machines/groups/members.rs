@@ -5,292 +5,275 @@ use std::time::Duration;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::description::{GroupState, MemberState};
 use quire_engine::group::records::MemberRecord;
-use quire_engine::group::request::{Commit, CommitOutcome, MemberRef, OffsetToCommit, ResetOffsets};
+use quire_engine::group::request::{CommitOutcome, MemberRef, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{
     Assignor, CoordinatorError, Generation, GroupSettings, Heartbeat, Record, Request, Response,
 };
 use quire_protocol::{ErrorCode, limits};
 
-use crate::groups::harness::{
-    GROUP, Harness, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
+use crate::groups::rig::{
+    GROUP, Rig, beat, commit, commit_request, join, join_as, offset, owns, partition, partitions, topics,
 };
 
 #[test]
 fn first_member_gets_all_partitions_at_once() {
-    let mut harness = Harness::with(topics(&[("a", 3), ("b", 1), ("c", 2)]));
-    let answer = harness.heartbeat(join("m1", &["a", "b", "missing"])).expect("it joins");
+    let mut rig = Rig::with(topics(&[("a", 3), ("b", 1), ("c", 2)]));
+    let answer = rig.heartbeat(join("m1", &["a", "b", "missing"])).expect("it joins");
     let everything = &partitions("a", 0..3) | &partitions("b", 0..1);
     assert_eq!((answer.epoch, answer.assignment), (Generation(1), Some(everything.clone())));
     assert_eq!((answer.session, answer.revoke_within), (limits::GROUP_SESSION_DEFAULT, None));
     assert_eq!(answer.interval, limits::GROUP_HEARTBEAT_INTERVAL);
-    let again = harness.heartbeat(beat("m1", 1)).expect("the member exists");
+    let again = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     assert_eq!(
         (again.epoch, again.assignment),
         (Generation(1), None),
         "an unchanged assignment is not sent again"
     );
-    let reported = harness.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("the member exists");
+    let reported = rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("the member exists");
     assert_eq!(reported.assignment, Some(everything), "unless it has something else");
 }
 
 #[test]
 fn second_member_gets_partitions_after_the_first_revokes_them() {
-    let mut harness = Harness::with(topics(&[("a", 4)]));
-    assert_eq!(harness.joins(join("m1", &["a"])), (1, partitions("a", 0..4)));
-    assert_eq!(harness.joins(join("m2", &["a"])), (2, partitions("a", [])), "it waits for the revocation");
-    assert_eq!(
-        harness.commits("m1", 1, vec![offset(partition("a", 3), 7)]),
-        Ok(vec![CommitOutcome::Accepted])
-    );
+    let mut rig = Rig::with(topics(&[("a", 4)]));
+    assert_eq!(rig.joins(join("m1", &["a"])), (1, partitions("a", 0..4)));
+    assert_eq!(rig.joins(join("m2", &["a"])), (2, partitions("a", [])), "it waits for the revocation");
+    assert_eq!(rig.commits("m1", 1, vec![offset(partition("a", 3), 7)]), Ok(vec![CommitOutcome::Accepted]));
 
-    let asked = harness.heartbeat(beat("m1", 1)).expect("the member exists");
+    let asked = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     assert_eq!((asked.epoch, asked.assignment), (Generation(1), Some(partitions("a", 0..2))));
     assert_eq!(asked.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT));
-    harness.wait(Duration::from_secs(1));
+    rig.wait(Duration::from_secs(1));
     assert_eq!(
-        harness.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
+        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
         None,
         "still with the first"
     );
-    let kept = harness.heartbeat(owns("m1", 1, partitions("a", 0..4))).expect("the member exists");
+    let kept = rig.heartbeat(owns("m1", 1, partitions("a", 0..4))).expect("the member exists");
     assert_eq!(kept.assignment, Some(partitions("a", 0..2)), "it has not given them up");
     assert_eq!(kept.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT - Duration::from_secs(1)));
     let last = vec![offset(partition("a", 3), 8)];
-    assert_eq!(
-        harness.commits("m1", 1, last),
-        Ok(vec![CommitOutcome::Accepted]),
-        "it commits what it gives up"
-    );
+    assert_eq!(rig.commits("m1", 1, last), Ok(vec![CommitOutcome::Accepted]), "it commits what it gives up");
 
-    let given_up = harness.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
+    let given_up = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
     assert_eq!((given_up.epoch, given_up.revoke_within), (Generation(2), None));
-    let taken = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    let taken = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     assert_eq!((taken.epoch, taken.assignment), (Generation(2), Some(partitions("a", 2..4))));
     let late = vec![offset(partition("a", 3), 9), offset(partition("a", 1), 9)];
-    let outcomes = harness.commits("m1", 2, late).expect("its epoch is current");
+    let outcomes = rig.commits("m1", 2, late).expect("its epoch is current");
     assert_eq!(outcomes, [CommitOutcome::NotOwned, CommitOutcome::Accepted]);
-    assert!(harness.coordinator().groups().is_stable(GROUP));
+    assert!(rig.coordinator().groups().is_stable(GROUP));
 }
 
 /// A heartbeat that the member has timed out may still arrive, after later ones.
 #[test]
 fn stale_heartbeat_does_not_acknowledge_a_revocation() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    let joined = harness.heartbeat(join("m2", &["a"])).expect("it joins");
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    let joined = rig.heartbeat(join("m2", &["a"])).expect("it joins");
     let late = Heartbeat { seen: Some(joined.revision), ..owns("m2", 2, partitions("a", [])) };
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it has given one up");
-    let taken = harness.heartbeat(late.clone()).expect("the member exists");
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it has given one up");
+    let taken = rig.heartbeat(late.clone()).expect("the member exists");
     assert_eq!(taken.assignment, Some(partitions("a", 1..2)));
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    harness.joins(join("m0", &["a"]));
-    harness.joins(join("m3", &["a"]));
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.joins(join("m0", &["a"]));
+    rig.joins(join("m3", &["a"]));
     // Two of the three members get one partition each. Make m2 revoke its own.
-    let mut asked = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    let mut asked = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     if asked.revoke_within.is_none() {
-        harness
-            .heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m2", asked.epoch.0) })
+        rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m2", asked.epoch.0) })
             .expect("the member exists");
-        asked = harness.heartbeat(beat("m2", asked.epoch.0)).expect("the member exists");
+        asked = rig.heartbeat(beat("m2", asked.epoch.0)).expect("the member exists");
     }
     assert!(asked.revoke_within.is_some(), "{asked:?}");
     let late = Heartbeat { epoch: asked.epoch, ..late };
-    let answer = harness.heartbeat(late).expect("its epoch is current");
+    let answer = rig.heartbeat(late).expect("its epoch is current");
     assert!(answer.revoke_within.is_some(), "the heartbeat predates the assignment");
     let current = Heartbeat { seen: Some(asked.revision), ..owns("m2", asked.epoch.0, partitions("a", [])) };
-    assert_eq!(harness.heartbeat(current).expect("the member exists").revoke_within, None);
+    assert_eq!(rig.heartbeat(current).expect("the member exists").revoke_within, None);
 }
 
 #[test]
 fn leaving_member_frees_its_partitions_at_once() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.joins(join("m2", &["a"]));
-    assert_eq!(harness.leaves("m1", Generation::LEAVES), Ok(Response::Left));
-    let answer = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.joins(join("m2", &["a"]));
+    assert_eq!(rig.leaves("m1", Generation::LEAVES), Ok(Response::Left));
+    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    let gone = harness.heartbeat(beat("m1", 1)).expect_err("it left");
+    let gone = rig.heartbeat(beat("m1", 1)).expect_err("it left");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
-    assert_eq!(harness.leaves("m2", Generation::LEAVES), Ok(Response::Left));
-    let Ok(Response::Description(group)) = harness.request(Request::Describe { group: GROUP.into() }) else {
-        panic!("the group stays, for its offsets");
-    };
-    assert_eq!((group.summary.state, group.empty_since), (GroupState::Empty, Some(harness.now.wall)));
-    assert_eq!(harness.joins(join("m3", &["a"])), (5, partitions("a", 0..2)), "generations go on");
+    assert_eq!(rig.leaves("m2", Generation::LEAVES), Ok(Response::Left));
+    let group = rig.describe();
+    assert_eq!((group.summary.state, group.empty_since), (GroupState::Empty, Some(rig.now.wall)));
+    assert_eq!(rig.joins(join("m3", &["a"])), (5, partitions("a", 0..2)), "generations go on");
 }
 
 #[test]
 fn member_with_wrong_epoch_is_fenced_and_rejoins() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
     for epoch in [2, 7] {
-        let fenced = harness.heartbeat(beat("m1", epoch)).expect_err("that is not its epoch");
+        let fenced = rig.heartbeat(beat("m1", epoch)).expect_err("that is not its epoch");
         assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
     }
-    harness.joins(join("m2", &["a"]));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it gives one up");
-    let fenced = harness.heartbeat(beat("m1", 1)).expect_err("that was its epoch");
+    rig.joins(join("m2", &["a"]));
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it gives one up");
+    let fenced = rig.heartbeat(beat("m1", 1)).expect_err("that was its epoch");
     assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
-    let unanswered = harness.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("its response was lost");
+    let unanswered = rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("its response was lost");
     assert_eq!((unanswered.epoch, unanswered.assignment), (Generation(2), Some(partitions("a", 0..1))));
     let fenced =
-        harness.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect_err("it owns a revoked partition");
+        rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect_err("it owns a revoked partition");
     assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
-    assert_eq!(harness.joins(join("m1", &["a"])), (2, partitions("a", 0..1)), "it has its place still");
+    assert_eq!(rig.joins(join("m1", &["a"])), (2, partitions("a", 0..1)), "it has its place still");
 }
 
 #[test]
 fn static_member_gets_its_partitions_back() {
-    let mut harness = Harness::with(topics(&[("a", 4)]));
-    harness.joins(join_as("i1", "m1", &["a"]));
-    harness.joins(join_as("i2", "m2", &["a"]));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("it gives two up");
+    let mut rig = Rig::with(topics(&[("a", 4)]));
+    rig.joins(join_as("i1", "m1", &["a"]));
+    rig.joins(join_as("i2", "m2", &["a"]));
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("it gives two up");
     assert_eq!(
-        harness.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
+        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
         Some(partitions("a", 2..4))
     );
 
-    let in_use = harness.heartbeat(join_as("i1", "m3", &["a"])).expect_err("the member exists");
+    let in_use = rig.heartbeat(join_as("i1", "m3", &["a"])).expect_err("the member exists");
     assert_eq!(in_use.code(), ErrorCode::InstanceInUse);
-    assert_eq!(harness.leaves("m1", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
-    let answer = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!(rig.leaves("m1", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
+    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(2), None), "no rebalance starts");
-    let stale = harness.commits("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
+    let stale = rig.commits("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
-    assert_eq!(harness.joins(join_as("i1", "m3", &["a"])), (2, partitions("a", 0..2)), "no new generation");
-    let replaced = harness.heartbeat(beat("m1", 2)).expect_err("it was replaced");
+    assert_eq!(rig.joins(join_as("i1", "m3", &["a"])), (2, partitions("a", 0..2)), "no new generation");
+    let replaced = rig.heartbeat(beat("m1", 2)).expect_err("it was replaced");
     assert_eq!(replaced.code(), ErrorCode::UnknownMember);
 
-    assert_eq!(harness.leaves("m3", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
-    harness.wait(limits::GROUP_SESSION_DEFAULT / 2);
-    harness.heartbeat(beat("m2", 2)).expect("the member exists");
-    harness.wait(limits::GROUP_SESSION_DEFAULT / 2);
-    assert_eq!(harness.removed, ["m3 Silent"], "its session still ends");
-    let answer = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!(rig.leaves("m3", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
+    rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
+    rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
+    assert_eq!(rig.removed, ["m3 Silent"], "its session still ends");
+    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..4))));
-    harness.joins(join("m4", &["a"]));
-    let dynamic = harness.leaves("m4", Generation::LEAVES_TEMPORARILY).expect_err("it has no instance id");
+    rig.joins(join("m4", &["a"]));
+    let dynamic = rig.leaves("m4", Generation::LEAVES_TEMPORARILY).expect_err("it has no instance id");
     assert_eq!(dynamic.code(), ErrorCode::InvalidRequest);
 }
 
 #[test]
 fn a_silent_member_is_removed_after_its_session() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(Heartbeat { session: Some(Duration::from_secs(4)), ..join("m1", &["a"]) });
-    harness.joins(join("m2", &["a"]));
-    assert_eq!(harness.coordinator().deadline(), Some(harness.now.time + Duration::from_secs(4)));
-    harness.wait(Duration::from_millis(3999));
-    assert_eq!(harness.removed.len(), 0);
-    harness.wait(Duration::from_millis(1));
-    assert_eq!(harness.removed, ["m1 Silent"]);
-    let answer = harness.heartbeat(beat("m2", 2)).expect("the member exists");
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(Heartbeat { session: Some(Duration::from_secs(4)), ..join("m1", &["a"]) });
+    rig.joins(join("m2", &["a"]));
+    assert_eq!(rig.coordinator().deadline(), Some(rig.now.time + Duration::from_secs(4)));
+    rig.wait(Duration::from_millis(3999));
+    assert_eq!(rig.removed.len(), 0);
+    rig.wait(Duration::from_millis(1));
+    assert_eq!(rig.removed, ["m1 Silent"]);
+    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    let gone = harness.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
+    let gone = rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
 }
 
 /// When a rack fails, one generation per member would delay all other requests.
 #[test]
 fn members_that_time_out_together_are_removed_in_one_generation() {
-    let mut harness = Harness::with(topics(&[("a", 4)]));
-    harness.joins(Heartbeat { session: Some(Duration::from_secs(60)), ..join("m1", &["a"]) });
+    let mut rig = Rig::with(topics(&[("a", 4)]));
+    rig.joins(Heartbeat { session: Some(Duration::from_secs(60)), ..join("m1", &["a"]) });
     for member in ["m2", "m3", "m4"] {
-        harness.joins(join(member, &["a"]));
+        rig.joins(join(member, &["a"]));
     }
-    let before = harness.log.len();
-    harness.wait(limits::GROUP_SESSION_DEFAULT);
-    assert_eq!(harness.removed, ["m2 Silent", "m3 Silent", "m4 Silent"]);
-    assert_eq!(harness.log.len() - before, 3 * 3 + 2, "each goes, the group and one target change");
-    assert_eq!(harness.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(5));
+    let before = rig.log.len();
+    rig.wait(limits::GROUP_SESSION_DEFAULT);
+    assert_eq!(rig.removed, ["m2 Silent", "m3 Silent", "m4 Silent"]);
+    assert_eq!(rig.log.len() - before, 3 * 3 + 2, "each goes, the group and one target change");
+    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(5));
 }
 
 #[test]
 fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join("m1", &["a"]) });
-    harness.joins(join("m2", &["a"]));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join("m1", &["a"]) });
+    rig.joins(join("m2", &["a"]));
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
     for second in 1..15u64 {
-        harness.wait(Duration::from_secs(1));
-        harness.heartbeat(beat("m2", 2)).expect("the member exists");
-        let answer = harness.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
+        rig.wait(Duration::from_secs(1));
+        rig.heartbeat(beat("m2", 2)).expect("the member exists");
+        let answer = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
         assert_eq!(answer.revoke_within, Some(Duration::from_secs(15 - second)));
     }
-    harness.wait(Duration::from_secs(1));
-    assert_eq!(harness.removed, ["m1 Revoking"]);
+    rig.wait(Duration::from_secs(1));
+    assert_eq!(rig.removed, ["m1 Revoking"]);
     assert_eq!(
-        harness.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
+        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
         Some(partitions("a", 0..2))
     );
 }
 
 #[test]
 fn created_grown_and_deleted_topics_start_generations() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
-    harness.joins(join("m1", &["a", "b"]));
-    harness.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
-    harness.handle(quire_engine::group::coordinator::Input::Topics(topics(&[("a", 2), ("c", 1)])));
-    let answer = harness.heartbeat(beat("m1", 1)).expect("the member exists");
+    let mut rig = Rig::with(topics(&[("a", 1)]));
+    rig.joins(join("m1", &["a", "b"]));
+    rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    rig.handle(Input::Topics(topics(&[("a", 2), ("c", 1)])));
+    let answer = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(2), Some(partitions("a", 0..2))));
-    harness.handle(quire_engine::group::coordinator::Input::Topics(topics(&[("a", 2), ("b", 1), ("c", 7)])));
-    let answer = harness.heartbeat(beat("m1", 2)).expect("the member exists");
+    rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1), ("c", 7)])));
+    let answer = rig.heartbeat(beat("m1", 2)).expect("the member exists");
     let both = &partitions("a", 0..2) | &partitions("b", 0..1);
     assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(both)));
     // A topic that the metadata lacks may still exist.
-    harness.handle(quire_engine::group::coordinator::Input::Topics(topics(&[("b", 1)])));
+    rig.handle(Input::Topics(topics(&[("b", 1)])));
     assert_eq!(
-        harness.offsets(),
+        rig.offsets(),
         [(partition("a", 0), 5), (partition("a", 1), 0), (partition("b", 0), 0)].into()
     );
-    harness.handle(quire_engine::group::coordinator::Input::Topics(topics(&[("a", 0), ("b", 1)])));
-    assert_eq!(harness.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
-    let answer = harness.heartbeat(beat("m1", 3)).expect("the member exists");
+    rig.handle(Input::Topics(topics(&[("a", 0), ("b", 1)])));
+    assert_eq!(rig.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
+    let answer = rig.heartbeat(beat("m1", 3)).expect("the member exists");
     assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("b", 0..1))));
-    let epoch = harness.heartbeat(owns("m1", 3, partitions("b", 0..1))).expect("the member exists").epoch;
+    let epoch = rig.heartbeat(owns("m1", 3, partitions("b", 0..1))).expect("the member exists").epoch;
     assert_eq!(epoch, Generation(4), "one generation for the topic that went");
 }
 
 #[test]
 fn subscription_change_triggers_reassignment() {
-    let mut harness = Harness::with(topics(&[("a", 2), ("b", 2)]));
-    harness.joins(join("m1", &["a"]));
+    let mut rig = Rig::with(topics(&[("a", 2), ("b", 2)]));
+    rig.joins(join("m1", &["a"]));
     let other = Heartbeat { topics: Some(vec!["b".into()]), ..beat("m1", 1) };
-    let asked = harness.heartbeat(other.clone()).expect("the member exists");
+    let asked = rig.heartbeat(other.clone()).expect("the member exists");
     assert_eq!((asked.epoch, asked.assignment), (Generation(1), Some(partitions("a", []))));
-    let again = harness
-        .heartbeat(Heartbeat { owned: Some(partitions("a", [])), ..other })
-        .expect("the member exists");
+    let again =
+        rig.heartbeat(Heartbeat { owned: Some(partitions("a", [])), ..other }).expect("the member exists");
     assert_eq!((again.epoch, again.assignment), (Generation(2), Some(partitions("b", 0..2))));
     let ranged = Heartbeat { assignor: Some(Assignor::Range), ..join("m2", &["b"]) };
-    harness.joins(ranged);
-    let Ok(Response::Description(group)) = harness.request(Request::Describe { group: GROUP.into() }) else {
-        panic!("the group is there");
-    };
+    rig.joins(ranged);
+    let group = rig.describe();
     assert_eq!(group.assignor, Assignor::Range, "the only preference");
 }
 
 #[test]
 fn description_shows_waiting_and_revoking_members() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.joins(join("m2", &["a"]));
-    let describe = |harness: &mut Harness| match harness.request(Request::Describe { group: GROUP.into() }) {
-        Ok(Response::Description(group)) => *group,
-        other => panic!("{other:?}"),
-    };
-    harness.wait(Duration::from_secs(2));
-    let group = describe(&mut harness);
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.joins(join("m2", &["a"]));
+    rig.wait(Duration::from_secs(2));
+    let group = rig.describe();
     assert_eq!(group.members[0].state, MemberState::Behind);
     let waits = MemberState::Waiting { partitions: vec![(partition("a", 1), "m1".into())] };
     assert_eq!(group.members[1].state, waits);
     assert_eq!(group.rebalancing_for, Some(Duration::from_secs(2)));
     assert_eq!(group.members[1].silent_for, Some(Duration::from_secs(2)));
-    harness.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
-    harness.wait(Duration::from_secs(1));
-    let group = describe(&mut harness);
+    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.wait(Duration::from_secs(1));
+    let group = rig.describe();
     let (partitions, revoking_for) = (partitions("a", 1..2), Some(Duration::from_secs(1)));
     assert_eq!(group.members[0].state, MemberState::Revoking { partitions, revoking_for });
     assert_eq!((group.summary.state, group.summary.members), (GroupState::Rebalancing, 2));
@@ -299,9 +282,9 @@ fn description_shows_waiting_and_revoking_members() {
 /// Member ids are not secret: descriptions of the group show them.
 #[test]
 fn requests_from_another_principal_are_rejected() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
     let by = |principal: &str, heartbeat| Heartbeat { principal: principal.into(), ..heartbeat };
-    harness.joins(by("ann", join_as("i1", "m1", &["a"])));
+    rig.joins(by("ann", join_as("i1", "m1", &["a"])));
     for sent in [
         join("m1", &["a"]),
         beat("m1", 1),
@@ -309,8 +292,7 @@ fn requests_from_another_principal_are_rejected() {
         beat("m1", Generation::LEAVES.0),
         beat("m1", Generation::LEAVES_TEMPORARILY.0),
     ] {
-        let refused =
-            harness.heartbeat(by("bob", sent)).expect_err("the member belongs to another principal");
+        let refused = rig.heartbeat(by("bob", sent)).expect_err("the member belongs to another principal");
         assert_eq!(refused.code(), ErrorCode::NotAuthorized);
     }
     let commit = |principal: &str| {
@@ -321,94 +303,75 @@ fn requests_from_another_principal_are_rejected() {
             ..MemberRef::default()
         };
         let offsets = vec![offset(partition("a", 0), 7)];
-        Request::Commit(Commit {
-            group: GROUP.into(),
-            sender: Some(sender),
-            offsets,
-            may_rewind: false,
-            principal: "".into(),
-        })
+        Request::Commit(commit_request(GROUP, Some(sender), offsets))
     };
-    let refused = harness.request(commit("bob")).expect_err("the member belongs to another principal");
+    let refused = rig.request(commit("bob")).expect_err("the member belongs to another principal");
     assert_eq!(refused.code(), ErrorCode::NotAuthorized);
     let taken = Response::Commit(vec![(partition("a", 0), CommitOutcome::Accepted)]);
-    assert_eq!(harness.request(commit("ann")), Ok(taken), "nothing was committed before");
-    assert_eq!(harness.heartbeat(by("ann", beat("m1", 1))).expect("the member exists").assignment, None);
-    let paused = harness.request(Request::Heartbeat(by("ann", beat("m1", Generation::LEAVES_TEMPORARILY.0))));
+    assert_eq!(rig.request(commit("ann")), Ok(taken), "nothing was committed before");
+    assert_eq!(rig.heartbeat(by("ann", beat("m1", 1))).expect("the member exists").assignment, None);
+    let paused = rig.request(Request::Heartbeat(by("ann", beat("m1", Generation::LEAVES_TEMPORARILY.0))));
     assert_eq!(paused, Ok(Response::Left));
-    let refused = harness.heartbeat(by("bob", join_as("i1", "m2", &["a"]))).expect_err("its place is kept");
+    let refused = rig.heartbeat(by("bob", join_as("i1", "m2", &["a"]))).expect_err("its place is kept");
     assert_eq!(refused.code(), ErrorCode::InstanceInUse);
-    assert_eq!(harness.joins(by("ann", join_as("i1", "m3", &["a"]))), (1, partitions("a", 0..2)));
+    assert_eq!(rig.joins(by("ann", join_as("i1", "m3", &["a"]))), (1, partitions("a", 0..2)));
 }
 
 /// Older releases stored members without a principal.
 #[test]
 fn member_without_stored_principal_adopts_the_next_one() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    for (key, value) in &mut harness.log {
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    for (key, value) in &mut rig.log {
         let record = Record::decode(key, value.as_deref()).expect("written records decode");
         if let Record::Member { group, member, value: Some(about) } = record {
             let about = MemberRecord { principal: None, ..about };
             (*key, *value) = Record::Member { group, member, value: Some(about) }.encode();
         }
     }
-    harness.lead();
+    rig.lead();
     let by = |principal: &str| Heartbeat {
         principal: principal.into(),
         topics: Some(vec!["a".into()]),
         ..beat("m1", 1)
     };
-    harness.heartbeat(by("ann")).expect("the member exists");
-    assert_eq!(harness.heartbeat(by("bob")).expect_err("it is ann's").code(), ErrorCode::NotAuthorized);
+    rig.heartbeat(by("ann")).expect("the member exists");
+    assert_eq!(rig.heartbeat(by("bob")).expect_err("it is ann's").code(), ErrorCode::NotAuthorized);
 }
 
 #[test]
 fn memory_of_all_groups_is_limited() {
     let settings = GroupSettings { bytes_max: 4096, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 2)]));
+    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
     let of = |group: &str, heartbeat| Heartbeat { group: group.into(), ..heartbeat };
     let count =
-        (0..100).take_while(|n| harness.heartbeat(of(&format!("g{n}"), join("m1", &["a"]))).is_ok()).count();
+        (0..100).take_while(|n| rig.heartbeat(of(&format!("g{n}"), join("m1", &["a"]))).is_ok()).count();
     assert!((4..20).contains(&count), "{count} groups fit");
-    let full = harness.heartbeat(of("more", join("m1", &["a"]))).expect_err("the quota is exhausted");
+    let full = rig.heartbeat(of("more", join("m1", &["a"]))).expect_err("the quota is exhausted");
     assert_eq!(full.code(), ErrorCode::LimitExceeded);
-    harness.heartbeat(of("g0", join("m1", &["a"]))).expect("the member already exists");
+    rig.heartbeat(of("g0", join("m1", &["a"]))).expect("the member already exists");
     let wordy = "t".repeat(200);
     let more = Heartbeat { topics: Some(vec![wordy.as_str().into()]), ..beat("m1", 1) };
-    assert_eq!(
-        harness.heartbeat(of("g0", more)).expect_err("its record grows").code(),
-        ErrorCode::LimitExceeded
-    );
+    assert_eq!(rig.heartbeat(of("g0", more)).expect_err("its record grows").code(), ErrorCode::LimitExceeded);
     let commit = |metadata: &str| {
         let sender = Some(MemberRef { member: "m1".into(), epoch: Generation(1), ..MemberRef::default() });
         let offset = OffsetToCommit { metadata: metadata.into(), ..offset(partition("a", 0), 1) };
-        Request::Commit(Commit {
-            group: "g0".into(),
-            sender,
-            offsets: vec![offset],
-            may_rewind: false,
-            principal: "".into(),
-        })
+        Request::Commit(commit_request("g0", sender, vec![offset]))
     };
     let outcome = |outcome| Ok(Response::Commit(vec![(partition("a", 0), outcome)]));
-    assert_eq!(harness.request(commit(&"x".repeat(400))), outcome(CommitOutcome::TooMany));
-    harness.request(Request::Heartbeat(of("g1", beat("m1", Generation::LEAVES.0)))).expect("it leaves");
+    assert_eq!(rig.request(commit(&"x".repeat(400))), outcome(CommitOutcome::TooMany));
+    rig.request(Request::Heartbeat(of("g1", beat("m1", Generation::LEAVES.0)))).expect("it leaves");
+    assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "the limit is no longer reached");
+    assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "and it takes no more");
+    rig.lead();
     assert_eq!(
-        harness.request(commit("")),
-        outcome(CommitOutcome::Accepted),
-        "the limit is no longer reached"
-    );
-    assert_eq!(harness.request(commit("")), outcome(CommitOutcome::Accepted), "and it takes no more");
-    harness.lead();
-    assert_eq!(
-        harness.request(commit(&"x".repeat(500))),
+        rig.request(commit(&"x".repeat(500))),
         outcome(CommitOutcome::TooMany),
         "usage is recounted on load"
     );
-    assert_eq!(harness.request(commit(&"x".repeat(400))), outcome(CommitOutcome::Accepted));
+    assert_eq!(rig.request(commit(&"x".repeat(400))), outcome(CommitOutcome::Accepted));
     assert_eq!(
-        harness.evicted.iter().map(|group| &**group).collect::<Vec<_>>(),
+        rig.evicted.iter().map(|group| &**group).collect::<Vec<_>>(),
         ["g1"],
         "the empty group is evicted"
     );
@@ -417,38 +380,35 @@ fn memory_of_all_groups_is_limited() {
 #[test]
 fn heartbeats_beyond_limits_are_rejected() {
     let settings = GroupSettings { members_max: 2, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.joins(join("m2", &["a"]));
-    let full = harness.heartbeat(join("m3", &["a"])).expect_err("there are two");
+    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.joins(join("m2", &["a"]));
+    let full = rig.heartbeat(join("m3", &["a"])).expect_err("there are two");
     assert_eq!(full, CoordinatorError::TooMany { what: "members", given: 3, max: 2 });
-    harness.joins(join("m2", &["a"]));
+    rig.joins(join("m2", &["a"]));
     let names: Vec<String> = (0..=limits::GROUP_TOPICS_MAX).map(|number| format!("t{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let many = harness.heartbeat(join("m1", &names)).expect_err("too many topics");
+    let many = rig.heartbeat(join("m1", &names)).expect_err("too many topics");
     assert_eq!(many.code(), ErrorCode::LimitExceeded);
     let long = Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join("m1", &["a"]) };
-    assert_eq!(harness.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
+    assert_eq!(rig.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
     let long = "m".repeat(limits::GROUP_MEMBER_ID_BYTES_MAX + 1);
-    assert_eq!(
-        harness.heartbeat(join(&long, &["a"])).expect_err("too long").code(),
-        ErrorCode::InvalidRequest
-    );
-    assert_eq!(harness.heartbeat(beat("m1", -3)).expect_err("no epoch").code(), ErrorCode::InvalidRequest);
+    assert_eq!(rig.heartbeat(join(&long, &["a"])).expect_err("too long").code(), ErrorCode::InvalidRequest);
+    assert_eq!(rig.heartbeat(beat("m1", -3)).expect_err("no epoch").code(), ErrorCode::InvalidRequest);
     let nothing = Heartbeat { topics: None, ..join("m1", &[]) };
-    assert_eq!(harness.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
-    let nothing = harness.heartbeat(join("m1", &[])).expect_err("no topics");
+    assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
+    let nothing = rig.heartbeat(join("m1", &[])).expect_err("no topics");
     assert_eq!(nothing.code(), ErrorCode::InvalidRequest);
-    let (_, answers) = harness.send(commit("m9", 1, Vec::new()));
+    let (_, answers) = rig.send(commit("m9", 1, Vec::new()));
     assert!(matches!(answers[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{answers:?}");
-    let drawn = harness.heartbeat(Heartbeat { group: "other".into(), ..join("", &["a"]) }).expect("it joins");
+    let drawn = rig.heartbeat(Heartbeat { group: "other".into(), ..join("", &["a"]) }).expect("it joins");
     assert_eq!(drawn.member.len(), 32, "an id is drawn for who has none");
 }
 
 /// Names are printed on terminals.
 #[test]
 fn control_characters_in_names_are_rejected() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
     let odd = || Some("two\nlines".into());
     let refusals = [
         ("a group's name", Heartbeat { group: "bell\u{7}".into(), ..join("m1", &["a"]) }),
@@ -461,7 +421,7 @@ fn control_characters_in_names_are_rejected() {
         ("the topic's name", join("m1", &["a\n"])),
     ];
     for (what, heartbeat) in refusals {
-        let refused = harness.heartbeat(heartbeat).expect_err(what);
+        let refused = rig.heartbeat(heartbeat).expect_err(what);
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
         let sentence = refused.to_string();
         assert!(sentence.starts_with(&format!("{what} has '\\")), "{sentence}");
@@ -469,42 +429,34 @@ fn control_characters_in_names_are_rejected() {
     }
     let group = || std::sync::Arc::from("two\nlines");
     let offsets = vec![offset(partition("a", 0), 7)];
-    let commit = Commit {
-        group: group(),
-        sender: None,
-        offsets: offsets.clone(),
-        may_rewind: false,
-        principal: "".into(),
-    };
+    let commit = commit_request(&group(), None, offsets.clone());
     let reset = ResetOffsets { group: group(), offsets, forget: Vec::new(), principal: "".into() };
     for request in [Request::Commit(commit), Request::ResetOffsets(reset)] {
-        let refused = harness.request(request).expect_err("no group has the name");
+        let refused = rig.request(request).expect_err("no group has the name");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
-    assert_eq!(harness.coordinator().groups().ids().count(), 0, "no group was created");
-    harness.joins(Heartbeat { group: "caf\u{e9}: it's".into(), ..join("m1", &["a"]) });
+    assert_eq!(rig.coordinator().groups().ids().count(), 0, "no group was created");
+    rig.joins(Heartbeat { group: "caf\u{e9}: it's".into(), ..join("m1", &["a"]) });
 }
 
 #[test]
 fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
-    let mut harness = Harness::with(topics(&[("a", 10)]));
+    let mut rig = Rig::with(topics(&[("a", 10)]));
     let reads = |heartbeat, reads_max| Heartbeat { reads_max: Some(reads_max), ..heartbeat };
-    let (epoch, assigned) = harness.joins(reads(join("m1", &["a"]), 4));
-    assert_eq!((assigned.len(), &harness.unassigned[..]), (4, &[6][..]));
+    let (epoch, assigned) = rig.joins(reads(join("m1", &["a"]), 4));
+    assert_eq!((assigned.len(), &rig.unassigned[..]), (4, &[6][..]));
     // The next coordinator learns the limit from a heartbeat, and keeps the assignment meanwhile.
-    harness.lead();
-    let answer = harness.heartbeat(reads(beat("m1", epoch), 4)).expect("the member exists");
+    rig.lead();
+    let answer = rig.heartbeat(reads(beat("m1", epoch), 4)).expect("the member exists");
     assert!(answer.assignment.is_none_or(|now| now == assigned));
-    assert_eq!(harness.unassigned.last(), Some(&6));
-    let reported = harness.unassigned.len();
-    harness.heartbeat(reads(beat("m1", answer.epoch.0), 4)).expect("the member exists");
-    assert_eq!(harness.unassigned.len(), reported, "the notice is not repeated");
-    let Ok(Response::Description(group)) = harness.request(Request::Describe { group: GROUP.into() }) else {
-        panic!("the member exists")
-    };
+    assert_eq!(rig.unassigned.last(), Some(&6));
+    let reported = rig.unassigned.len();
+    rig.heartbeat(reads(beat("m1", answer.epoch.0), 4)).expect("the member exists");
+    assert_eq!(rig.unassigned.len(), reported, "the notice is not repeated");
+    let group = rig.describe();
     assert_eq!(group.unassigned.len(), 6);
     // A member that sends no limit has the default one.
-    let (_, rest) = harness.joins(join("m2", &["a"]));
+    let (_, rest) = rig.joins(join("m2", &["a"]));
     assert_eq!(rest.len(), 6);
 }
 
@@ -512,14 +464,14 @@ fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
 #[test]
 fn members_with_high_read_limit_keep_partitions_after_failover() {
     let count = limits::GROUP_MEMBER_READS_DEFAULT + 100;
-    let mut harness = Harness::with(topics(&[("a", count as u32)]));
+    let mut rig = Rig::with(topics(&[("a", count as u32)]));
     let reads = |heartbeat| Heartbeat { reads_max: Some(2 * count as u32), ..heartbeat };
-    let (epoch, assigned) = harness.joins(reads(join("m1", &["a"])));
+    let (epoch, assigned) = rig.joins(reads(join("m1", &["a"])));
     assert_eq!(assigned.len(), count);
-    harness.lead();
-    harness.handle(Input::Topics(topics(&[("a", count as u32), ("b", 1)])));
-    harness.wait(Duration::from_secs(1));
-    let answer = harness.heartbeat(reads(beat("m1", epoch))).expect("the member exists");
+    rig.lead();
+    rig.handle(Input::Topics(topics(&[("a", count as u32), ("b", 1)])));
+    rig.wait(Duration::from_secs(1));
+    let answer = rig.heartbeat(reads(beat("m1", epoch))).expect("the member exists");
     assert_eq!(answer.epoch.0, epoch, "no reassignment");
     assert!(answer.assignment.is_none_or(|now| now == assigned));
 }

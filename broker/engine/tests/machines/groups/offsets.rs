@@ -9,57 +9,44 @@ use quire_engine::group::request::{
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
-use crate::groups::harness::{GROUP, Harness, beat, join, offset, partition, topics};
+use crate::groups::rig::{GROUP, Rig, beat, commit_request, join, offset, partition, reset_request, topics};
 
 fn non_member_commit(offsets: Vec<OffsetToCommit>) -> Request {
-    Request::Commit(Commit {
-        group: GROUP.into(),
-        sender: None,
-        offsets,
-        may_rewind: false,
-        principal: "".into(),
-    })
+    Request::Commit(commit_request(GROUP, None, offsets))
 }
 
 fn reset(offsets: Vec<OffsetToCommit>) -> Request {
-    Request::ResetOffsets(ResetOffsets {
-        group: GROUP.into(),
-        offsets,
-        forget: Vec::new(),
-        principal: "".into(),
-    })
+    Request::ResetOffsets(reset_request(GROUP, offsets))
 }
 
 #[test]
 fn offsets_go_forwards_only() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
     let [zero, one] = [partition("a", 0), partition("a", 1)];
-    let taken =
-        harness.commits("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
+    let taken = rig.commits("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
     assert_eq!(
         taken,
         Ok(vec![CommitOutcome::Accepted, CommitOutcome::Accepted, CommitOutcome::UnknownPartition])
     );
-    let back =
-        harness.commits("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
+    let back = rig.commits("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
     let (behind, taken) = (|at| CommitOutcome::Behind { committed: Offset(at) }, CommitOutcome::Accepted);
     assert_eq!(back, Ok(vec![behind(10), taken, taken, behind(5)]));
     assert_eq!(behind(5).code(), Some(ErrorCode::OffsetGoesBack));
-    assert_eq!(harness.offsets(), [(zero, 10), (one, 5)].into());
-    let refused = harness.request(reset(vec![offset(zero, 3)])).expect_err("it has a member");
+    assert_eq!(rig.offsets(), [(zero, 10), (one, 5)].into());
+    let refused = rig.request(reset(vec![offset(zero, 3)])).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    assert_eq!(harness.request(reset(vec![offset(zero, 3)])), Ok(Response::Done));
-    assert_eq!(harness.offsets(), [(zero, 3), (one, 5)].into());
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    assert_eq!(rig.request(reset(vec![offset(zero, 3)])), Ok(Response::Done));
+    assert_eq!(rig.offsets(), [(zero, 3), (one, 5)].into());
 }
 
 /// After an unclean election a group continues at lower offsets. If those commits were rejected, the next
 /// member would start at the old offset.
 #[test]
 fn lower_offset_with_later_leader_epoch_is_accepted() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
-    harness.joins(join("m1", &["a"]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
+    rig.joins(join("m1", &["a"]));
     let zero = partition("a", 0);
     let of = |epoch: Option<u32>, at| {
         let leader_epoch = epoch.map(LeaderEpoch);
@@ -79,35 +66,29 @@ fn lower_offset_with_later_leader_epoch_is_accepted() {
     ];
     for (offsets, outcome) in steps {
         let sent = format!("{offsets:?}");
-        assert_eq!(harness.commits("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
+        assert_eq!(rig.commits("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
     }
-    assert_eq!(harness.offsets(), [(zero, 702)].into());
+    assert_eq!(rig.offsets(), [(zero, 702)].into());
 }
 
 fn by_kafka_client(offset: OffsetToCommit) -> Request {
     let offsets = vec![offset];
-    Request::Commit(Commit {
-        group: GROUP.into(),
-        sender: None,
-        offsets,
-        may_rewind: true,
-        principal: "".into(),
-    })
+    Request::Commit(Commit { may_rewind: true, ..commit_request(GROUP, None, offsets) })
 }
 
 /// After a migration a group's offset may be beyond the log end. The member goes back, and its commits must
 /// not be ignored.
 #[test]
 fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
     let zero = partition("a", 0);
     let copied = OffsetToCommit { leader_epoch: Some(LeaderEpoch(7)), ..offset(zero, 100) };
-    harness.request(by_kafka_client(copied)).expect("it has no members");
-    let late = harness.request(non_member_commit(vec![offset(zero, 2)]));
+    rig.request(by_kafka_client(copied)).expect("it has no members");
+    let late = rig.request(non_member_commit(vec![offset(zero, 2)]));
     assert_eq!(late, Ok(Response::Commit(vec![(zero, CommitOutcome::Behind { committed: Offset(100) })])));
-    harness.joins(join("m1", &["a"]));
-    harness.lead();
-    let outcomes = harness.commits("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
+    rig.joins(join("m1", &["a"]));
+    rig.lead();
+    let outcomes = rig.commits("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
     let expected =
         [CommitOutcome::Rewound { from: Offset(100) }, CommitOutcome::Behind { committed: Offset(2) }];
     assert_eq!(outcomes, Ok(expected.into()));
@@ -115,112 +96,99 @@ fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
 
 #[test]
 fn conditional_rewind_applies_once() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
     let zero = partition("a", 0);
-    harness.request(reset(vec![offset(zero, 100)])).expect("it has no members");
-    let change = OffsetChange::Replace { offset: Offset(100), committed_at: harness.now.wall };
+    rig.request(reset(vec![offset(zero, 100)])).expect("it has no members");
+    let change = OffsetChange::Replace { offset: Offset(100), committed_at: rig.now.wall };
     let back = || vec![OffsetToCommit { change, ..offset(zero, 2) }];
-    harness.joins(join("m1", &["a"]));
-    assert_eq!(harness.commits("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
+    rig.joins(join("m1", &["a"]));
+    assert_eq!(rig.commits("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
     // A duplicate arrives late, also when the member has reached the same offset again.
     for at in [50, 100] {
-        harness.wait(Duration::from_secs(1));
-        harness.commits("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
-        assert_eq!(
-            harness.commits("m1", 1, back()),
-            Ok(vec![CommitOutcome::Behind { committed: Offset(at) }])
-        );
+        rig.wait(Duration::from_secs(1));
+        rig.commits("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
+        assert_eq!(rig.commits("m1", 1, back()), Ok(vec![CommitOutcome::Behind { committed: Offset(at) }]));
     }
 }
 
 #[test]
 fn commit_needs_current_epoch_or_empty_group() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
     let zero = partition("a", 0);
     assert_eq!(
-        harness.request(non_member_commit(vec![offset(zero, 1)])),
+        rig.request(non_member_commit(vec![offset(zero, 1)])),
         Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)]))
     );
-    assert_eq!(harness.offsets(), [(zero, 1)].into(), "the group was created");
-    harness.joins(join("m1", &["a"]));
-    let refused = harness.request(non_member_commit(vec![offset(zero, 2)])).expect_err("it has a member");
+    assert_eq!(rig.offsets(), [(zero, 1)].into(), "the group was created");
+    rig.joins(join("m1", &["a"]));
+    let refused = rig.request(non_member_commit(vec![offset(zero, 2)])).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
     for epoch in [0, 2, -1] {
-        let stale = harness.commits("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
+        let stale = rig.commits("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
         assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     }
     let nowhere = FetchOffsets { group: "other".into(), partitions: Some(vec![zero]) };
-    assert_eq!(harness.request(Request::FetchOffsets(nowhere)), Ok(Response::Offsets(Vec::new())));
+    assert_eq!(rig.request(Request::FetchOffsets(nowhere)), Ok(Response::Offsets(Vec::new())));
 }
 
 /// It would be stored as a negative number, and no coordinator could load the log any more.
 #[test]
 fn offset_above_maximum_is_rejected() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
     let zero = partition("a", 0);
     for beyond in [Offset::MAX.0 + 1, u64::MAX] {
         let outcomes = vec![(zero, CommitOutcome::OffsetTooLarge)];
         assert_eq!(
-            harness.request(non_member_commit(vec![offset(zero, beyond)])),
+            rig.request(non_member_commit(vec![offset(zero, beyond)])),
             Ok(Response::Commit(outcomes))
         );
-        let refused = harness.request(reset(vec![offset(zero, beyond)])).expect_err("no record is there");
+        let refused = rig.request(reset(vec![offset(zero, beyond)])).expect_err("no record is there");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
-    let largest = harness.request(non_member_commit(vec![offset(zero, Offset::MAX.0)]));
+    let largest = rig.request(non_member_commit(vec![offset(zero, Offset::MAX.0)]));
     assert_eq!(largest, Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)])));
-    harness.lead();
-    assert_eq!(harness.offsets(), [(zero, Offset::MAX.0)].into());
+    rig.lead();
+    assert_eq!(rig.offsets(), [(zero, Offset::MAX.0)].into());
 }
 
 #[test]
 fn offset_metadata_length_is_limited() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
     let with =
         |length| OffsetToCommit { metadata: "x".repeat(length).into(), ..offset(partition("a", 0), 1) };
     let request = non_member_commit(vec![
         with(limits::COMMIT_METADATA_BYTES_MAX),
         with(limits::COMMIT_METADATA_BYTES_MAX + 1),
     ]);
-    let Ok(Response::Commit(outcomes)) = harness.request(request) else {
-        panic!("each offset has an outcome")
-    };
+    let Ok(Response::Commit(outcomes)) = rig.request(request) else { panic!("each offset has an outcome") };
     let outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     assert_eq!(outcomes, [CommitOutcome::Accepted, CommitOutcome::MetadataTooLong]);
 }
 
 #[test]
 fn only_empty_groups_and_their_offsets_can_be_deleted() {
-    let mut harness = Harness::with(topics(&[("a", 1), ("b", 1)]));
-    harness.joins(join("m1", &["a", "b"]));
+    let mut rig = Rig::with(topics(&[("a", 1), ("b", 1)]));
+    rig.joins(join("m1", &["a", "b"]));
     let [a, b] = [partition("a", 0), partition("b", 0)];
-    harness.commits("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
-    let forget = |partitions| {
-        let reset = ResetOffsets {
-            group: GROUP.into(),
-            offsets: Vec::new(),
-            forget: partitions,
-            principal: "".into(),
-        };
-        Request::ResetOffsets(reset)
-    };
-    let refused = harness.request(forget(vec![a])).expect_err("it has a member");
+    rig.commits("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
+    let forget = |forget| Request::ResetOffsets(ResetOffsets { forget, ..reset_request(GROUP, Vec::new()) });
+    let refused = rig.request(forget(vec![a])).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
-    let refused = harness.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it has a member");
+    let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    assert_eq!(harness.request(forget(vec![a])), Ok(Response::Done));
-    assert_eq!(harness.offsets(), [(b, 1)].into());
-    assert_eq!(harness.request(Request::DeleteGroup { group: GROUP.into() }), Ok(Response::Done));
-    let refused = harness.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it was removed");
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    assert_eq!(rig.request(forget(vec![a])), Ok(Response::Done));
+    assert_eq!(rig.offsets(), [(b, 1)].into());
+    assert_eq!(rig.request(Request::DeleteGroup { group: GROUP.into() }), Ok(Response::Done));
+    let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it was removed");
     assert_eq!(refused.code(), ErrorCode::UnknownGroup);
-    assert_eq!(harness.request(Request::List), Ok(Response::Groups(Vec::new())));
-    assert_eq!(harness.request(reset(vec![offset(a, 3)])), Ok(Response::Done));
-    assert_eq!(harness.offsets(), [(a, 3)].into());
+    assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())));
+    assert_eq!(rig.request(reset(vec![offset(a, 3)])), Ok(Response::Done));
+    assert_eq!(rig.offsets(), [(a, 3)].into());
     let all = topics(&[("a", 1), ("b", 1)]);
     assert_eq!(
-        harness.rebuilt(all.clone()),
-        crate::groups::harness::rebuild(&crate::groups::harness::compacted(&harness.log), all)
+        rig.rebuilt(all.clone()),
+        crate::groups::rig::rebuild(&crate::groups::rig::compacted(&rig.log), all)
     );
 }
 
@@ -228,28 +196,24 @@ fn only_empty_groups_and_their_offsets_can_be_deleted() {
 fn offsets_expire_when_a_group_was_empty_for_long() {
     let settings =
         GroupSettings { offsets_retention: Some(Duration::from_secs(3600)), ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
-    harness.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
+    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
+    rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
     for _ in 0..2000 {
-        harness.wait(Duration::from_secs(4));
-        harness.heartbeat(beat("m1", 1)).expect("the member exists");
+        rig.wait(Duration::from_secs(4));
+        rig.heartbeat(beat("m1", 1)).expect("the member exists");
     }
-    assert_eq!(harness.offsets().len(), 1, "not while it has members");
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    harness.wait(Duration::from_secs(1800));
-    harness.request(non_member_commit(vec![offset(partition("a", 1), 1)])).expect("it has no members");
-    harness.wait(Duration::from_secs(1799));
-    assert_eq!(harness.offsets().len(), 2);
-    harness.wait(limits::OFFSETS_EXPIRY_INTERVAL);
-    assert_eq!(harness.offsets(), [(partition("a", 1), 1)].into(), "the other is too old");
-    harness.wait(Duration::from_secs(1800));
-    assert_eq!(
-        harness.request(Request::List),
-        Ok(Response::Groups(Vec::new())),
-        "and then the group is removed"
-    );
-    harness.handle(Input::TimePassed);
+    assert_eq!(rig.offsets().len(), 1, "not while it has members");
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.wait(Duration::from_secs(1800));
+    rig.request(non_member_commit(vec![offset(partition("a", 1), 1)])).expect("it has no members");
+    rig.wait(Duration::from_secs(1799));
+    assert_eq!(rig.offsets().len(), 2);
+    rig.wait(limits::OFFSETS_EXPIRY_INTERVAL);
+    assert_eq!(rig.offsets(), [(partition("a", 1), 1)].into(), "the other is too old");
+    rig.wait(Duration::from_secs(1800));
+    assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())), "and then the group is removed");
+    rig.handle(Input::TimePassed);
 }
 
 /// A clock that is days ahead would delete recent offsets.
@@ -257,172 +221,159 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
 fn offsets_do_not_expire_by_a_clock_that_may_be_wrong() {
     let settings =
         GroupSettings { offsets_retention: Some(Duration::from_secs(3600)), ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 1)]));
-    harness.request(non_member_commit(vec![offset(partition("a", 0), 1)])).expect("it has no members");
-    harness.now.is_trusted = false;
-    harness.wait(Duration::from_secs(7200));
-    assert_eq!(harness.offsets().len(), 1);
-    harness.now.is_trusted = true;
-    harness.wait(limits::OFFSETS_EXPIRY_INTERVAL);
-    assert_eq!(harness.offsets().len(), 0);
+    let mut rig = Rig::of(settings, topics(&[("a", 1)]));
+    rig.request(non_member_commit(vec![offset(partition("a", 0), 1)])).expect("it has no members");
+    rig.now.is_trusted = false;
+    rig.wait(Duration::from_secs(7200));
+    assert_eq!(rig.offsets().len(), 1);
+    rig.now.is_trusted = true;
+    rig.wait(limits::OFFSETS_EXPIRY_INTERVAL);
+    assert_eq!(rig.offsets().len(), 0);
 }
 
 #[test]
 fn reset_checks_offset_limit_against_its_result() {
     let count = limits::GROUP_OFFSETS_MAX as u32;
-    let mut harness = Harness::with(topics(&[("a", count), ("b", 1)]));
+    let mut rig = Rig::with(topics(&[("a", count), ("b", 1)]));
     let all = || (0..count).map(|index| offset(partition("a", index), 1)).collect::<Vec<_>>();
-    assert_eq!(harness.request(reset(all())), Ok(Response::Done));
-    assert_eq!(harness.request(reset(all())), Ok(Response::Done), "the same again is no more");
+    assert_eq!(rig.request(reset(all())), Ok(Response::Done));
+    assert_eq!(rig.request(reset(all())), Ok(Response::Done), "the same again is no more");
     let other = vec![offset(partition("b", 0), 1)];
-    let refused = harness.request(reset(other.clone())).expect_err("one more");
+    let refused = rig.request(reset(other.clone())).expect_err("one more");
     assert_eq!(refused.code(), ErrorCode::LimitExceeded);
     let forget = vec![partition("a", 7)];
     let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget, principal: "".into() };
-    assert_eq!(harness.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
+    assert_eq!(rig.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
 }
 
 /// Otherwise a group without a consumer for a week would silently start over.
 #[test]
 fn offsets_stay_as_long_as_their_topic() {
     let all = topics(&[("a", 1), ("b", 1), ("c", 1)]);
-    let mut harness = Harness::with(all.clone());
+    let mut rig = Rig::with(all.clone());
     let [a, b, c] = ["a", "b", "c"].map(|name| partition(name, 0));
-    harness
-        .request(non_member_commit(vec![offset(a, 1), offset(b, 2), offset(c, 3)]))
+    rig.request(non_member_commit(vec![offset(a, 1), offset(b, 2), offset(c, 3)]))
         .expect("it has no members");
     let week = Duration::from_secs(7 * 24 * 3600);
-    (0..200).for_each(|_| harness.wait(week));
-    assert_eq!(harness.offsets(), [(a, 1), (b, 2), (c, 3)].into());
-    harness.handle(Input::Topics(topics(&[("a", 1), ("b", 0), ("c", 1)])));
-    assert_eq!(harness.offsets(), [(a, 1), (c, 3)].into(), "b is deleted");
+    (0..200).for_each(|_| rig.wait(week));
+    assert_eq!(rig.offsets(), [(a, 1), (b, 2), (c, 3)].into());
+    rig.handle(Input::Topics(topics(&[("a", 1), ("b", 0), ("c", 1)])));
+    assert_eq!(rig.offsets(), [(a, 1), (c, 3)].into(), "b is deleted");
     // The metadata no longer lists c as deleted when this coordinator takes over.
-    harness.request(non_member_commit(vec![offset(a, 2), offset(c, 4)])).expect("it has no members");
-    harness.handle(Input::Topics(topics(&[("a", 1)])));
-    harness.wait(week - Duration::from_secs(1));
-    assert_eq!(harness.offsets(), [(a, 2), (c, 4)].into(), "it may be one that is not known yet");
-    harness.wait(limits::OFFSETS_EXPIRY_INTERVAL);
-    assert_eq!(harness.offsets(), [(a, 2)].into());
-    harness.handle(Input::Topics(topics(&[("a", 0)])));
-    assert_eq!(harness.offsets(), [].into());
-    harness.wait(week);
-    assert_eq!(harness.request(Request::List), Ok(Response::Groups(Vec::new())), "nothing is left of it");
+    rig.request(non_member_commit(vec![offset(a, 2), offset(c, 4)])).expect("it has no members");
+    rig.handle(Input::Topics(topics(&[("a", 1)])));
+    rig.wait(week - Duration::from_secs(1));
+    assert_eq!(rig.offsets(), [(a, 2), (c, 4)].into(), "it may be one that is not known yet");
+    rig.wait(limits::OFFSETS_EXPIRY_INTERVAL);
+    assert_eq!(rig.offsets(), [(a, 2)].into());
+    rig.handle(Input::Topics(topics(&[("a", 0)])));
+    assert_eq!(rig.offsets(), [].into());
+    rig.wait(week);
+    assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())), "nothing is left of it");
 }
 
 fn commit_in(group: &str, offsets: Vec<OffsetToCommit>) -> Request {
-    Request::Commit(Commit {
-        group: group.into(),
-        sender: None,
-        offsets,
-        may_rewind: false,
-        principal: "".into(),
-    })
+    Request::Commit(commit_request(group, None, offsets))
 }
 
 /// A job that creates a group for each run must not fill the partition and block all joins.
 #[test]
 fn group_beyond_quota_evicts_least_recently_used() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with(topics(&[("a", 1)]));
     let zero = partition("a", 0);
     let of = |group: &str| Heartbeat { group: group.into(), ..join("m1", &["a"]) };
-    harness.heartbeat(of("member")).expect("it joins");
+    rig.heartbeat(of("member")).expect("it joins");
     for number in 1..limits::GROUPS_MAX {
-        harness.now.wall.0 += 1000;
-        harness
-            .request(commit_in(&format!("job-{number}"), vec![offset(zero, 1)]))
+        rig.now.wall.0 += 1000;
+        rig.request(commit_in(&format!("job-{number}"), vec![offset(zero, 1)]))
             .expect("the quota is not reached");
     }
-    assert!(harness.evicted.is_empty());
-    harness.request(commit_in("job-1", vec![offset(zero, 2)])).expect("the member exists");
-    harness.wait(Duration::from_secs(1));
-    harness.heartbeat(of("new")).expect("an unused group is evicted");
-    harness.request(commit_in("newer", vec![offset(zero, 1)])).expect("an unused group is evicted");
-    let reset = ResetOffsets {
-        group: "newest".into(),
-        offsets: vec![offset(zero, 7)],
-        forget: Vec::new(),
-        principal: "".into(),
-    };
-    harness.request(Request::ResetOffsets(reset)).expect("an unused group is evicted");
-    let evicted: Vec<_> = harness.evicted.iter().map(|group| &**group).collect();
+    assert!(rig.evicted.is_empty());
+    rig.request(commit_in("job-1", vec![offset(zero, 2)])).expect("the member exists");
+    rig.wait(Duration::from_secs(1));
+    rig.heartbeat(of("new")).expect("an unused group is evicted");
+    rig.request(commit_in("newer", vec![offset(zero, 1)])).expect("an unused group is evicted");
+    let reset = reset_request("newest", vec![offset(zero, 7)]);
+    rig.request(Request::ResetOffsets(reset)).expect("an unused group is evicted");
+    let evicted: Vec<_> = rig.evicted.iter().map(|group| &**group).collect();
     assert_eq!(evicted, ["job-2", "job-3", "job-4"], "job-1 was used since, and member has a member");
     let all = topics(&[("a", 1)]);
-    assert!(harness.rebuilt(all.clone()) == *harness.coordinator().groups());
-    harness.lead();
-    harness.request(commit_in("another", vec![offset(zero, 1)])).expect("an unused group is evicted");
-    assert_eq!(harness.evicted.last().map(|group| &**group), Some("job-5"), "the order of use is in the log");
-    assert_eq!(harness.coordinator().groups().ids().count(), limits::GROUPS_MAX);
+    assert!(rig.rebuilt(all.clone()) == *rig.coordinator().groups());
+    rig.lead();
+    rig.request(commit_in("another", vec![offset(zero, 1)])).expect("an unused group is evicted");
+    assert_eq!(rig.evicted.last().map(|group| &**group), Some("job-5"), "the order of use is in the log");
+    assert_eq!(rig.coordinator().groups().ids().count(), limits::GROUPS_MAX);
 }
 
 #[test]
 fn empty_groups_are_evicted_for_the_byte_quota() {
     let settings = GroupSettings { bytes_max: 4096, ..GroupSettings::default() };
-    let mut harness = Harness::of(settings, topics(&[("a", 4)]));
+    let mut rig = Rig::of(settings, topics(&[("a", 4)]));
     let with = |index, length| OffsetToCommit {
         metadata: "x".repeat(length).into(),
         ..offset(partition("a", index), 1)
     };
     for number in 0..10 {
-        harness.wait(Duration::from_secs(1));
+        rig.wait(Duration::from_secs(1));
         let Ok(Response::Commit(outcomes)) =
-            harness.request(commit_in(&format!("job-{number}"), vec![with(0, 1000)]))
+            rig.request(commit_in(&format!("job-{number}"), vec![with(0, 1000)]))
         else {
             panic!("each offset has an outcome")
         };
         assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::Accepted)]);
     }
-    let kept: Vec<_> = harness.coordinator().groups().ids().map(|id| id.to_string()).collect();
+    let kept: Vec<_> = rig.coordinator().groups().ids().map(|id| id.to_string()).collect();
     assert_eq!(kept, ["job-7", "job-8", "job-9"]);
     // A commit that cannot fit at all evicts no group.
-    let Ok(Response::Commit(outcomes)) = harness.request(commit_in("large", vec![with(0, 4096)])) else {
+    let Ok(Response::Commit(outcomes)) = rig.request(commit_in("large", vec![with(0, 4096)])) else {
         panic!("each offset has an outcome")
     };
     assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::TooMany)]);
-    assert_eq!(harness.coordinator().groups().ids().count(), 3);
+    assert_eq!(rig.coordinator().groups().ids().count(), 3);
 }
 
 /// A group that starts at the log end must not skip the first records of a new partition.
 #[test]
 fn partitions_that_are_added_are_read_from_their_beginning() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
     let (late, a) = (partition("late", 0), |index| partition("a", index));
-    harness.joins(join("m1", &["a", "late"]));
-    assert_eq!(harness.offsets(), [].into(), "where it begins in these is its own choice");
-    harness.handle(Input::Topics(topics(&[("a", 3)])));
-    assert_eq!(harness.offsets(), [(a(2), 0)].into());
-    harness.handle(Input::Topics(topics(&[("a", 3), ("late", 1), ("other", 1)])));
+    rig.joins(join("m1", &["a", "late"]));
+    assert_eq!(rig.offsets(), [].into(), "where it begins in these is its own choice");
+    rig.handle(Input::Topics(topics(&[("a", 3)])));
+    assert_eq!(rig.offsets(), [(a(2), 0)].into());
+    rig.handle(Input::Topics(topics(&[("a", 3), ("late", 1), ("other", 1)])));
     assert_eq!(
-        harness.offsets(),
+        rig.offsets(),
         [(a(2), 0), (late, 0)].into(),
         "it had asked for the topic before there was one"
     );
-    let epoch = harness.heartbeat(beat("m1", 1)).expect("the member exists").epoch.0;
-    harness.commits("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    harness.wait(Duration::from_secs(60));
+    let epoch = rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch.0;
+    rig.commits("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.wait(Duration::from_secs(60));
     // Also while the group is empty, but only for topics that it reads.
-    harness.handle(Input::Topics(topics(&[("a", 4), ("late", 1), ("other", 2)])));
-    assert_eq!(harness.offsets(), [(a(2), 8), (a(3), 0), (late, 0)].into());
+    rig.handle(Input::Topics(topics(&[("a", 4), ("late", 1), ("other", 2)])));
+    assert_eq!(rig.offsets(), [(a(2), 8), (a(3), 0), (late, 0)].into());
 }
 
 #[test]
 fn new_coordinator_commits_zero_for_recently_added_partitions() {
-    let mut harness = Harness::with(topics(&[("a", 1)]));
-    harness.request(non_member_commit(vec![offset(partition("a", 0), 5)])).expect("it has no members");
-    harness.handle(Input::BecameFollower);
-    harness.handle(Input::Topics(topics(&[("a", 2)])));
-    harness.handle(Input::Topics(topics(&[("a", 3)])));
-    harness.lead();
+    let mut rig = Rig::with(topics(&[("a", 1)]));
+    rig.request(non_member_commit(vec![offset(partition("a", 0), 5)])).expect("it has no members");
+    rig.handle(Input::BecameFollower);
+    rig.handle(Input::Topics(topics(&[("a", 2)])));
+    rig.handle(Input::Topics(topics(&[("a", 3)])));
+    rig.lead();
     assert_eq!(
-        harness.offsets(),
+        rig.offsets(),
         [(partition("a", 0), 5), (partition("a", 1), 0), (partition("a", 2), 0)].into()
     );
     // Not for a group that was created later: it chose its own start.
-    harness.wait(Duration::from_secs(1));
-    harness.request(commit_in("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
-    harness.lead();
+    rig.wait(Duration::from_secs(1));
+    rig.request(commit_in("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
+    rig.lead();
     let fetch = FetchOffsets { group: "later".into(), partitions: None };
-    let Ok(Response::Offsets(offsets)) = harness.request(Request::FetchOffsets(fetch)) else {
+    let Ok(Response::Offsets(offsets)) = rig.request(Request::FetchOffsets(fetch)) else {
         panic!("the member exists")
     };
     assert_eq!(offsets.len(), 1);

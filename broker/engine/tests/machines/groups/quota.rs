@@ -9,114 +9,113 @@ use quire_engine::group::request::{Commit, CommitOutcome, OffsetToCommit};
 use quire_engine::group::{CoordinatorError, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, limits};
 
-use super::harness::{Harness, compacted, join, offset, partition, topics};
+use super::rig::{Rig, compacted, join, offset, partition, topics};
 
 const BYTES_MAX: usize = 64 * 1024;
 
-fn harness() -> Harness {
-    Harness::of(GroupSettings { bytes_max: BYTES_MAX, ..GroupSettings::default() }, topics(&[("a", 64)]))
+fn rig() -> Rig {
+    Rig::of(GroupSettings { bytes_max: BYTES_MAX, ..GroupSettings::default() }, topics(&[("a", 64)]))
 }
 
 /// Commits an offset with `text_len` bytes of metadata, a second after the last request.
-fn commit(harness: &mut Harness, user: &str, group: &str, index: u32, text_len: usize) -> CommitOutcome {
-    harness.wait(Duration::from_secs(1));
+fn commit(rig: &mut Rig, user: &str, group: &str, index: u32, text_len: usize) -> CommitOutcome {
+    rig.wait(Duration::from_secs(1));
     let offsets =
         vec![OffsetToCommit { metadata: "x".repeat(text_len).into(), ..offset(partition("a", index), 1) }];
     let commit =
         Commit { group: group.into(), sender: None, offsets, may_rewind: true, principal: user.into() };
-    match harness.request(Request::Commit(commit)) {
+    match rig.request(Request::Commit(commit)) {
         Ok(Response::Commit(outcomes)) => outcomes[0].1,
         other => panic!("{other:?}"),
     }
 }
 
 /// Creates groups for twice a user's quota.
-fn flood(harness: &mut Harness, user: &str) -> Vec<CommitOutcome> {
-    let first = harness.log.len();
+fn flood(rig: &mut Rig, user: &str) -> Vec<CommitOutcome> {
+    let first = rig.log.len();
     (first..first + 2 * BYTES_MAX / 2000)
-        .map(|number| commit(harness, user, &format!("{user}-{number}"), 0, 2000))
+        .map(|number| commit(rig, user, &format!("{user}-{number}"), 0, 2000))
         .collect()
 }
 
-fn has(harness: &Harness, group: &str) -> bool {
-    harness.coordinator().groups().ids().any(|id| **id == *group)
+fn has(rig: &Rig, group: &str) -> bool {
+    rig.coordinator().groups().ids().any(|id| **id == *group)
 }
 
 /// A user that may only join groups `tmp-*` must not be able to evict another user's offsets.
 #[test]
 fn a_user_evicts_only_its_own_groups_also_under_another_coordinator() {
-    let mut harness = harness();
-    commit(&mut harness, "billing", "invoices", 0, 0);
+    let mut rig = rig();
+    commit(&mut rig, "billing", "invoices", 0, 0);
     for _ in 0..3 {
-        assert!(flood(&mut harness, "tmp").iter().all(|outcome| *outcome == CommitOutcome::Accepted));
-        harness.log = compacted(&harness.log);
-        harness.lead();
+        assert!(flood(&mut rig, "tmp").iter().all(|outcome| *outcome == CommitOutcome::Accepted));
+        rig.log = compacted(&rig.log);
+        rig.lead();
     }
-    assert!(has(&harness, "invoices") && harness.evicted.iter().all(|group| group.starts_with("tmp-")));
-    let kept = harness.coordinator().groups().ids().count();
+    assert!(has(&rig, "invoices") && rig.evicted.iter().all(|group| group.starts_with("tmp-")));
+    let kept = rig.coordinator().groups().ids().count();
     assert!(kept <= 1 + BYTES_MAX / 2000, "a failover does not reset the quota: {kept} groups");
 }
 
 #[test]
 fn groups_of_older_releases_are_evicted_by_no_user_and_get_an_owner_when_they_are_used() {
-    let mut harness = harness();
-    commit(&mut harness, "billing", "invoices", 0, 0);
-    commit(&mut harness, "tmp", "tmp-old", 0, 0);
-    for value in harness.log.iter_mut().filter_map(|(_, value)| value.as_mut()) {
+    let mut rig = rig();
+    commit(&mut rig, "billing", "invoices", 0, 0);
+    commit(&mut rig, "tmp", "tmp-old", 0, 0);
+    for value in rig.log.iter_mut().filter_map(|(_, value)| value.as_mut()) {
         *value = note::detach(value).0.to_vec().into();
     }
-    harness.lead();
-    flood(&mut harness, "tmp");
-    assert!(has(&harness, "invoices") && has(&harness, "tmp-old"));
-    commit(&mut harness, "tmp", "tmp-old", 0, 0);
-    flood(&mut harness, "tmp");
-    assert!(has(&harness, "invoices") && !has(&harness, "tmp-old"));
+    rig.lead();
+    flood(&mut rig, "tmp");
+    assert!(has(&rig, "invoices") && has(&rig, "tmp-old"));
+    commit(&mut rig, "tmp", "tmp-old", 0, 0);
+    flood(&mut rig, "tmp");
+    assert!(has(&rig, "invoices") && !has(&rig, "tmp-old"));
 }
 
 #[test]
 fn a_user_that_fills_a_group_of_another_user_evicts_nothing() {
-    let mut harness = harness();
-    (0..10).for_each(|index| _ = commit(&mut harness, "billing", "invoices", index, 2000));
-    commit(&mut harness, "billing", "shared", 0, 0);
-    let outcomes: Vec<_> = (0..64).map(|index| commit(&mut harness, "tmp", "shared", index, 2000)).collect();
+    let mut rig = rig();
+    (0..10).for_each(|index| _ = commit(&mut rig, "billing", "invoices", index, 2000));
+    commit(&mut rig, "billing", "shared", 0, 0);
+    let outcomes: Vec<_> = (0..64).map(|index| commit(&mut rig, "tmp", "shared", index, 2000)).collect();
     assert_eq!((outcomes[20], outcomes[21]), (CommitOutcome::Accepted, CommitOutcome::TooMany));
-    assert!(harness.evicted.is_empty());
+    assert!(rig.evicted.is_empty());
 }
 
 #[test]
 fn members_of_one_user_do_not_stop_another_user_from_starting_a_group() {
-    let mut harness = harness();
+    let mut rig = rig();
     let of = |user: &str, number: usize| Heartbeat {
         group: format!("{user}-{number}").into(),
         principal: user.into(),
         ..join("m1", &["none"])
     };
-    let refusal = (0..1000)
-        .find_map(|number| harness.heartbeat(of("tmp", number)).err())
-        .expect("its quota is limited");
+    let refusal =
+        (0..1000).find_map(|number| rig.heartbeat(of("tmp", number)).err()).expect("its quota is limited");
     assert_eq!(refusal.code(), ErrorCode::LimitExceeded);
-    harness.lead();
-    assert!(harness.heartbeat(of("tmp", 1000)).is_err());
-    harness.heartbeat(of("billing", 0)).expect("it has its own quota");
+    rig.lead();
+    assert!(rig.heartbeat(of("tmp", 1000)).is_err());
+    rig.heartbeat(of("billing", 0)).expect("it has its own quota");
 }
 
 #[test]
 fn total_quota_keeps_a_reserve_for_small_users() {
-    let mut harness = harness();
-    flood(&mut harness, "first");
-    flood(&mut harness, "second");
-    harness.evicted.clear();
-    assert_eq!(flood(&mut harness, "third").last(), Some(&CommitOutcome::TooMany));
-    assert!(harness.evicted.is_empty());
+    let mut rig = rig();
+    flood(&mut rig, "first");
+    flood(&mut rig, "second");
+    rig.evicted.clear();
+    assert_eq!(flood(&mut rig, "third").last(), Some(&CommitOutcome::TooMany));
+    assert!(rig.evicted.is_empty());
     let small: Vec<_> = (0..1000)
-        .map(|user| commit(&mut harness, &format!("user-{user}"), &format!("g{user}"), 0, 500))
+        .map(|user| commit(&mut rig, &format!("user-{user}"), &format!("g{user}"), 0, 500))
         .collect();
     assert_eq!((small[50], small[999]), (CommitOutcome::Accepted, CommitOutcome::TooMany));
 }
 
 #[test]
 fn member_ids_with_long_sessions_do_not_displace_those_of_other_clients() {
-    let mut harness = harness();
+    let mut rig = rig();
     let request = |member: &str, session| {
         Request::Classic(ClassicRequest::Join(JoinGroup {
             group: "g".into(),
@@ -129,13 +128,13 @@ fn member_ids_with_long_sessions_do_not_displace_those_of_other_clients() {
             ..JoinGroup::default()
         }))
     };
-    let mut id = |session| match harness.request(request("", session)) {
+    let mut id = |session| match rig.request(request("", session)) {
         Err(CoordinatorError::MemberIdRequired { member }) => member,
         other => panic!("{other:?}"),
     };
     (0..limits::GROUP_MEMBER_IDS_GIVEN_MAX).for_each(|_| drop(id(limits::GROUP_SESSION_MAX)));
     let first = id(limits::GROUP_SESSION_DEFAULT);
     id(limits::GROUP_SESSION_DEFAULT);
-    let (_, answers) = harness.send(request(&first, limits::GROUP_SESSION_DEFAULT));
+    let (_, answers) = rig.send(request(&first, limits::GROUP_SESSION_DEFAULT));
     assert_eq!(answers, [], "it waits for the first generation");
 }

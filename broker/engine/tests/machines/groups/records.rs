@@ -10,11 +10,11 @@ use quire_engine::group::records::{
     MemberProtocol, MemberRecord, Phase, Protocol,
 };
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
-use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request, Response};
+use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
-use crate::groups::harness::{
-    GROUP, Harness, apply, beat, compacted, join, offset, owns, partition, rebuild, topics,
+use crate::groups::rig::{
+    GROUP, Rig, apply, beat, compacted, join, offset, owns, partition, rebuild, topics,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -284,16 +284,16 @@ proptest! {
     #[test]
     fn records_of_arbitrary_requests_can_be_replayed(requests in proptest::collection::vec(any_request(), 1..12)) {
         let all = topics(&[("a", 3), ("b", 2)]);
-        let mut harness = Harness::with(all.clone());
+        let mut rig = Rig::with(all.clone());
         for request in requests {
-            let _ = harness.request(request);
+            let _ = rig.request(request);
         }
-        for (key, value) in &harness.log {
+        for (key, value) in &rig.log {
             let read = Record::decode(key, value.as_deref());
             let (again, written) = read.expect("written records decode").encode();
             prop_assert_eq!((&again, &written), (key, value));
         }
-        prop_assert_eq!(&rebuild(&harness.log, all), harness.coordinator().groups());
+        prop_assert_eq!(&rebuild(&rig.log, all), rig.coordinator().groups());
     }
 
     #[test]
@@ -322,10 +322,10 @@ proptest! {
         compacted_to in any::<usize>(),
     ) {
         let all = topics(&[("a", 3), ("b", 2)]);
-        let harness = run_steps(&steps);
-        let log = &harness.log;
+        let rig = run_steps(&steps);
+        let log = &rig.log;
         let once = rebuild(log, all.clone());
-        prop_assert_eq!(&once, harness.coordinator().groups(), "the log matches the state");
+        prop_assert_eq!(&once, rig.coordinator().groups(), "the log matches the state");
         let mut twice = once.clone();
         apply(&mut twice, log);
         prop_assert_eq!(&twice, &once, "the whole log again");
@@ -344,69 +344,60 @@ proptest! {
 #[test]
 fn members_with_missed_tombstones_are_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut harness = Harness::with(all.clone());
-    harness.joins(join("m1", &["a"]));
-    let missed_from = harness.log.len();
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    let (epoch, _) = harness.joins(join("m2", &["a"]));
+    let mut rig = Rig::with(all.clone());
+    rig.joins(join("m1", &["a"]));
+    let missed_from = rig.log.len();
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    let (epoch, _) = rig.joins(join("m2", &["a"]));
     let is_tombstone = |record: &KeyValue| record.1.is_none();
-    let later = harness.log.split_off(missed_from);
-    harness.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
-    harness.lead();
-    let answer = harness.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
+    let later = rig.log.split_off(missed_from);
+    rig.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
+    rig.lead();
+    let answer = rig.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
     assert_eq!(answer.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
-    assert_eq!(
-        harness.heartbeat(beat("m1", 1)).expect_err("it was removed").code(),
-        ErrorCode::UnknownMember
-    );
-    assert_eq!(
-        harness.rebuilt(all.clone()),
-        *harness.coordinator().groups(),
-        "its tombstones are in the log now"
-    );
-    assert_eq!(rebuild(&compacted(&harness.log), all), *harness.coordinator().groups());
+    assert_eq!(rig.heartbeat(beat("m1", 1)).expect_err("it was removed").code(), ErrorCode::UnknownMember);
+    assert_eq!(rig.rebuilt(all.clone()), *rig.coordinator().groups(), "its tombstones are in the log now");
+    assert_eq!(rebuild(&compacted(&rig.log), all), *rig.coordinator().groups());
 }
 
 #[test]
 fn member_of_a_deleted_group_with_same_id_is_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut harness = Harness::with(all.clone());
+    let mut rig = Rig::with(all.clone());
     for _ in 0..5 {
-        harness.joins(join("m1", &["a"]));
-        harness.leaves("m1", Generation::LEAVES).expect("it leaves");
+        rig.joins(join("m1", &["a"]));
+        rig.leaves("m1", Generation::LEAVES).expect("it leaves");
     }
-    let (epoch, _) = harness.joins(join("m1", &["a"]));
-    let old: Vec<KeyValue> = harness.log.clone();
-    harness.leaves("m1", Generation::LEAVES).expect("it leaves");
-    harness.request(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
-    let begins = harness.log.len();
-    harness.joins(join("m2", &["b"]));
+    let (epoch, _) = rig.joins(join("m1", &["a"]));
+    let old: Vec<KeyValue> = rig.log.clone();
+    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.request(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
+    let begins = rig.log.len();
+    rig.joins(join("m2", &["b"]));
     assert!(epoch > 1, "the member is ahead of the group that follows");
-    harness.log = [old, harness.log[begins..].to_vec()].concat();
-    harness.lead();
-    let gone = harness.heartbeat(beat("m1", epoch)).expect_err("it was removed");
+    rig.log = [old, rig.log[begins..].to_vec()].concat();
+    rig.lead();
+    let gone = rig.heartbeat(beat("m1", epoch)).expect_err("it was removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
-    assert_eq!(harness.rebuilt(all), *harness.coordinator().groups());
+    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
 }
 
 #[test]
 fn a_group_whose_last_member_is_dropped_is_empty() {
-    let mut harness = Harness::with(topics(&[("a", 2)]));
-    harness.joins(join("m1", &["a"]));
+    let mut rig = Rig::with(topics(&[("a", 2)]));
+    rig.joins(join("m1", &["a"]));
     let ahead = CurrentAssignment { epoch: Generation(7), ..CurrentAssignment::default() };
     let member = Record::Current { group: GROUP.into(), member: "m1".into(), value: Some(ahead) };
-    harness.log.push(member.encode());
-    harness.lead();
-    let Ok(Response::Description(group)) = harness.request(Request::Describe { group: GROUP.into() }) else {
-        panic!("the group is there");
-    };
-    assert_eq!((group.members, group.empty_since), (Vec::new(), Some(harness.now.wall)));
+    rig.log.push(member.encode());
+    rig.lead();
+    let group = rig.describe();
+    assert_eq!((group.members, group.empty_since), (Vec::new(), Some(rig.now.wall)));
 }
 
 /// Returns a coordinator after four members, two of them static, have taken these steps.
-fn run_steps(steps: &[(u32, u8)]) -> Harness {
-    let mut harness = Harness::with(topics(&[("a", 3), ("b", 2)]));
+fn run_steps(steps: &[(u32, u8)]) -> Rig {
+    let mut rig = Rig::with(topics(&[("a", 3), ("b", 2)]));
     let mut lives = [0; 4];
     let mut assigned: BTreeMap<u32, (i32, Partitions)> = BTreeMap::new();
     for (member, step) in steps {
@@ -424,20 +415,20 @@ fn run_steps(steps: &[(u32, u8)]) -> Harness {
                 beat(&id, if *member < 2 { -2 } else { -1 })
             }
             5 => {
-                let own = has.iter().map(|partition| offset(*partition, harness.log.len() as u64)).collect();
-                let _ = harness.commits(&id, epoch, own);
+                let own = has.iter().map(|partition| offset(*partition, rig.log.len() as u64)).collect();
+                let _ = rig.commits(&id, epoch, own);
                 continue;
             }
             6 => {
-                harness.wait(Duration::from_secs(4));
+                rig.wait(Duration::from_secs(4));
                 continue;
             }
             _ => {
-                harness.lead();
+                rig.lead();
                 continue;
             }
         };
-        match harness.try_heartbeat(heartbeat_sent) {
+        match rig.try_heartbeat(heartbeat_sent) {
             Some(answer) => {
                 let entry = assigned.entry(*member).or_default();
                 entry.0 = answer.epoch.0;
@@ -448,5 +439,5 @@ fn run_steps(steps: &[(u32, u8)]) -> Harness {
             }
         }
     }
-    harness
+    rig
 }

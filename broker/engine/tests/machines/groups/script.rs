@@ -9,8 +9,8 @@ use std::time::Duration;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::{Generation, Record, Request};
 
-use crate::groups::harness::{
-    GROUP, Harness, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
+use crate::groups::rig::{
+    GROUP, Rig, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
 };
 
 enum Step {
@@ -47,31 +47,31 @@ fn steps() -> Vec<(&'static str, Step)> {
 
 #[test]
 fn the_script_gives_its_recorded_output() {
-    let mut harness = Harness::with(topics(&[("a", 3)]));
+    let mut rig = Rig::with(topics(&[("a", 3)]));
     let mut script = String::new();
     for (what, step) in steps() {
         writeln!(script, "# {what}").expect("writing to a string cannot fail");
-        let before = harness.log.len();
+        let before = rig.log.len();
         let answer = match step {
-            Step::Asks(request) => Some(harness.request(*request)),
+            Step::Asks(request) => Some(rig.request(*request)),
             Step::Waits(seconds) => {
-                harness.wait(Duration::from_secs(seconds));
+                rig.wait(Duration::from_secs(seconds));
                 None
             }
             Step::Topics(count) => {
-                harness.handle(Input::Topics(topics(&[("a", count)])));
+                rig.handle(Input::Topics(topics(&[("a", count)])));
                 None
             }
             Step::Moves => {
-                harness.lead();
+                rig.lead();
                 None
             }
         };
-        for (key, value) in &harness.log[before..] {
+        for (key, value) in &rig.log[before..] {
             let record = Record::decode(key, value.as_deref()).expect("written records decode");
             writeln!(script, "record: {record:?}").expect("writing to a string cannot fail");
         }
-        for removed in harness.removed.drain(..) {
+        for removed in rig.removed.drain(..) {
             writeln!(script, "removed: {removed}").expect("writing to a string cannot fail");
         }
         match answer {

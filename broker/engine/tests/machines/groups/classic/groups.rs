@@ -3,75 +3,69 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_engine::group::classic::request::{ClassicRequest, JoinGroup, SyncGroup};
+use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
 use quire_engine::group::classic::subscription;
 use quire_engine::group::description::GroupState;
 use quire_engine::group::records::{Phase, Protocol};
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response};
 use quire_protocol::{ErrorCode, limits};
 
-use super::harness::{ClassicHarness, again, assignment, consumer, leaver, protocols, sender};
-use crate::groups::harness::{GROUP, beat, join, offset, partition, partitions, topics};
+use super::rig::{ClassicRig, again, assignment, consumer, leaver, protocols, sender, sync_group};
+use crate::groups::rig::{beat, join, offset, partition, partitions, topics};
 
 #[test]
 fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(1);
     let at = vec![offset(partition("a", 0), 5)];
     classic.commit(Some(sender(&members[0], generation)), at).expect("it is a member");
-    let native = classic.harness.heartbeat(join("m1", &["a"])).expect_err("the group has a classic member");
+    let native = classic.rig.heartbeat(join("m1", &["a"])).expect_err("the group has a classic member");
     assert_eq!(native.code(), ErrorCode::NotPossible);
     classic.leave(vec![leaver(&members[0])]);
-    let (epoch, has) = classic.harness.joins(join("m1", &["a"]));
+    let (epoch, has) = classic.rig.joins(join("m1", &["a"]));
     assert_eq!((epoch, has), (generation + 1, partitions("a", 0..2)), "generations go on");
     let refused =
         classic.request(ClassicRequest::Join(consumer("c1"))).expect_err("the group has a native member");
     assert!(matches!(refused, CoordinatorError::OtherProtocol { .. }));
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 5)].into());
-    classic.harness.try_heartbeat(beat("m1", -1));
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
+    classic.rig.try_heartbeat(beat("m1", -1));
     let back = classic.join(consumer("c1"));
     assert_eq!(classic.joined(back).generation.0, generation + 3);
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 5)].into());
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
 }
 
 /// A broker that cannot read a group's log cannot coordinate any group of that partition.
 #[test]
 fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
-    classic.harness.now.has_older_brokers = true;
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    classic.rig.now.has_older_brokers = true;
     let refused = classic.request(ClassicRequest::Join(consumer("c0")));
     assert_eq!(refused, Err(CoordinatorError::OlderBrokers));
     assert!(CoordinatorError::OlderBrokers.code().is_retriable());
-    classic.harness.now.has_older_brokers = false;
+    classic.rig.now.has_older_brokers = false;
     let (members, generation) = classic.stable(1);
     // A broker that has just started does not know yet which versions the others have.
-    classic.harness.now.has_older_brokers = true;
+    classic.rig.now.has_older_brokers = true;
     assert!(classic.beat(&members[0], generation).is_ok());
     let second = classic.join(consumer("c1"));
     let first = classic.join(again(&members[0]));
     assert_eq!(classic.joined(first).generation, classic.joined(second).generation);
     let records =
-        classic.harness.log.iter().filter(|(_, value)| value.as_ref().is_some_and(|value| value[0] > 1));
+        classic.rig.log.iter().filter(|(_, value)| value.as_ref().is_some_and(|value| value[0] > 1));
     assert!(records.count() > 0, "older versions do not read these");
 }
 
 #[test]
 fn description_shows_subscriptions_and_assignments() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2), ("b", 1)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
     let first = classic.join(consumer("c0"));
     let member = classic.joined(first).member;
-    let group = classic.describe();
+    let group = classic.rig.describe();
     assert_eq!(group.summary.state, GroupState::Rebalancing);
     let own = assignment(&[("a", &[0, 1]), ("gone", &[0])]);
-    classic.send(ClassicRequest::Sync(SyncGroup {
-        group: GROUP.into(),
-        sender: sender(&member, 1),
-        protocol_type: None,
-        protocol: None,
-        assignments: vec![(member.clone(), own.clone())],
-    }));
+    classic.send(ClassicRequest::Sync(sync_group(&member, 1, vec![(member.clone(), own.clone())])));
     classic.wait(Duration::from_secs(2));
-    let group = classic.describe();
+    let group = classic.rig.describe();
     let Protocol::Classic(protocol) = &group.summary.protocol else { panic!("it is a classic group") };
     assert_eq!(
         (&*protocol.protocol_type, &*protocol.protocol, protocol.phase),
@@ -83,8 +77,8 @@ fn description_shows_subscriptions_and_assignments() {
     assert_eq!((&described.assigned, described.epoch), (&partitions("a", 0..2), Generation(1)));
     assert_eq!(described.silent_for, Some(Duration::from_secs(2)));
     let sent = described.classic.as_ref().expect("it is a classic member");
-    assert_eq!((&sent.assignment, &sent.metadata), (&own, &super::harness::subscription(&["a"])));
-    let Ok(Response::Groups(groups)) = classic.harness.request(Request::List) else {
+    assert_eq!((&sent.assignment, &sent.metadata), (&own, &super::rig::subscription(&["a"])));
+    let Ok(Response::Groups(groups)) = classic.rig.request(Request::List) else {
         panic!("groups are listed")
     };
     assert_eq!(groups, [group.summary]);
@@ -106,7 +100,7 @@ fn malformed_subscriptions_decode_to_none() {
 fn joins_beyond_limits_are_rejected() {
     let settings =
         GroupSettings { members_max: 2, first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
-    let mut classic = ClassicHarness::of(settings, topics(&[("a", 2)]));
+    let mut classic = ClassicRig::of(settings, topics(&[("a", 2)]));
     classic.stable(2);
     let third = classic.request(ClassicRequest::Join(consumer("c2"))).expect_err("there are two");
     assert_eq!(third.code(), ErrorCode::LimitExceeded);
@@ -142,18 +136,12 @@ fn joins_beyond_limits_are_rejected() {
 /// A one-byte slice of a 64 MiB request would keep all of it in memory.
 #[test]
 fn group_does_not_retain_request_buffers() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let request = Bytes::from(vec![7; 1000]);
     let joins = classic
         .join(JoinGroup { protocols: protocols(&["range"], &request.slice(10..20)), ..consumer("c0") });
     let member = classic.joined(joins).member;
-    let sync = ClassicRequest::Sync(SyncGroup {
-        group: GROUP.into(),
-        sender: sender(&member, 1),
-        protocol_type: None,
-        protocol: None,
-        assignments: vec![(member, request.slice(20..30))],
-    });
+    let sync = ClassicRequest::Sync(sync_group(&member, 1, vec![(member.clone(), request.slice(20..30))]));
     drop(classic.request(sync));
     assert!(request.is_unique(), "no slice of the request is retained");
 }
@@ -161,29 +149,23 @@ fn group_does_not_retain_request_buffers() {
 /// Kafka stores a group in one record, which limits the number of members and the size of their assignments.
 #[test]
 fn a_large_assignment_takes_several_appends() {
-    let mut classic = ClassicHarness::of(GroupSettings::default(), topics(&[("a", 2)]));
+    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 2)]));
     let joins: Vec<u64> = (0..20).map(|number| classic.join(consumer(&format!("c{number}")))).collect();
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT);
     let joined: Vec<_> = joins.into_iter().map(|id| classic.joined(id)).collect();
     let leader = joined[0].leader.clone();
     let all = Bytes::from(vec![7; limits::GROUP_METADATA_BYTES_MAX]);
     let assignments = joined.iter().map(|joined| (joined.member.clone(), all.clone())).collect();
-    classic.harness.holds_appends = true;
-    classic.send(ClassicRequest::Sync(SyncGroup {
-        group: GROUP.into(),
-        sender: sender(&leader, 1),
-        protocol_type: None,
-        protocol: None,
-        assignments,
-    }));
+    classic.rig.holds_appends = true;
+    classic.send(ClassicRequest::Sync(sync_group(&leader, 1, assignments)));
     let mut appends = 0;
-    while !classic.harness.held.is_empty() {
+    while !classic.rig.held.is_empty() {
         assert!(classic.answers.is_empty(), "the response waits for all appends");
         let bytes: usize =
-            classic.harness.held[0].1.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
+            classic.rig.held[0].1.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
         assert!(bytes < limits::BATCH_BYTES_MAX);
         appends += 1;
-        if classic.harness.commit_one().len() == 1 {
+        if classic.rig.commit_one().len() == 1 {
             break;
         }
     }

@@ -1,8 +1,8 @@
 //! Classic groups: their state table, static members, offsets, and coordinator failover.
 
 mod groups;
-mod harness;
 mod moves;
 mod offsets;
+mod rig;
 mod statics;
 mod table;

@@ -7,17 +7,15 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Groups};
 use quire_protocol::{ErrorCode, limits};
 
-use super::harness::{
-    ClassicHarness, REBALANCE, SESSION, again, consumer, leaver, rebalancing, static_consumer,
-};
-use crate::groups::harness::{apply, compacted, join, topics};
+use super::rig::{ClassicRig, REBALANCE, SESSION, again, consumer, leaver, rebalancing, static_consumer};
+use crate::groups::rig::{apply, compacted, join, topics};
 
 #[test]
 fn stable_group_survives_failover() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(2);
     classic.wait(SESSION - Duration::from_secs(1));
-    classic.harness.lead();
+    classic.rig.lead();
     classic.wait(SESSION - Duration::from_secs(1));
     assert!(classic.beat(&members[0], generation).is_ok(), "every member has a full session");
     let own = classic.sync(&members[1], generation, &[]);
@@ -26,12 +24,12 @@ fn stable_group_survives_failover() {
 
 #[test]
 fn parked_requests_are_rejected_on_failover() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(2);
     let joins = classic.join(again(&members[0]));
     classic.handle(Input::BecameFollower);
     assert_eq!(classic.answer(joins), Some(Err(CoordinatorError::NotCoordinator)));
-    classic.harness.lead();
+    classic.rig.lead();
     assert_eq!(classic.beat(&members[1], generation), rebalancing(), "the rebalance goes on");
     let rejoins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     assert_eq!(rejoins.map(|id| classic.joined(id).generation.0), [generation + 1; 2]);
@@ -48,13 +46,13 @@ fn parked_requests_are_rejected_on_failover() {
 /// Otherwise two coordinators could each name another leader for the same generation.
 #[test]
 fn generation_and_leader_survive_failover() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(1);
     let joins = classic.join(consumer("c1"));
     let rejoins = classic.join(again(&members[0]));
     let (new, leads) = (classic.joined(joins), classic.joined(rejoins));
     assert_eq!((new.generation.0, leads.generation.0), (generation + 1, generation + 1));
-    classic.harness.lead();
+    classic.rig.lead();
     let waits = classic.sync(&new.member, generation + 1, &[]);
     let lost = classic.join(again(&members[0]));
     let lost = classic.joined(lost);
@@ -69,11 +67,11 @@ fn generation_and_leader_survive_failover() {
 
 #[test]
 fn leader_that_does_not_sync_after_failover_is_removed() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(2);
     let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     joins.into_iter().for_each(|id| drop(classic.joined(id)));
-    classic.harness.lead();
+    classic.rig.lead();
     let waits = classic.sync(&members[1], generation + 1, &[]);
     for _ in 0..REBALANCE.as_secs() / 5 {
         assert!(classic.answer(waits).is_none());
@@ -85,13 +83,13 @@ fn leader_that_does_not_sync_after_failover_is_removed() {
 
 #[test]
 fn members_without_assignment_are_removed_on_failover() {
-    let mut classic = ClassicHarness::of(GroupSettings::default(), topics(&[("a", 2)]));
+    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 2)]));
     let joins = classic.join(consumer("c0"));
     classic.handle(Input::BecameFollower);
     assert_eq!(classic.answer(joins), Some(Err(CoordinatorError::NotCoordinator)));
-    classic.harness.lead();
-    let group = classic.describe();
-    assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.harness.now.wall)));
+    classic.rig.lead();
+    let group = classic.rig.describe();
+    assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));
     let next = classic.join(consumer("c0"));
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT);
     assert_eq!(classic.joined(next).generation.0, 1);
@@ -101,7 +99,7 @@ fn members_without_assignment_are_removed_on_failover() {
 fn classic_group_replays_from_compacted_and_full_log() {
     let all = topics(&[("a", 2)]);
     let settings = GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
-    let mut classic = ClassicHarness::of(settings.clone(), all.clone());
+    let mut classic = ClassicRig::of(settings.clone(), all.clone());
     let (members, _) = classic.stable(2);
     classic.join(static_consumer("i0"));
     classic.join(again(&members[0]));
@@ -113,24 +111,24 @@ fn classic_group_replays_from_compacted_and_full_log() {
         apply(&mut groups, log);
         groups
     };
-    assert_eq!(rebuilt(&classic.harness.log), *classic.harness.coordinator().groups());
-    assert_eq!(rebuilt(&compacted(&classic.harness.log)), *classic.harness.coordinator().groups());
+    assert_eq!(rebuilt(&classic.rig.log), *classic.rig.coordinator().groups());
+    assert_eq!(rebuilt(&compacted(&classic.rig.log)), *classic.rig.coordinator().groups());
 }
 
 /// A replica that was offline for longer than tombstones are kept has members of both protocols in its log.
 #[test]
 fn members_of_the_other_protocol_with_missed_tombstones_are_dropped() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
-    classic.harness.joins(join("m1", &["a"]));
-    classic.harness.leaves("m1", Generation::LEAVES).expect("it leaves");
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    classic.rig.joins(join("m1", &["a"]));
+    classic.rig.leaves("m1", Generation::LEAVES).expect("it leaves");
     let (members, _) = classic.stable(1);
-    let reload = |classic: &mut ClassicHarness| {
-        classic.harness.log.retain(|(_, value)| value.is_some());
-        classic.harness.lead();
-        classic.describe().members.into_iter().map(|it| it.member).collect::<Vec<_>>()
+    let reload = |classic: &mut ClassicRig| {
+        classic.rig.log.retain(|(_, value)| value.is_some());
+        classic.rig.lead();
+        classic.rig.describe().members.into_iter().map(|it| it.member).collect::<Vec<_>>()
     };
     assert_eq!(reload(&mut classic), members);
     classic.leave(vec![leaver(&members[0])]);
-    classic.harness.joins(join("m1", &["a"]));
+    classic.rig.joins(join("m1", &["a"]));
     assert_eq!(reload(&mut classic), ["m1".into()]);
 }

@@ -11,8 +11,8 @@ use quire_engine::group::topics::Topic;
 use quire_engine::group::{CoordinatorError, Request, Response, Topics};
 use quire_protocol::{ErrorCode, TopicId, TopicPartition, limits};
 
-use super::harness::{ClassicHarness, SESSION, consumer, protocols, sender, subscription};
-use crate::groups::harness::{GROUP, offset, partition, topics};
+use super::rig::{ClassicRig, SESSION, consumer, protocols, sender, subscription};
+use crate::groups::rig::{GROUP, offset, partition, topics};
 
 fn outcomes(response: Result<Response, CoordinatorError>) -> Vec<CommitOutcome> {
     match response.expect("the member may commit") {
@@ -23,7 +23,7 @@ fn outcomes(response: Result<Response, CoordinatorError>) -> Vec<CommitOutcome> 
 
 #[test]
 fn classic_commit_may_lower_the_offset() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(1);
     let sender = || Some(sender(&members[0], generation));
     assert_eq!(
@@ -34,12 +34,12 @@ fn classic_commit_may_lower_the_offset() {
         outcomes(classic.commit(sender(), vec![offset(partition("a", 0), 3)])),
         [CommitOutcome::Accepted]
     );
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 3)].into());
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 3)].into());
 }
 
 #[test]
 fn each_offset_is_accepted_or_rejected_separately() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let long = |length| {
         let metadata = "x".repeat(length).into();
         OffsetToCommit { metadata, ..offset(partition("a", 0), 1) }
@@ -57,22 +57,22 @@ fn each_offset_is_accepted_or_rejected_separately() {
 
 #[test]
 fn non_member_commits_only_while_group_is_empty() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let at = |at| vec![offset(partition("a", 0), at)];
     classic.commit(None, at(4)).expect("there is no group yet");
     let (members, generation) = classic.stable(1);
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 4)].into(), "the offsets stay");
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 4)].into(), "the offsets stay");
     let refused = classic.commit(None, at(5)).expect_err("the group has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
     let unknown = classic.commit(Some(sender("nobody", generation)), at(5)).expect_err("there is none");
     assert_eq!(unknown.code(), ErrorCode::UnknownMember);
-    classic.leave(vec![super::harness::leaver(&members[0])]);
+    classic.leave(vec![super::rig::leaver(&members[0])]);
     classic.commit(None, at(6)).expect("the group is empty again");
 }
 
 #[test]
 fn a_commit_shows_that_the_member_is_alive() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let (members, generation) = classic.stable(1);
     for at in 0..5 {
         classic.wait(SESSION - Duration::from_millis(1));
@@ -80,16 +80,16 @@ fn a_commit_shows_that_the_member_is_alive() {
             classic.commit(Some(sender(&members[0], generation)), vec![offset(partition("a", 0), at)]);
         committed.expect("it is a member");
     }
-    assert_eq!(classic.harness.removed.len(), 0);
+    assert_eq!(classic.rig.removed.len(), 0);
 }
 
 /// Kafka Streams stops if it gets an error for a topic without offsets.
 #[test]
 fn fetching_missing_offsets_is_not_an_error() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2), ("b", 1)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
     classic.commit(None, vec![offset(partition("a", 0), 4)]).expect("there is no group yet");
     let mut fetch = |group: &str, partitions: Option<Vec<TopicPartition>>| match classic
-        .harness
+        .rig
         .request(Request::FetchOffsets(FetchOffsets { group: group.into(), partitions }))
     {
         Ok(Response::Offsets(offsets)) => offsets.into_iter().map(|(id, _)| id).collect::<Vec<_>>(),
@@ -111,14 +111,14 @@ fn a_topic_that_is_created_again_has_no_offsets() {
         racks: Vec::new(),
         leaders: Vec::new(),
     };
-    let mut classic = ClassicHarness::with(std::sync::Arc::new(Topics::new([named(1)], [])));
+    let mut classic = ClassicRig::with(std::sync::Arc::new(Topics::new([named(1)], [])));
     let (members, generation) = classic.stable(1);
     let old = TopicPartition { topic: TopicId([1; 16]), ..partition("a", 0) };
     classic.commit(Some(sender(&members[0], generation)), vec![offset(old, 7)]).expect("it is a member");
-    classic.harness.now.wall.0 += 1000;
+    classic.rig.now.wall.0 += 1000;
     classic.handle(Input::Topics(std::sync::Arc::new(Topics::new([named(2)], [TopicId([1; 16])]))));
     let new = TopicPartition { topic: TopicId([2; 16]), ..old };
-    let offsets = classic.harness.offsets();
+    let offsets = classic.rig.offsets();
     assert!(!offsets.contains_key(&old));
     assert!(offsets.get(&new).is_none_or(|at| *at == 0), "{offsets:?}");
     assert_eq!(
@@ -129,13 +129,13 @@ fn a_topic_that_is_created_again_has_no_offsets() {
 
 #[test]
 fn offsets_are_deleted_unless_a_member_reads_the_topic() {
-    let mut classic = ClassicHarness::with(topics(&[("a", 2), ("b", 1)]));
+    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
     classic
         .commit(None, vec![offset(partition("a", 0), 4), offset(partition("b", 0), 4)])
         .expect("it is empty");
     classic.stable(1);
-    let delete = |classic: &mut ClassicHarness, partitions: Vec<TopicPartition>| match classic
-        .harness
+    let delete = |classic: &mut ClassicRig, partitions: Vec<TopicPartition>| match classic
+        .rig
         .request(Request::DeleteOffsets(DeleteOffsets { group: GROUP.into(), partitions }))
     {
         Ok(Response::OffsetsDeleted(outcomes)) => {
@@ -146,8 +146,8 @@ fn offsets_are_deleted_unless_a_member_reads_the_topic() {
     };
     let both = vec![partition("a", 0), partition("b", 0)];
     assert_eq!(delete(&mut classic, both), Ok(vec![DeleteOutcome::Subscribed, DeleteOutcome::Deleted]));
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 4)].into());
-    let mut connect = ClassicHarness::with(topics(&[("a", 2)]));
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 4)].into());
+    let mut connect = ClassicRig::with(topics(&[("a", 2)]));
     assert_eq!(delete(&mut connect, Vec::new()), Err(ErrorCode::UnknownGroup));
     let protocols = protocols(&["sessioned"], &subscription(&[]));
     connect.join(JoinGroup { protocol_type: "connect".into(), protocols, ..consumer("worker") });

@@ -7,14 +7,14 @@ use quire_engine::group::CoordinatorError;
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup, LeavingMember};
 use quire_protocol::ErrorCode;
 
-use super::harness::{
-    ClassicHarness, REBALANCE, SESSION, protocols, rebalancing, sender, static_consumer, subscription,
+use super::rig::{
+    ClassicRig, REBALANCE, SESSION, protocols, rebalancing, sender, static_consumer, subscription,
 };
-use crate::groups::harness::{offset, partition, topics};
+use crate::groups::rig::{offset, partition, topics};
 
 /// A stable group of two static members: the leader, and the other one.
-fn pair() -> (ClassicHarness, [Arc<str>; 2], i32) {
-    let mut classic = ClassicHarness::with(topics(&[("a", 4), ("b", 2)]));
+fn pair() -> (ClassicRig, [Arc<str>; 2], i32) {
+    let mut classic = ClassicRig::with(topics(&[("a", 4), ("b", 2)]));
     let first = classic.join(static_consumer("i0"));
     let leader = classic.joined(first).member;
     let second = classic.join(static_consumer("i1"));
@@ -77,11 +77,11 @@ fn a_static_member_that_comes_back_has_its_new_timeouts() {
         classic.wait(SESSION / 2);
         classic.beat(&leader, generation).expect("no member is removed");
     }
-    let group = classic.describe();
+    let group = classic.rig.describe();
     let described = group.members.iter().find(|member| member.member == back).expect("the member exists");
     assert_eq!((described.record.session, described.silent_for), (3 * SESSION, Some(5 * (SESSION / 2))));
     classic.wait(SESSION / 2);
-    assert_eq!(classic.harness.removed, [format!("{back} Silent")]);
+    assert_eq!(classic.rig.removed, [format!("{back} Silent")]);
 }
 
 /// Otherwise it would get an empty assignment, and read nothing until the next rebalance.
@@ -150,7 +150,7 @@ fn a_static_member_that_is_away_for_a_session_is_removed() {
         classic.wait(SESSION / 2);
         let _ = classic.beat(&leader, generation);
     }
-    assert_eq!(classic.harness.removed, [format!("{member} Silent")]);
+    assert_eq!(classic.rig.removed, [format!("{member} Silent")]);
     let back = classic.join(static_consumer("i1"));
     assert!(classic.answer(back).is_none(), "it is a new member");
     let rejoins = classic.join(JoinGroup { member: leader, ..static_consumer("i0") });
@@ -167,8 +167,8 @@ fn patient(instance: &str) -> JoinGroup {
 
 /// Returns a group whose leader `i0` has missed the rebalance in which `i1` joined, and both member ids. `i1`
 /// has assigned in generation 2.
-fn with_absent_member() -> (ClassicHarness, [Arc<str>; 2]) {
-    let mut classic = ClassicHarness::with(topics(&[("a", 4)]));
+fn with_absent_member() -> (ClassicRig, [Arc<str>; 2]) {
+    let mut classic = ClassicRig::with(topics(&[("a", 4)]));
     let first = classic.join(patient("i0"));
     let absent = classic.joined(first).member;
     classic.sync(&absent, 1, &[(&absent, "all")]);
@@ -194,7 +194,7 @@ fn a_static_member_that_misses_a_rebalance_finds_its_assignment_when_it_returns(
         assert_eq!((back.generation.0, &back.leader), (2, &leader));
         let own = classic.sync(&back.member, 2, &[]);
         assert_eq!(classic.synced(own), "a0");
-        assert!(classic.harness.removed.is_empty());
+        assert!(classic.rig.removed.is_empty());
     }
 }
 
@@ -206,7 +206,7 @@ fn heartbeats_of_an_old_generation_do_not_extend_a_session() {
         assert_eq!(classic.beat(&absent, 1).expect_err("it is over").code(), ErrorCode::StaleMemberEpoch);
         classic.wait(REBALANCE);
     }
-    assert_eq!(classic.harness.removed, [format!("{absent} Silent")]);
+    assert_eq!(classic.rig.removed, [format!("{absent} Silent")]);
     assert_eq!(classic.beat(&leader, 2), rebalancing());
 }
 
@@ -221,5 +221,5 @@ fn a_rebalance_that_no_static_member_joins_waits_again() {
     assert!(classic.answer(first).is_none(), "the other member has another rebalance timeout");
     classic.join(JoinGroup { member: absent, ..patient("i0") });
     assert_eq!(classic.joined(first).generation.0, 3);
-    assert!(classic.harness.removed.is_empty());
+    assert!(classic.rig.removed.is_empty());
 }

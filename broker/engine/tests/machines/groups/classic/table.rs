@@ -6,18 +6,18 @@ use quire_engine::group::classic::request::{ClassicRequest, ClassicResponse, Joi
 use quire_engine::group::{CoordinatorError, GroupSettings};
 use quire_protocol::{ErrorCode, limits};
 
-use super::harness::{
-    ClassicHarness, REBALANCE, SESSION, again, consumer, leaver, protocols, rebalancing, sender, subscription,
+use super::rig::{
+    ClassicRig, REBALANCE, SESSION, again, consumer, leaver, protocols, rebalancing, sender, subscription,
 };
-use crate::groups::harness::{GROUP, offset, partition, topics};
+use crate::groups::rig::{GROUP, offset, partition, topics};
 
 const A_MOMENT: Duration = Duration::from_millis(1);
 
-fn classic() -> ClassicHarness {
-    ClassicHarness::with(topics(&[("a", 4)]))
+fn classic() -> ClassicRig {
+    ClassicRig::with(topics(&[("a", 4)]))
 }
 
-fn code(answer: Option<super::harness::ClassicResult>) -> ErrorCode {
+fn code(answer: Option<super::rig::ClassicResult>) -> ErrorCode {
     answer.expect("there is a response").expect_err("it is rejected").code()
 }
 
@@ -32,7 +32,7 @@ fn new_member_must_rejoin_with_issued_id() {
         panic!("it gets an id first");
     };
     assert_eq!(member.len(), limits::GROUP_MEMBER_ID_BYTES_MAX, "{member}");
-    let none = classic.harness.request(quire_engine::group::Request::Describe { group: GROUP.into() });
+    let none = classic.rig.request(quire_engine::group::Request::Describe { group: GROUP.into() });
     assert!(none.is_err(), "the group does not exist yet");
     let id = classic.join(JoinGroup { member: member.clone(), ..first.clone() });
     assert_eq!(classic.joined(id).member, member);
@@ -43,14 +43,14 @@ fn new_member_must_rejoin_with_issued_id() {
     else {
         panic!("it gets an id first");
     };
-    classic.harness.now.time = classic.harness.now.time + SESSION;
+    classic.rig.now.time = classic.rig.now.time + SESSION;
     let late = classic.join(JoinGroup { member, ..first });
     assert_eq!(code(classic.answer(late)), ErrorCode::UnknownMember, "an id is valid for a session");
 }
 
 #[test]
 fn a_group_that_was_empty_waits_for_more_members() {
-    let mut classic = ClassicHarness::of(GroupSettings::default(), topics(&[("a", 4)]));
+    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 4)]));
     let first = classic.join(consumer("c0"));
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT - A_MOMENT);
     let second = classic.join(consumer("c1"));
@@ -90,11 +90,11 @@ fn members_join_a_generation_together_and_get_the_leaders_assignment() {
 #[test]
 fn join_and_sync_responses_wait_for_commit() {
     let mut classic = classic();
-    classic.harness.holds_appends = true;
+    classic.rig.holds_appends = true;
     let joins = classic.join(consumer("c0"));
     assert!(classic.answers.is_empty());
-    while !classic.harness.held.is_empty() {
-        let answers = classic.harness.commit_one();
+    while !classic.rig.held.is_empty() {
+        let answers = classic.rig.commit_one();
         classic.answers.extend(answers.into_iter().map(|(id, answer)| match answer {
             Ok(quire_engine::group::Response::Classic(answer)) => (id, Ok(answer)),
             other => panic!("{other:?}"),
@@ -145,13 +145,13 @@ fn a_member_that_does_not_rejoin_in_time_is_removed() {
     classic.wait(A_MOMENT);
     let joined = classic.joined(joins);
     assert_eq!(joined.members.len(), 1);
-    assert_eq!(classic.harness.removed, [format!("{} Late", members[1])]);
+    assert_eq!(classic.rig.removed, [format!("{} Late", members[1])]);
     assert_eq!(code(Some(classic.beat(&members[1], generation))), ErrorCode::UnknownMember);
 }
 
 #[test]
 fn selected_protocol_is_common_and_most_preferred() {
-    let mut classic = ClassicHarness::of(GroupSettings::default(), topics(&[("a", 4)]));
+    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 4)]));
     let with =
         |names: &[&str]| JoinGroup { protocols: protocols(names, &subscription(&["a"])), ..consumer("c") };
     let joins = [&["range", "sticky", "other"][..], &["sticky", "range"], &["mine", "sticky", "range"]];
@@ -208,7 +208,7 @@ fn a_leader_that_does_not_assign_in_time_is_removed() {
     assert!(classic.answer(waits).is_none());
     classic.wait(Duration::from_secs(5));
     assert_eq!(classic.answer(waits), Some(rebalancing()));
-    assert_eq!(classic.harness.removed, [format!("{} Late", members[0])]);
+    assert_eq!(classic.rig.removed, [format!("{} Late", members[0])]);
     let next = classic.join(again(&members[1]));
     assert_eq!(classic.joined(next).leader, members[1]);
 }
@@ -227,7 +227,7 @@ fn a_member_that_never_fetches_its_assignment_is_removed() {
             let _ = classic.beat(member, generation + 1);
         }
     }
-    assert_eq!(classic.harness.removed, [format!("{} Late", members[1])]);
+    assert_eq!(classic.rig.removed, [format!("{} Late", members[1])]);
     assert_eq!(classic.beat(&members[0], generation + 1), rebalancing());
 }
 
@@ -251,7 +251,7 @@ fn members_commit_while_others_rejoin_and_not_while_the_leader_assigns() {
     assert_eq!(old.code(), ErrorCode::StaleMemberEpoch);
     classic.sync(&members[0], generation + 1, &[]);
     classic.commit(Some(sender(&members[1], generation + 1)), at(7)).expect("the group is stable");
-    assert_eq!(classic.harness.offsets(), [(partition("a", 0), 7)].into());
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 7)].into());
 }
 
 #[test]
@@ -263,13 +263,13 @@ fn a_silent_member_is_removed_and_the_others_rejoin() {
         classic.beat(member, generation).expect("it is alive");
     }
     classic.wait(A_MOMENT);
-    assert_eq!(classic.harness.removed, [format!("{} Silent", members[2])]);
+    assert_eq!(classic.rig.removed, [format!("{} Silent", members[2])]);
     assert_eq!(classic.beat(&members[0], generation), rebalancing());
     let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     assert_eq!(classic.joined(joins[0]).members.len(), 2);
     assert_eq!(classic.leave(vec![leaver(&members[1]), leaver("nobody"), leaver(&members[0])]).len(), 3);
-    let group = classic.describe();
-    assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.harness.now.wall)));
+    let group = classic.rig.describe();
+    assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));
     let first = classic.join(consumer("c9"));
     assert_eq!(classic.joined(first).generation.0, generation + 2, "generations go on");
 }
@@ -299,8 +299,8 @@ fn members_that_wait_for_others_do_not_time_out() {
         classic.wait(SESSION - A_MOMENT);
         assert_eq!(classic.beat(&members[1], generation), rebalancing());
     }
-    assert_eq!(classic.harness.removed.len(), 0);
-    let waiting = classic.describe().members.into_iter().find(|member| member.member == members[0]);
+    assert_eq!(classic.rig.removed.len(), 0);
+    let waiting = classic.rig.describe().members.into_iter().find(|member| member.member == members[0]);
     assert_eq!(
         waiting.and_then(|member| member.silent_for),
         Some(Duration::ZERO),
@@ -363,7 +363,7 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
     for other in [generation - 1, generation + 1] {
         assert_eq!(code(Some(classic.beat(member, other))), ErrorCode::StaleMemberEpoch);
         assert_eq!(
-            code(Some(classic.request(ClassicHarness::sync_request(member, other, &[])))),
+            code(Some(classic.request(ClassicRig::sync_request(member, other, &[])))),
             ErrorCode::StaleMemberEpoch
         );
     }

@@ -20,7 +20,7 @@ use quire_engine::group::{CoordinatorError, Generation, Partitions, Request, Res
 use quire_protocol::{ErrorCode, TopicPartition};
 
 use super::{END, Event, NODES, World};
-use crate::groups::harness::{GROUP, offset, partition, partitions};
+use crate::groups::rig::{GROUP, offset, partition, partitions};
 
 /// A running coordinator must respond within this time.
 const WAIT_MAX: Duration = Duration::from_secs(15);

@@ -17,8 +17,8 @@ use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::groups::client::Client;
-use crate::groups::harness::{GROUP, compacted, leads, offset, topics, without_no_ops};
 use crate::groups::log::Log;
+use crate::groups::rig::{GROUP, commit_request, compacted, leads, offset, topics, without_no_ops};
 use classic::Consumers;
 
 const NODES: usize = 3;
@@ -85,6 +85,15 @@ struct Node {
     timer: Option<Time>,
 }
 
+impl Node {
+    fn new(now: Time) -> Node {
+        let settings = GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
+        let driver = Driver::new(GroupMachine::new(settings));
+        let (pending, metadata_at, log_at) = (VecDeque::new(), now, now);
+        Node { driver, incarnation: 0, is_up: true, pending, is_cut: false, metadata_at, log_at, timer: None }
+    }
+}
+
 struct SentRequest {
     client: usize,
     life: u32,
@@ -138,18 +147,6 @@ impl World {
     fn new(seed: u64, is_classic: bool) -> World {
         let mut random = SplitMix64::new(seed);
         let count = 3 + (random.next_u64() % 4) as usize;
-        let settings =
-            || GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
-        let node = |_| Node {
-            driver: Driver::new(GroupMachine::new(settings())),
-            incarnation: 0,
-            is_up: true,
-            pending: VecDeque::new(),
-            is_cut: false,
-            metadata_at: Time::ZERO,
-            log_at: Time::ZERO,
-            timer: None,
-        };
         let subscribes = |number: usize| match number % 4 {
             3 => vec!["a".into(), "late".into()],
             _ => vec!["a".into(), "b".into(), "late".into()],
@@ -161,7 +158,7 @@ impl World {
             now: Time::ZERO,
             events: BTreeMap::new(),
             numbers: 0,
-            nodes: (0..NODES).map(node).collect(),
+            nodes: (0..NODES).map(|_| Node::new(Time::ZERO)).collect(),
             log: Log { may_rewind: is_classic, ..Log::default() },
             is_short: false,
             clients: (0..clients).map(|number| Client::new(number, subscribes(number), reads_max)).collect(),
@@ -499,18 +496,8 @@ impl World {
             return Ok(());
         }
         self.cut(node)?;
-        let settings = GroupSettings { heartbeat_interval: Duration::from_millis(800), ..Default::default() };
         let incarnation = self.nodes[node].incarnation + 1;
-        self.nodes[node] = Node {
-            driver: Driver::new(GroupMachine::new(settings)),
-            incarnation,
-            is_up: false,
-            pending: VecDeque::new(),
-            is_cut: false,
-            metadata_at: self.now,
-            log_at: self.now,
-            timer: None,
-        };
+        self.nodes[node] = Node { incarnation, is_up: false, ..Node::new(self.now) };
         let pause = self.millis(500, 4000);
         self.after(pause, Event::Restarts(node));
         if self.log.leader == node {
@@ -624,16 +611,7 @@ impl World {
             self.send(number, Request::FetchOffsets(request));
         }
         if !offsets.is_empty() {
-            self.send(
-                number,
-                Request::Commit(Commit {
-                    group: GROUP.into(),
-                    sender,
-                    offsets,
-                    may_rewind: false,
-                    principal: "".into(),
-                }),
-            );
+            self.send(number, Request::Commit(commit_request(GROUP, sender, offsets)));
         }
     }
 
@@ -830,7 +808,7 @@ impl World {
     fn check_healed(&self) -> Result<(), String> {
         let mut free = Partitions::new();
         for (name, count) in &self.partitions {
-            free.extend(crate::groups::harness::partitions(name, 0..*count));
+            free.extend(crate::groups::rig::partitions(name, 0..*count));
         }
         let members: Vec<Arc<str>> = self.clients.iter().map(Client::member_id).collect();
         if !self.log.members.keys().eq(members.iter()) {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, RequestId, Serial};
 use quire_engine::group::coordinator::{Coordinator, GroupMachine, Input, Notice};
+use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::{KeyValue, NO_OP_KEY};
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, HeartbeatResponse, MemberRef, OffsetChange, OffsetToCommit,
+    ResetOffsets,
 };
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{
@@ -84,6 +86,15 @@ pub fn owns(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
     Heartbeat { owned: Some(owned), ..beat(member, epoch) }
 }
 
+/// A native client's commit.
+pub fn commit_request(group: &str, sender: Option<MemberRef>, offsets: Vec<OffsetToCommit>) -> Commit {
+    Commit { group: group.into(), sender, offsets, may_rewind: false, principal: "".into() }
+}
+
+pub fn reset_request(group: &str, offsets: Vec<OffsetToCommit>) -> ResetOffsets {
+    ResetOffsets { group: group.into(), offsets, forget: Vec::new(), principal: "".into() }
+}
+
 pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request {
     let sender = Some(MemberRef { member: member.into(), epoch: Generation(epoch), ..MemberRef::default() });
     Request::Commit(Commit { group: GROUP.into(), sender, offsets, may_rewind: false, principal: "".into() })
@@ -93,7 +104,7 @@ pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request
 pub type Responded = (u64, Result<Response, CoordinatorError>);
 
 /// An active coordinator with its log and clocks.
-pub struct Harness {
+pub struct Rig {
     driver: Driver<GroupMachine>,
     pub log: Vec<KeyValue>,
     pub now: Now,
@@ -110,20 +121,20 @@ pub struct Harness {
     pub evicted: Vec<Arc<str>>,
 }
 
-impl Harness {
+impl Rig {
     /// Creates an active coordinator with these topics and no groups.
-    pub fn with(topics: Arc<Topics>) -> Harness {
-        Harness::of(GroupSettings::default(), topics)
+    pub fn with(topics: Arc<Topics>) -> Rig {
+        Rig::of(GroupSettings::default(), topics)
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Harness {
+    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Rig {
         let now = Now {
             time: Time::after_origin(Duration::from_secs(1000)),
             wall: Timestamp(1_700_000_000_000),
             is_trusted: true,
             has_older_brokers: false,
         };
-        let mut harness = Harness {
+        let mut rig = Rig {
             driver: Driver::new(GroupMachine::new(settings)),
             log: Vec::new(),
             now,
@@ -136,9 +147,9 @@ impl Harness {
             unassigned: Vec::new(),
             evicted: Vec::new(),
         };
-        harness.handle(Input::Topics(topics));
-        harness.lead();
-        harness
+        rig.handle(Input::Topics(topics));
+        rig.lead();
+        rig
     }
 
     /// Leads in a new leader epoch, and loads.
@@ -249,6 +260,13 @@ impl Harness {
     ) -> Result<Vec<CommitOutcome>, CoordinatorError> {
         match self.request(commit(member, epoch, offsets))? {
             Response::Commit(outcomes) => Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn describe(&mut self) -> GroupDescription {
+        match self.request(Request::Describe { group: GROUP.into() }) {
+            Ok(Response::Description(description)) => *description,
             other => panic!("{other:?}"),
         }
     }

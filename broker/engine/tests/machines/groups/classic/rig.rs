@@ -14,7 +14,7 @@ use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::{Commit, MemberRef, OffsetToCommit};
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response, Topics};
 
-use crate::groups::harness::{GROUP, Harness, Responded};
+use crate::groups::rig::{GROUP, Responded, Rig, commit_request};
 
 pub type ClassicResult = Result<ClassicResponse, CoordinatorError>;
 
@@ -81,27 +81,32 @@ pub fn sender(member: &str, generation: i32) -> MemberRef {
     MemberRef { member: member.into(), epoch: Generation(generation), ..MemberRef::default() }
 }
 
+pub fn sync_group(member: &str, generation: i32, assignments: Vec<(Arc<str>, Bytes)>) -> SyncGroup {
+    let sender = sender(member, generation);
+    SyncGroup { group: GROUP.into(), sender, protocol_type: None, protocol: None, assignments }
+}
+
 pub fn leaver(member: &str) -> LeavingMember {
     LeavingMember { member: member.into(), instance: None }
 }
 
 /// An active coordinator, and the responses that it has sent so far.
-pub struct ClassicHarness {
-    pub harness: Harness,
+pub struct ClassicRig {
+    pub rig: Rig,
     pub answers: BTreeMap<u64, ClassicResult>,
 }
 
-impl ClassicHarness {
+impl ClassicRig {
     /// Without a delay for the first rebalance.
-    pub fn with(topics: Arc<Topics>) -> ClassicHarness {
-        ClassicHarness::of(
+    pub fn with(topics: Arc<Topics>) -> ClassicRig {
+        ClassicRig::of(
             GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() },
             topics,
         )
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicHarness {
-        ClassicHarness { harness: Harness::of(settings, topics), answers: BTreeMap::new() }
+    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicRig {
+        ClassicRig { rig: Rig::of(settings, topics), answers: BTreeMap::new() }
     }
 
     fn keep(&mut self, answers: Vec<Responded>) {
@@ -116,19 +121,19 @@ impl ClassicHarness {
 
     /// Sends a request whose response may come later, and returns its id.
     pub fn send(&mut self, request: ClassicRequest) -> u64 {
-        let (id, answers) = self.harness.send(Request::Classic(request));
+        let (id, answers) = self.rig.send(Request::Classic(request));
         self.keep(answers);
         id
     }
 
     pub fn handle(&mut self, input: Input) {
-        let answers = self.harness.handle(input);
+        let answers = self.rig.handle(input);
         self.keep(answers);
     }
 
     pub fn wait(&mut self, duration: Duration) {
-        self.harness.now.time = self.harness.now.time + duration;
-        self.harness.now.wall.0 += duration.as_millis() as i64;
+        self.rig.now.time = self.rig.now.time + duration;
+        self.rig.now.wall.0 += duration.as_millis() as i64;
         self.handle(Input::TimePassed);
     }
 
@@ -158,17 +163,11 @@ impl ClassicHarness {
     pub fn sync_request(member: &str, generation: i32, assignments: &[(&str, &str)]) -> ClassicRequest {
         let own =
             |(member, bytes): &(&str, &str)| ((*member).into(), Bytes::copy_from_slice(bytes.as_bytes()));
-        ClassicRequest::Sync(SyncGroup {
-            group: GROUP.into(),
-            sender: sender(member, generation),
-            protocol_type: None,
-            protocol: None,
-            assignments: assignments.iter().map(own).collect(),
-        })
+        ClassicRequest::Sync(sync_group(member, generation, assignments.iter().map(own).collect()))
     }
 
     pub fn sync(&mut self, member: &str, generation: i32, assignments: &[(&str, &str)]) -> u64 {
-        self.send(ClassicHarness::sync_request(member, generation, assignments))
+        self.send(ClassicRig::sync_request(member, generation, assignments))
     }
 
     /// Takes the assignment from the response to a sync.
@@ -198,13 +197,8 @@ impl ClassicHarness {
         sender: Option<MemberRef>,
         offsets: Vec<OffsetToCommit>,
     ) -> Result<Response, CoordinatorError> {
-        self.harness.request(Request::Commit(Commit {
-            group: GROUP.into(),
-            sender,
-            offsets,
-            may_rewind: true,
-            principal: "".into(),
-        }))
+        self.rig
+            .request(Request::Commit(Commit { may_rewind: true, ..commit_request(GROUP, sender, offsets) }))
     }
 
     /// Creates a stable group of `count` members. Returns their ids, the leader's first, and the generation.
@@ -220,24 +214,13 @@ impl ClassicHarness {
             let joined: Vec<Joined> = joins.into_iter().map(|id| self.joined(id)).collect();
             members.push(joined[0].member.clone());
         }
-        let generation = self.current_generation();
+        let generation = self.rig.describe().summary.generation.0;
         let own: Vec<(&str, &str)> = members.iter().map(|member| (&**member, &**member)).collect();
         for member in &members {
             let id = self.sync(member, generation, &own);
             assert_eq!(self.synced(id), **member);
         }
         (members, generation)
-    }
-
-    pub fn describe(&mut self) -> quire_engine::group::description::GroupDescription {
-        match self.harness.request(Request::Describe { group: GROUP.into() }) {
-            Ok(Response::Description(description)) => *description,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn current_generation(&mut self) -> i32 {
-        self.describe().summary.generation.0
     }
 }
 
