@@ -6,17 +6,16 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, Truncated};
-use quire_engine::replication::{Progress, Proposal};
+use quire_engine::replication::{Health, Mandate, Progress, Proposal, Trust};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, MergeSettings,
+    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Lack, Log, LogOptions, MergeSettings,
     Retained, RetentionClocks, Want,
 };
 
 use super::assignment::{Assignment, Election};
 use super::handle::{PartitionState, Shared, damaged_here};
-use super::health::Trouble;
 use super::producers;
 use super::task::Task;
 use crate::clock::Now;
@@ -59,12 +58,7 @@ pub(super) struct Core {
     /// What the log tells of its producers; changes with it.
     pub(super) producers: ProducerStates,
     pub(super) metrics: Arc<ShardMetrics>,
-    /// What an append lacked, until there is enough of it again for others to count on this broker.
-    pub(super) trouble: Option<Trouble>,
-    /// Why nothing is appended any more, once that is so.
-    pub(super) refusal: Option<RequestError>,
-    /// Whether that is for the log knowing a later leadership than the metadata alone.
-    pub(super) is_outdated: bool,
+    pub(super) health: Health<RequestError, Lack>,
     /// What is wanted of others; taken at the end of each round.
     pub(super) wanted: Vec<Wanted>,
     /// Log start or high watermark moved since it was published.
@@ -73,12 +67,6 @@ pub(super) struct Core {
     was_in_sync: bool,
     /// An earlier moment, and the high watermark then.
     earlier_end: Option<(Time, Offset)>,
-    /// What the log lacks that began anew, or that may lack what was acknowledged; until it has it, it is not to lead.
-    lack: Option<Lack>,
-    /// The metadata do not show yet that the log may lack something.
-    is_untold: bool,
-    /// It began anew after a write or a sync had failed: what fails again stays so.
-    has_begun_anew_failed: bool,
     jobs_under_way: u32,
     /// When `sync = interval` wants the next sync; `None` if all that was appended is covered by one.
     sync_due: Option<Time>,
@@ -104,16 +92,6 @@ pub(super) enum Wanted {
     Distrust,
     /// Tell the controller that the leader's replica can not be trusted.
     DistrustLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
-}
-
-/// What a log lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lack {
-    /// No leader said yet how far it has committed. How far the log itself is says nothing: of a tail that others do not have
-    /// it is too far, after a loss it is not far enough.
-    Unknown,
-    /// What leaders had committed, before this offset.
-    Before(Offset),
 }
 
 /// How a topic's settings say its logs are kept.
@@ -155,7 +133,7 @@ impl Core {
         shared: Arc<Shared>,
         config: Arc<TopicConfig>,
         log: Log,
-        refusal: Option<RequestError>,
+        health: Health<RequestError, Lack>,
         metrics: Arc<ShardMetrics>,
     ) -> Core {
         Core {
@@ -168,14 +146,9 @@ impl Core {
             log,
             producers: ProducerStates::default(),
             metrics,
-            trouble: None,
-            refusal,
-            is_outdated: false,
+            health,
             wanted: Vec::new(),
             has_moved: true,
-            lack: None,
-            is_untold: false,
-            has_begun_anew_failed: false,
             jobs_under_way: 0,
             sync_due: None,
             is_used: true,
@@ -189,80 +162,51 @@ impl Core {
 
     /// Whether the log can be appended to in this part's leadership.
     pub(super) fn is_usable(&self, assignment: &Assignment) -> bool {
-        // Neither damage nor outdated metadata ends the only replica's leadership: what is intact can be read.
         let is_alone = assignment.membership.replicas.len() == 1;
-        let is_intact = self.refusal.is_none() && self.lack.is_none();
-        is_alone || (is_intact && assignment.leader_epoch >= self.log.leader_epoch())
+        self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())
     }
 
-    /// Takes note that the replica is elected. Returns whether its log must be salvaged before it leads.
-    pub(super) fn on_elected(&mut self, assignment: &Assignment) -> bool {
+    /// Returns whether the log is neither damaged nor failed.
+    pub(super) fn is_intact(&self) -> bool {
+        !self.log.is_corrupt() && !self.log.is_poisoned()
+    }
+
+    /// Handles the replica's election, unless the log has a later leader epoch.
+    pub(super) fn on_elected(&mut self, assignment: &Assignment) {
         if assignment.leader_epoch < self.log.leader_epoch() {
-            return false;
+            return;
         }
-        if !self.shared.accept_election(assignment) {
-            // A salvage was interrupted, or the other replicas were given up while this one was fetched again.
-            let is_only_copy =
-                assignment.membership.replicas.len() == 1 || assignment.election != Election::Clean;
-            return is_only_copy && self.log.has_records_aside();
-        }
-        (self.lack, self.is_untold) = (None, false);
-        self.log.is_corrupt() || self.log.is_poisoned() || self.log.has_records_aside()
+        let mandate = match assignment.election {
+            _ if self.shared.accept_election(assignment) => Mandate::Unclean,
+            Election::Clean if assignment.membership.replicas.len() != 1 => Mandate::Clean,
+            _ => Mandate::OnlyCopy,
+        };
+        self.health.on_elected(mandate, self.is_intact(), self.log.has_records_aside());
     }
 
-    /// The log may lack what was acknowledged. The broker tells that when it registers, unless it did not know of the
-    /// partition yet: its own metadata may be older than its logs.
-    pub(super) fn may_lack(&mut self) {
-        if self.shared.is_replicated() {
-            self.lack = Some(Lack::Unknown);
-            self.is_untold = true;
-        }
-    }
-
-    /// Metadata that know of this start and do not count on the replica: whatever is held against it is told, and what
-    /// they decide from there on holds.
     pub(super) fn heard_of(&mut self, assignment: &Assignment) {
-        if self.is_untold && assignment.is_current && !assignment.is_counted {
-            self.is_untold = false;
-            self.lack = None;
+        if assignment.is_current && !assignment.is_counted {
+            self.health.on_excluded();
         }
     }
 
-    /// Whether the log began anew, or may lack something, and has not caught up since.
-    pub(super) fn is_lacking(&self) -> bool {
-        self.lack.is_some()
-    }
-
-    /// Takes note of what a leader has committed, which a log that lacks something is to have.
-    pub(super) fn lacks_committed(&mut self, high_watermark: Offset) {
-        self.lack = self.lack.map(|lack| match lack {
-            Lack::Unknown => Lack::Before(high_watermark),
-            Lack::Before(end) => Lack::Before(end.max(high_watermark)),
-        });
-    }
-
-    /// Takes note of how far a log that lacks something has come.
     pub(super) fn caught_up(&mut self) {
-        let safe_end = self.ends().safe_end(self.config.sync);
-        self.lack = self.lack.filter(|lack| match lack {
-            Lack::Unknown => true,
-            Lack::Before(end) => safe_end < *end,
-        });
-        self.is_untold &= self.lack.is_some();
+        self.health.on_progress(self.ends().safe_end(self.config.sync));
     }
 
-    /// By the controller's decision the replica has everything: nothing is held against it any more.
+    /// Handles current metadata that has the replica in the ISR: clears the suspicion, first in memory and then on disk.
     pub(super) fn trust(&mut self) {
-        // A log that began anew before it had any file has nothing noted on disk.
-        let is_held = self.shared.is_distrusted() || self.log.suspicion().is_any();
-        let is_sound = !self.log.is_corrupt() && !self.log.is_poisoned();
-        if is_held && is_sound && self.lack.is_none() {
-            if self.shared.trust() && self.shared.is_replicated() {
+        if !self.is_intact() {
+            return;
+        }
+        if self.health.on_in_sync() {
+            self.shared.trust();
+            if self.shared.is_replicated() {
                 tracing::info!(target: RESOLVED, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
-            if self.log.suspicion().is_any() {
-                self.log.trust();
-            }
+        }
+        if self.health.trust() == Trust::Trusted && self.log.suspicion().is_any() {
+            self.log.trust();
         }
     }
 
@@ -275,13 +219,8 @@ impl Core {
     /// Whether a log that failed is to be fetched anew, into other files. A disk that fails again is left alone until the
     /// broker is started again.
     pub(super) fn may_begin_anew(&self) -> bool {
-        let is_worthwhile = !self.has_begun_anew_failed && self.log.failed_for_lack().is_none();
+        let is_worthwhile = self.health.may_reset_after_failure() && self.log.failed_for_lack().is_none();
         self.shared.is_replicated() && is_worthwhile && self.log.can_begin_anew()
-    }
-
-    /// The log is about to begin anew.
-    pub(super) fn begins_anew(&mut self) {
-        self.has_begun_anew_failed |= self.log.is_poisoned();
     }
 
     /// Takes over settings and assignment, and shows them.
@@ -292,18 +231,19 @@ impl Core {
         }
         self.shared.configure(Arc::clone(assignment), config.clone());
         self.config = config;
-        if self.config.sync == Sync::Interval && self.log.unsynced_bytes() > 0 && self.refusal.is_none() {
+        if self.config.sync == Sync::Interval
+            && self.log.unsynced_bytes() > 0
+            && self.health.write_error().is_none()
+        {
             self.schedule_sync(now);
         }
     }
 
     /// Whether the metadata was behind the log until now: what was refused for that is taken from here on.
     pub(super) fn was_outdated_until(&mut self, assignment: &Assignment) -> bool {
-        if !self.is_outdated || assignment.leader_epoch < self.log.leader_epoch() {
+        if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_epoch_reached() {
             return false;
         }
-        self.is_outdated = false;
-        self.refusal = None;
         tracing::info!(partition = %self.shared, "the metadata has reached the leader epoch of the log");
         self.shared.publish_state(PartitionState::Online);
         true
@@ -328,25 +268,20 @@ impl Core {
             ),
         }
         self.log.mark_corrupt();
-        if self.refusal.is_some() && !std::mem::take(&mut self.is_outdated) {
-            return false;
-        }
-        self.refusal = Some(match self.shared.is_replicated() {
+        let is_first = self.health.on_damage(match self.shared.is_replicated() {
             true => damaged_here(),
             false => RequestError::corrupt_log(&what),
         });
-        // Nothing is appended that could lack room, and nothing looks for room any more.
-        self.trouble = None;
-        self.shared.publish_state(PartitionState::Corrupt { what });
-        true
+        if is_first {
+            self.shared.publish_state(PartitionState::Corrupt { what });
+        }
+        is_first
     }
 
     /// The log begins anew: its damage is gone, and so are its records.
     pub(super) fn restored(&mut self) {
-        self.lack = Some(Lack::Unknown);
-        self.is_untold = false;
         self.shared.mark_suspect();
-        if self.refusal.take().is_some() {
+        if self.health.on_reset_done() {
             tracing::info!(partition = %self.shared, "the log was reset and is fetched again from the leader");
             self.shared.publish_state(PartitionState::Online);
         }
@@ -374,11 +309,9 @@ impl Core {
             ),
         }
         let error = RequestError::storage_failed(&what);
-        self.trouble = lack.map(Trouble::from);
+        self.health.on_failure(error.clone(), lack);
         self.shared.publish_state(PartitionState::Failed { what });
         self.sync_due = None;
-        self.refusal = Some(error.clone());
-        self.is_outdated = false;
         error
     }
 
@@ -387,7 +320,7 @@ impl Core {
         // What is still to be synced is when the log is closed, or never.
         self.sync_due = None;
         self.log.cancel_compaction();
-        self.refusal.get_or_insert(refusal);
+        self.health.on_stop(refusal);
     }
 
     /// Takes back a job that was handed out.
@@ -450,7 +383,7 @@ impl Core {
     /// Has the log compacted or merged if it is due; whether it is. Tombstones, and what they deleted, stay for a time: it is not due while
     /// the clock may be wrong.
     pub(super) fn compact(&mut self, now: Now) -> bool {
-        if self.refusal.is_none() && now.is_trusted {
+        if self.health.write_error().is_none() && now.is_trusted {
             let (config, merging) = (&self.config, self.limits.merging);
             if config.cleanup.compacts() {
                 // Compaction fills its segments itself.
@@ -483,15 +416,15 @@ impl Core {
     /// Nothing can be appended for lack of space, of descriptors or of memory. The log looks for it again as its next job, so
     /// the append after that finds what there is.
     pub(super) fn lacks(&mut self, what: &AppendErrorKind) {
-        let (trouble, state) = match what {
+        let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {
-                (Some(Trouble::Exhausted), PartitionState::Exhausted { what: what.clone() })
+                (Some(Lack::Resources), PartitionState::Exhausted { what: what.clone() })
             }
             // The broker's other partitions are not affected, and another replica would be as full.
             AppendErrorKind::TooManySegments => (None, PartitionState::Exhausted { what: what.to_string() }),
-            _ => (Some(Trouble::DiskFull), PartitionState::DiskFull),
+            _ => (Some(Lack::Space), PartitionState::DiskFull),
         };
-        self.trouble = trouble;
+        self.health.on_shortage(shortage);
         if *self.shared.state() != state {
             tracing::error!(partition = %self.shared, error = %what, "cannot append records for now");
             self.shared.publish_state(state);
@@ -508,7 +441,7 @@ impl Core {
 
     /// Looks for what an append lacked, which may never be tried again: others may lead by now.
     pub(super) fn look_for_room(&mut self) {
-        if self.trouble.is_some() && self.refusal.is_none() {
+        if self.health.awaits_room() {
             self.log.look_for_room();
             self.found_room();
         }
@@ -516,11 +449,11 @@ impl Core {
 
     /// An attempt to make room is over.
     pub(super) fn found_room(&mut self) {
-        if self.trouble.is_none() || self.refusal.is_some() {
+        if !self.health.awaits_room() {
             return;
         }
         if self.log.has_room() {
-            self.trouble = None;
+            self.health.on_shortage(None);
             self.takes_records();
         } else if !self.log.is_refused_room() {
             self.log.look_for_room();

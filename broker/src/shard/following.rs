@@ -72,7 +72,7 @@ impl Following {
             high_watermark: core.log.high_watermark(),
             ends: core.ends(),
             is_counted: assignment.is_counted,
-            is_damaged: core.log.is_corrupt() || core.log.is_poisoned(),
+            is_damaged: !core.is_intact(),
             void_before: void_before(core, assignment),
         };
         let mut following = Following {
@@ -124,7 +124,7 @@ impl Following {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
         self.log_wait(core, assignment);
-        if is_counted && core.is_lacking() {
+        if is_counted && core.health.is_incomplete() {
             // Taken on the word of a leader that did not know yet.
             core.wanted.push(Wanted::Distrust);
         }
@@ -168,7 +168,7 @@ impl Following {
         }
         match message {
             LeaderMessage::Accepted { from, high_watermark, log_start, .. } => {
-                core.lacks_committed(high_watermark);
+                core.health.on_leader_high_watermark(high_watermark);
                 self.tell(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
                 if self.follower.is_fetching() {
                     core.caught_up();
@@ -515,7 +515,7 @@ impl Following {
             );
         }
         self.restarts_at = Some(at);
-        core.begins_anew();
+        core.health.on_reset_started(core.log.is_poisoned());
         core.log.restart_at(at);
     }
 }

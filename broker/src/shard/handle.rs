@@ -417,9 +417,9 @@ impl Shared {
         self.is_suspect.store(true, Ordering::Release);
     }
 
-    /// The log has what was acknowledged; whether that is news.
-    pub(super) fn trust(&self) -> bool {
-        self.is_suspect.swap(false, Ordering::AcqRel)
+    /// The log has what was acknowledged.
+    pub(super) fn trust(&self) {
+        self.is_suspect.store(false, Ordering::Release);
     }
 
     /// Shows a new state, and wakes whoever waits for the partition to be opened or closed.

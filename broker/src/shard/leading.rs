@@ -162,7 +162,7 @@ impl Leading {
             return;
         }
         let answer = Answer { acks, unknown_producer, reply, permit };
-        match core.refusal.clone().or_else(|| self.refusal(leader_epoch, acks)) {
+        match core.health.write_error().cloned().or_else(|| self.refusal(leader_epoch, acks)) {
             Some(refusal) => {
                 postpone(&mut core.producers, &header, &refusal);
                 self.refuse(answer, refusal);
@@ -290,7 +290,7 @@ impl Leading {
 
     /// Its log is damaged: it gives up, unless nobody else has the records.
     pub(super) fn damaged(&mut self, core: &mut Core, now: Now) {
-        if let Some(refusal) = core.refusal.clone() {
+        if let Some(refusal) = core.health.write_error().cloned() {
             self.postpone_queued(core, &refusal);
         }
         self.awaits_space = false;

@@ -49,10 +49,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::replication::Progress;
+use quire_engine::replication::{Progress, Trust};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, OpenError, RecoveryReport};
+use quire_storage::{CloseError, Lack, OpenError, RecoveryReport};
 use tokio::sync::oneshot;
 
 use crate::error::RequestError;
@@ -112,7 +112,7 @@ pub struct Shard {
     /// When partitions want to be looked at, whatever happens.
     deadlines: BTreeSet<(Time, TopicPartition)>,
     /// What keeps logs from taking records for now.
-    troubles: BTreeMap<TopicPartition, Trouble>,
+    shortages: BTreeMap<TopicPartition, Lack>,
     retention_interval: Duration,
     retention_due: Time,
     scrubbing: Option<Scrubbing>,
@@ -186,7 +186,7 @@ impl Shard {
             replication: Replication::new(limits.fetch_bytes),
             touched: Vec::new(),
             deadlines: BTreeSet::new(),
-            troubles: BTreeMap::new(),
+            shortages: BTreeMap::new(),
             retention_interval,
             retention_due: now.time + retention_interval,
             scrubbing: None,
@@ -265,12 +265,10 @@ impl Shard {
                 self.deadlines.extend(due.map(|due| (due, id)));
             }
             tasks.extend(jobs.drain(..).map(|job| (id, job)));
-            if partition.trouble() != self.troubles.get(&id).copied() {
-                match partition.trouble() {
-                    Some(trouble) => self.troubles.insert(id, trouble),
-                    None => self.troubles.remove(&id),
-                };
-            }
+            match partition.shortage() {
+                Some(shortage) => self.shortages.insert(id, shortage),
+                None => self.shortages.remove(&id),
+            };
             self.send_wanted(id);
         }
     }
@@ -283,7 +281,7 @@ impl Shard {
             partition.answer();
             if end.is_some() && partition.is_idle() {
                 self.let_go(id, tasks);
-            } else if partition.awaits_salvage && partition.is_idle() {
+            } else if partition.awaits_salvage() && partition.is_idle() {
                 self.salvage(id, tasks);
             }
         }
@@ -299,7 +297,7 @@ impl Shard {
 
     /// What keeps some of its logs from taking records for now.
     pub fn trouble(&self) -> Option<Trouble> {
-        self.troubles.values().max().copied()
+        self.shortages.values().map(|lack| Trouble::from(*lack)).max()
     }
 
     /// What is counted.
@@ -410,8 +408,12 @@ impl Shard {
                     shared.mark_suspect();
                 }
                 let (broker, limits, metrics) = (self.broker, self.limits, self.metrics.clone());
-                let trouble = self.troubles.get(&id).copied();
-                let opened = Opened { log, producers, is_suspect: is_suspect && !is_salvaged, trouble };
+                let trust = match is_suspect {
+                    false => Trust::Trusted,
+                    true if is_salvaged || !shared.is_replicated() => Trust::Suspect,
+                    true => Trust::Unreported(None),
+                };
+                let opened = Opened { log, producers, trust, shortage: self.shortages.get(&id).copied() };
                 let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
                 if let Some(end) = &end {
                     partition.stop(refusal(end));
@@ -441,7 +443,7 @@ impl Shard {
                 match end {
                     None => Slot::Failed { shared, mend },
                     Some(end) => {
-                        self.troubles.remove(&id);
+                        self.shortages.remove(&id);
                         confirm(end, &shared);
                         return;
                     }
@@ -505,7 +507,7 @@ impl Shard {
             Some(Slot::Failed { shared, .. }) => {
                 confirm(ending, shared);
                 self.slots.remove(&id);
-                self.troubles.remove(&id);
+                self.shortages.remove(&id);
             }
             Some(Slot::Closing { .. }) => {}
             None => confirm_unheld(ending),
@@ -544,7 +546,7 @@ impl Shard {
         if let Some(scheduled) = partition.scheduled {
             self.deadlines.remove(&(scheduled, id));
         }
-        self.troubles.remove(&id);
+        self.shortages.remove(&id);
         partition.abandon(&refusal(&end));
         let shared = partition.shared().clone();
         match end {

@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::producer::ProducerStates;
+use quire_engine::replication::{Health, Trust, Writes};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
-use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError};
+use quire_storage::{Completed, JobDone, Lack, Log, LogReader, PoisonReason, ReadError};
 
 use super::assignment::Assignment;
 use super::core::{Core, Limits, Wanted, log_options};
 use super::event::{Fetched, Outcome, SlotProgress};
 use super::following::Following;
 use super::handle::{PartitionState, Shared, Standing, is_damage, not_leader};
-use super::health::Trouble;
 use super::leading::{Leading, Unanswered};
 use super::link::Downlink;
 use super::request::ProduceRequest;
@@ -40,8 +40,6 @@ pub(super) struct Partition {
     assignment: Arc<Assignment>,
     /// Whether `role` is not yet what the assignment says.
     is_waiting: bool,
-    /// The replica was elected, and plays no role until its log is salvaged.
-    pub(super) awaits_salvage: bool,
     /// Whether the role is another than when the shard last asked.
     has_new_role: bool,
     #[cfg(feature = "mutants")]
@@ -58,10 +56,9 @@ pub(super) struct Opened {
     pub(super) log: Log,
     /// What it tells of its producers.
     pub(super) producers: ProducerStates,
-    /// It may lack what was acknowledged.
-    pub(super) is_suspect: bool,
+    pub(super) trust: Trust,
     /// What it failed for the lack of before it was opened again; others are not to count on the broker until there is some.
-    pub(super) trouble: Option<Trouble>,
+    pub(super) shortage: Option<Lack>,
 }
 
 #[derive(Debug)]
@@ -93,7 +90,7 @@ impl Partition {
         opened: Opened,
         metrics: Arc<ShardMetrics>,
     ) -> Partition {
-        let Opened { mut log, producers, is_suspect, trouble } = opened;
+        let Opened { mut log, producers, trust, shortage } = opened;
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while it was being opened.
         log.set_options(log_options(&config));
@@ -101,16 +98,22 @@ impl Partition {
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
         let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
-        let refusal = damage.as_deref().map(RequestError::corrupt_log);
-        let is_outdated = damage.is_none() && outdated.is_some();
-        let refusal = refusal.or_else(|| outdated.as_deref().map(RequestError::storage_failed));
+        let (writes, state) = match (damage, outdated) {
+            (Some(what), _) => {
+                (Writes::Damaged(RequestError::corrupt_log(&what)), PartitionState::Corrupt { what })
+            }
+            (None, Some(what)) => {
+                (Writes::Outdated(RequestError::storage_failed(&what)), PartitionState::Outdated { what })
+            }
+            (None, None) => (Writes::Accepted, PartitionState::Online),
+        };
+        let health = Health::new(trust, writes, shortage);
         let reader = log.reader();
         let mut partition = Partition {
-            core: Core::new(broker, limits, shared, config, log, refusal, metrics),
+            core: Core::new(broker, limits, shared, config, log, health, metrics),
             role: Role::Idle,
             assignment,
             is_waiting: true,
-            awaits_salvage: false,
             has_new_role: false,
             #[cfg(feature = "mutants")]
             earlier: None,
@@ -118,11 +121,6 @@ impl Partition {
             scheduled: None,
         };
         partition.core.producers = producers;
-        partition.core.trouble = trouble;
-        partition.core.is_outdated = is_outdated;
-        if is_suspect {
-            partition.core.may_lack();
-        }
         partition.play(now);
         partition.core.publish_moves();
         partition.core.shared.publish_reader(reader);
@@ -130,14 +128,10 @@ impl Partition {
             partition.is_only_read(now, reason);
             return partition;
         }
-        partition.core.shared.publish_state(match (damage, outdated) {
-            (None, None) => PartitionState::Online,
-            (Some(what), _) => PartitionState::Corrupt { what },
-            (None, Some(what)) => {
-                tracing::warn!(partition = %partition.core.shared, what, "the partition accepts no records");
-                PartitionState::Outdated { what }
-            }
-        });
+        if let PartitionState::Outdated { what } = &state {
+            tracing::warn!(partition = %partition.core.shared, what, "the partition accepts no records");
+        }
+        partition.core.shared.publish_state(state);
         // There is room again, or it would not have been opened: others can count on the broker as soon as that is certain.
         partition.core.look_for_room();
         partition
@@ -163,8 +157,12 @@ impl Partition {
     }
 
     /// What keeps its log from taking records for now.
-    pub(super) fn trouble(&self) -> Option<Trouble> {
-        self.core.trouble
+    pub(super) fn shortage(&self) -> Option<Lack> {
+        self.core.health.shortage()
+    }
+
+    pub(super) fn awaits_salvage(&self) -> bool {
+        self.core.health.trust() == Trust::Salvaging
     }
 
     /// The broker that is followed.
@@ -226,24 +224,26 @@ impl Partition {
         let assignment = Arc::clone(&self.assignment);
         self.core.heard_of(&assignment);
         let is_elected = assignment.leader == Some(self.core.broker);
-        self.awaits_salvage |= is_elected && self.core.on_elected(&assignment);
-        let leads = is_elected && !self.awaits_salvage && self.core.is_usable(&assignment);
+        if is_elected {
+            self.core.on_elected(&assignment);
+        }
+        let leads = is_elected && self.core.is_usable(&assignment);
         let unanswered = self.end_role(leads);
         self.role = match assignment.leader {
-            _ if self.awaits_salvage => {
+            _ if self.awaits_salvage() => {
                 self.core.log.cancel_compaction();
                 Role::Idle
             }
             Some(_) if leads => self.lead(now, &assignment, unanswered),
             Some(leader) if leader != self.core.broker && self.core.is_followable(&assignment) => {
-                if assignment.is_counted && self.core.is_lacking() {
+                if assignment.is_counted && self.core.health.is_incomplete() {
                     self.core.wanted.push(Wanted::Distrust);
                 }
                 let following = Following::start(&mut self.core, leader, &assignment);
                 Role::Following(Box::new(following))
             }
             // Who can not lead says so: another replica may. Who only does not know the latest leadership yet waits for it.
-            Some(leader) if leader == self.core.broker && !self.core.is_outdated => {
+            Some(leader) if leader == self.core.broker && !self.core.health.is_outdated() => {
                 self.core.wanted.push(Wanted::Distrust);
                 Role::Idle
             }
@@ -342,7 +342,7 @@ impl Partition {
     /// What is to be told to the leader that is followed: slot, credit and ends.
     pub(super) fn take_progress(&mut self) -> Option<Progress> {
         match &mut self.role {
-            Role::Following(following) => following.take_progress(self.core.trouble.is_some()),
+            Role::Following(following) => following.take_progress(self.core.health.shortage().is_some()),
             Role::Leading(_) | Role::Idle => None,
         }
     }
@@ -374,7 +374,7 @@ impl Partition {
 
     /// Who is in sync by a decision about this registration, in which what is held against it was told, holds everything.
     fn trust(&mut self) {
-        let is_current = self.assignment.leader.is_some() && !self.is_waiting && !self.awaits_salvage;
+        let is_current = self.assignment.leader.is_some() && !self.is_waiting;
         if is_current && self.assignment.membership.in_sync.contains(&self.core.broker) {
             self.core.trust();
         }
@@ -383,8 +383,7 @@ impl Partition {
     /// What is to be read again to find damage; nothing where it is known to be, or where nothing is.
     pub(super) fn scrubbed(&self) -> Option<LogReader> {
         let log = &self.core.log;
-        let is_worthwhile =
-            !log.is_corrupt() && !log.is_poisoned() && log.start_offset() < log.high_watermark();
+        let is_worthwhile = self.core.is_intact() && log.start_offset() < log.high_watermark();
         is_worthwhile.then(|| log.reader())
     }
 

@@ -59,10 +59,7 @@ pub struct Follower {
     high_watermark: Offset,
     ends: Progress,
     is_counted: bool,
-    /// The log is to be dropped and fetched whole.
-    begins_anew: bool,
-    /// The last leader epoch and the end with which a damaged log must still be compared to the leader's.
-    uncompared: Option<(Option<LeaderEpoch>, Offset)>,
+    reset: Reset,
     /// The controller was told that nobody is to count on this replica.
     is_distrusted: bool,
     phase: Phase,
@@ -79,6 +76,16 @@ pub struct Follower {
     /// Where the log was last reset.
     reset_at: Option<Offset>,
     void_before: LeaderEpoch,
+}
+
+/// Whether the log must be dropped and fetched whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reset {
+    NotNeeded,
+    /// Only after the leader has shown that it has the log's committed records. Holds the leader epoch and the end to compare next.
+    AfterComparison(Option<LeaderEpoch>, Offset),
+    /// As soon as the controller no longer counts on the replica.
+    Due,
 }
 
 /// What it does at the moment.
@@ -112,8 +119,7 @@ impl Follower {
             high_watermark: start.high_watermark,
             ends: start.ends,
             is_counted: start.is_counted,
-            begins_anew: start.is_damaged,
-            uncompared: None,
+            reset: Reset::NotNeeded,
             is_distrusted: false,
             phase: Phase::Waiting,
             is_linked: false,
@@ -126,7 +132,7 @@ impl Follower {
             void_before: start.void_before,
         };
         follower.check();
-        if follower.begins_anew {
+        if start.is_damaged {
             follower.require_comparison();
             follower.distrust(actions);
         }
@@ -172,23 +178,30 @@ impl Follower {
         }
         self.retry_at = None;
         let (last_epoch, end);
-        (self.phase, (last_epoch, end)) = match self.uncompared {
-            Some(uncompared) if !self.is_counted => (Phase::Comparing, uncompared),
-            _ if self.begins_anew => (Phase::Asking, (None, Offset::ZERO)),
-            _ => (Phase::Asking, (self.last_epoch, self.ends.log_end)),
+        (self.phase, (last_epoch, end)) = match self.reset {
+            Reset::AfterComparison(epoch, end) if !self.is_counted => (Phase::Comparing, (epoch, end)),
+            Reset::AfterComparison(..) | Reset::Due => (Phase::Asking, (None, Offset::ZERO)),
+            Reset::NotNeeded => (Phase::Asking, (self.last_epoch, self.ends.log_end)),
         };
         actions.push(FollowerAction::Follow { leader_epoch: self.leader_epoch, last_epoch, end });
     }
 
     /// Requires a comparison with the leader before a damaged log is reset, unless this leader has accepted it already or nothing in it is committed.
     fn require_comparison(&mut self) {
-        if self.leader_start.is_none() && self.is_to_keep(self.log_start) {
-            self.uncompared = Some((self.last_epoch, self.ends.log_end));
-        }
+        self.reset = match self.leader_start.is_none() && self.is_to_keep(self.log_start) {
+            true => Reset::AfterComparison(self.last_epoch, self.ends.log_end),
+            false => Reset::Due,
+        };
+    }
+
+    fn needs_reset(&self) -> bool {
+        self.reset != Reset::NotNeeded
     }
 
     fn begin_anew(&mut self, actions: &mut Vec<FollowerAction>) {
-        self.begins_anew = true;
+        if !self.needs_reset() {
+            self.reset = Reset::Due;
+        }
         self.distrust(actions);
         self.ask(actions);
     }
@@ -227,7 +240,7 @@ impl Follower {
         if !matches!(self.phase, Phase::Asking | Phase::Comparing) {
             return;
         }
-        if self.begins_anew && self.is_counted {
+        if self.needs_reset() && self.is_counted {
             // While somebody counts on what it has, nothing of it is dropped. By having asked with nothing it has its
             // leader know, which would have it taken in again at once for what it said before.
             self.phase = Phase::Waiting;
@@ -235,13 +248,13 @@ impl Follower {
             self.distrust(actions);
             return;
         }
-        if let Some((_, end)) = self.uncompared {
+        if let Reset::AfterComparison(_, end) = self.reset {
             if self.phase == Phase::Comparing {
                 if from != end && self.is_to_keep(from) {
                     self.keep(now, from, actions);
                     return;
                 }
-                self.uncompared = None;
+                self.reset = Reset::Due;
             }
             self.ask(actions);
             return;
@@ -253,13 +266,13 @@ impl Follower {
             actions.push(FollowerAction::Truncate { to, is_committed: true });
             return;
         }
-        if !self.begins_anew && from != self.ends.log_end && self.is_to_keep(from) {
+        if !self.needs_reset() && from != self.ends.log_end && self.is_to_keep(from) {
             self.keep(now, from, actions);
             return;
         }
         // All of it lies before the leader's log, and what was not known to be committed never may have been.
         let is_dubious = from == log_start && self.high_watermark < from;
-        if self.begins_anew || from != self.ends.log_end || is_dubious {
+        if self.needs_reset() || from != self.ends.log_end || is_dubious {
             self.restart(from, actions);
             return;
         }
@@ -289,7 +302,8 @@ impl Follower {
         }
         match shared {
             _ if self.phase == Phase::Comparing => {
-                self.uncompared = shared.map(|to| (own.map(|own| own.epoch), to));
+                self.reset =
+                    shared.map_or(Reset::Due, |to| Reset::AfterComparison(own.map(|own| own.epoch), to));
                 self.ask(actions);
             }
             Some(to) if mutant::is_on(Mutant::TruncateBeforeHighWatermark) => {
@@ -411,7 +425,7 @@ impl Reactive for Follower {
             }
             FollowerInput::Truncated { ends, last_epoch } => self.cut(ends, last_epoch, actions),
             FollowerInput::Restarted { at } => {
-                self.begins_anew = false;
+                self.reset = Reset::NotNeeded;
                 self.reset_at = Some(at);
                 self.log_start = at;
                 self.high_watermark = at;
@@ -437,7 +451,7 @@ impl Reactive for Follower {
             }
             FollowerInput::Damaged => {
                 if !self.is_cutting() {
-                    if !self.begins_anew {
+                    if !self.needs_reset() {
                         self.require_comparison();
                     }
                     actions.push(FollowerAction::Unfollow);
@@ -450,7 +464,7 @@ impl Reactive for Follower {
                 self.is_counted = is_counted;
                 // Whoever counts on it by now may do so again: what was between is not always seen.
                 self.is_distrusted = false;
-                if self.begins_anew && self.phase == Phase::Waiting {
+                if self.needs_reset() && self.phase == Phase::Waiting {
                     self.distrust(actions);
                     self.ask(actions);
                 }

@@ -14,6 +14,7 @@
 pub mod action;
 pub mod epochs;
 pub mod follower;
+pub mod health;
 mod in_sync;
 pub mod leader;
 pub mod membership;
@@ -23,6 +24,7 @@ pub mod progress;
 pub use action::{FollowAnswer, FollowRefusal, FollowerAction, LeaderAction, Proposal, ResignReason};
 pub use epochs::{EpochEnd, Follow};
 pub use follower::{Follower, FollowerStart};
+pub use health::{Health, Mandate, Trust, Writes};
 pub use leader::{Leader, LeaderStart};
 pub use membership::{Membership, Replica};
 pub use message::{FollowerInput, LeaderInput, ProposalOutcome};

@@ -1,0 +1,287 @@
+//! The health of one replica while its log is open: whether it has every acknowledged record, and whether it accepts writes.
+//!
+//! ```text
+//!   Trust      opened as suspect ─► Unreported ── caught up, excluded, or elected uncleanly ─┐
+//!                                                                                            ▼    in the ISR
+//!              log was reset ─────► Refetching ── caught up, or elected uncleanly ───────► Suspect ──────────► Trusted
+//!
+//!              elected, and the log must be rebuilt first ─► Salvaging (until the log is opened again)
+//!
+//!   Writes     Outdated ── metadata caught up ─► Accepted ── partition is closed ─► Stopped
+//!              Outdated, Accepted ── damage ───► Damaged ─┬─ log was reset ───────► Accepted
+//!              any ── a write or sync failed ──► Failed ──┘
+//! ```
+//! The two are independent: a log that is refetched accepts writes, and a trusted one may be outdated. Storage persists the reasons for
+//! suspicion and reports them when the log is opened. Each input is a method, whose result says what the shard must publish.
+
+use quire_protocol::Offset;
+
+/// The health of a replica. `E` is the error for rejected writes, and `S` a resource that the log can run short of.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Health<E, S> {
+    trust: Trust,
+    writes: Writes<E>,
+    /// Outlasts the failed append until there is enough of the resource for other brokers to rely on this one again.
+    shortage: Option<S>,
+    /// A failed log is reset only once: a disk that fails again is left alone until the broker restarts.
+    was_reset_after_failure: bool,
+}
+
+/// Whether a replica has every record that it acknowledged.
+///
+/// An incomplete replica must reach the largest high watermark that a leader has sent it, `None` before the first. Its own log end is no
+/// guide: a divergent tail puts it too far, and a loss not far enough.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    /// It has them all.
+    Trusted,
+    /// It may be incomplete, and the metadata does not show that yet. Registration reports only the partitions that the broker knows of,
+    /// and its metadata may be older than its logs. It must not lead.
+    Unreported(Option<Offset>),
+    /// Its log was reset and has not caught up. It must not lead.
+    Refetching(Option<Offset>),
+    /// It is reported as suspect until the controller puts it in the ISR. It leads if it is elected.
+    Suspect,
+    /// It was elected, and neither leads nor follows until its log is rebuilt from the intact records.
+    Salvaging,
+}
+
+/// Whether a replica accepts writes, and if not, the error that rejects them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Writes<E> {
+    /// It accepts them.
+    Accepted,
+    /// The log has a later leader epoch than the metadata.
+    Outdated(E),
+    /// Records in the log are damaged.
+    Damaged(E),
+    /// A write or a sync failed.
+    Failed(E),
+    /// The partition is being closed or removed.
+    Stopped(E),
+}
+
+/// What an election allows the new leader to do with its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mandate {
+    /// Lead with the log as it is. Other replicas have the records too.
+    Clean,
+    /// Also recover records that a reset set aside: a salvage was interrupted, or the other replicas were given up during a refetch.
+    OnlyCopy,
+    /// Also give up records that are missing or damaged.
+    Unclean,
+}
+
+impl<E, S: Copy> Health<E, S> {
+    /// Creates the health of a log that was just opened.
+    pub fn new(trust: Trust, writes: Writes<E>, shortage: Option<S>) -> Health<E, S> {
+        Health { trust, writes, shortage, was_reset_after_failure: false }
+    }
+
+    /// Returns whether the replica has every record that it acknowledged.
+    pub fn trust(&self) -> Trust {
+        self.trust
+    }
+
+    /// Returns whether the replica must catch up before the controller may count on it.
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self.trust, Trust::Unreported(_) | Trust::Refetching(_))
+    }
+
+    /// Returns whether writes are rejected only because the metadata is behind the log.
+    pub fn is_outdated(&self) -> bool {
+        matches!(self.writes, Writes::Outdated(_))
+    }
+
+    /// Returns the error for writes, if they are rejected.
+    pub fn write_error(&self) -> Option<&E> {
+        match &self.writes {
+            Writes::Accepted => None,
+            Writes::Outdated(it) | Writes::Damaged(it) | Writes::Failed(it) | Writes::Stopped(it) => Some(it),
+        }
+    }
+
+    /// Returns the resource that the log is short of.
+    pub fn shortage(&self) -> Option<S> {
+        self.shortage
+    }
+
+    /// Returns whether only a shortage blocks writes, so that the log should keep trying to allocate space.
+    pub fn awaits_room(&self) -> bool {
+        self.shortage.is_some() && self.write_error().is_none()
+    }
+
+    /// Returns whether the replica may lead. The only replica of a partition leads even if it is damaged or outdated, so that its intact
+    /// records can be read.
+    pub fn may_lead(&self, is_only_replica: bool) -> bool {
+        let is_intact = self.write_error().is_none() && !self.is_incomplete();
+        self.trust != Trust::Salvaging && (is_only_replica || is_intact)
+    }
+
+    /// Returns whether a failed log may still be reset and refetched.
+    pub fn may_reset_after_failure(&self) -> bool {
+        !self.was_reset_after_failure
+    }
+
+    /// Handles metadata of the current broker epoch that does not count on the replica. The controller's later decisions can be relied on.
+    pub fn on_excluded(&mut self) {
+        if let Trust::Unreported(_) = self.trust {
+            self.trust = Trust::Suspect;
+        }
+    }
+
+    /// Handles the high watermark with which a leader accepted the replica as a follower.
+    pub fn on_leader_high_watermark(&mut self, high_watermark: Offset) {
+        if let Trust::Unreported(target) | Trust::Refetching(target) = &mut self.trust {
+            *target = (*target).max(Some(high_watermark));
+        }
+    }
+
+    /// Handles a follower's progress. Records before `safe_end` are as durable as the topic requires.
+    pub fn on_progress(&mut self, safe_end: Offset) {
+        if let Trust::Unreported(Some(target)) | Trust::Refetching(Some(target)) = self.trust
+            && safe_end >= target
+        {
+            self.trust = Trust::Suspect;
+        }
+    }
+
+    /// Handles current metadata that has the replica in the ISR, while its log is intact. Returns whether that ends the suspicion.
+    pub fn on_in_sync(&mut self) -> bool {
+        let is_cleared = self.trust == Trust::Suspect;
+        if is_cleared {
+            self.trust = Trust::Trusted;
+        }
+        is_cleared
+    }
+
+    /// Handles the replica's election. A log is intact if it is neither damaged nor failed.
+    pub fn on_elected(&mut self, mandate: Mandate, is_intact: bool, has_records_aside: bool) {
+        self.trust = match mandate {
+            Mandate::OnlyCopy | Mandate::Unclean if has_records_aside => Trust::Salvaging,
+            Mandate::Unclean if !is_intact => Trust::Salvaging,
+            Mandate::Unclean if self.is_incomplete() => Trust::Suspect,
+            Mandate::Clean | Mandate::OnlyCopy | Mandate::Unclean => self.trust,
+        };
+    }
+
+    /// Handles metadata that has reached the log's leader epoch. Returns whether writes resume.
+    pub fn on_epoch_reached(&mut self) -> bool {
+        let resumes = self.is_outdated();
+        if resumes {
+            self.writes = Writes::Accepted;
+        }
+        resumes
+    }
+
+    /// Handles damage in the log. Returns whether the state changed: an earlier reason to reject writes stays, unless it is temporary.
+    pub fn on_damage(&mut self, error: E) -> bool {
+        let is_first = matches!(self.writes, Writes::Accepted | Writes::Outdated(_));
+        if is_first {
+            // A damaged log neither appends nor looks for room, so a shortage would never end.
+            (self.writes, self.shortage) = (Writes::Damaged(error), None);
+        }
+        is_first
+    }
+
+    /// Handles a failed write or sync, and the shortage that caused it, if any.
+    pub fn on_failure(&mut self, error: E, shortage: Option<S>) {
+        (self.writes, self.shortage) = (Writes::Failed(error), shortage);
+    }
+
+    /// Handles the start of a shortage, or with `None` its end.
+    pub fn on_shortage(&mut self, shortage: Option<S>) {
+        self.shortage = shortage;
+    }
+
+    /// Handles the start of a reset of the log.
+    pub fn on_reset_started(&mut self, has_log_failed: bool) {
+        self.was_reset_after_failure |= has_log_failed;
+    }
+
+    /// Handles the end of a reset, which removes the log's damage and its records. Returns whether writes resume.
+    pub fn on_reset_done(&mut self) -> bool {
+        if self.trust != Trust::Salvaging {
+            self.trust = Trust::Refetching(None);
+        }
+        !matches!(std::mem::replace(&mut self.writes, Writes::Accepted), Writes::Accepted)
+    }
+
+    /// Handles the closing or removal of the partition. An earlier reason to reject writes stays.
+    pub fn on_stop(&mut self, error: E) {
+        if let Writes::Accepted = self.writes {
+            self.writes = Writes::Stopped(error);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Trust::{Refetching, Salvaging, Suspect, Trusted, Unreported};
+    use super::Writes::{Accepted, Damaged, Failed, Outdated, Stopped};
+    use super::*;
+
+    type Input = fn(&mut Health<u8, ()>);
+
+    #[test]
+    fn trust_follows_its_transition_table() {
+        let (five, nine) = (Some(Offset(5)), Some(Offset(9)));
+        let from = [
+            Trusted,
+            Unreported(None),
+            Unreported(five),
+            Refetching(None),
+            Refetching(nine),
+            Suspect,
+            Salvaging,
+        ];
+        let changed = |changes: &[(usize, Trust)]| {
+            let mut to = from;
+            changes.iter().for_each(|(at, trust)| to[*at] = *trust);
+            to
+        };
+        let table: [(Input, _); 11] = [
+            (|it| it.on_excluded(), changed(&[(1, Suspect), (2, Suspect)])),
+            (
+                |it| it.on_leader_high_watermark(Offset(5)),
+                changed(&[(1, Unreported(five)), (3, Refetching(five))]),
+            ),
+            (|it| it.on_progress(Offset(8)), changed(&[(2, Suspect)])),
+            (|it| it.on_progress(Offset(9)), changed(&[(2, Suspect), (4, Suspect)])),
+            (|it| _ = it.on_in_sync(), changed(&[(5, Trusted)])),
+            (|it| it.on_elected(Mandate::Clean, false, true), from),
+            (|it| it.on_elected(Mandate::OnlyCopy, false, false), from),
+            (|it| it.on_elected(Mandate::OnlyCopy, true, true), [Salvaging; 7]),
+            (|it| it.on_elected(Mandate::Unclean, false, false), [Salvaging; 7]),
+            (
+                |it| it.on_elected(Mandate::Unclean, true, false),
+                changed(&[1, 2, 3, 4].map(|at| (at, Suspect))),
+            ),
+            (|it| _ = it.on_reset_done(), changed(&[0, 1, 2, 4, 5].map(|at| (at, Refetching(None))))),
+        ];
+        for (row, (input, expected)) in table.into_iter().enumerate() {
+            let mut replicas = from.map(|trust| Health::new(trust, Accepted, None));
+            replicas.iter_mut().for_each(input);
+            assert_eq!(replicas.map(|it| it.trust), expected, "row {row}");
+        }
+        let leads = from.map(|trust| Health::<u8, ()>::new(trust, Accepted, None).may_lead(false));
+        assert_eq!(leads, [true, false, false, false, false, true, false]);
+    }
+
+    #[test]
+    fn writes_follow_their_transition_table() {
+        let from = [Accepted, Outdated(0), Damaged(0), Failed(0), Stopped(0)];
+        let table: [(Input, _); 5] = [
+            (|it| _ = it.on_epoch_reached(), [Accepted, Accepted, Damaged(0), Failed(0), Stopped(0)]),
+            (|it| _ = it.on_damage(1), [Damaged(1), Damaged(1), Damaged(0), Failed(0), Stopped(0)]),
+            (|it| it.on_failure(1, None), [const { Failed(1) }; 5]),
+            (|it| _ = it.on_reset_done(), [const { Accepted }; 5]),
+            (|it| it.on_stop(1), [Stopped(1), Outdated(0), Damaged(0), Failed(0), Stopped(0)]),
+        ];
+        for (row, (input, expected)) in table.into_iter().enumerate() {
+            let mut replicas = from.clone().map(|writes| Health::new(Trusted, writes, None));
+            replicas.iter_mut().for_each(input);
+            assert_eq!(replicas.map(|it| it.writes), expected, "row {row}");
+        }
+    }
+}
