@@ -7,12 +7,14 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
 use super::work::Completed;
+use super::work::state::Due;
 use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{
     Compaction, Failure, FailureKind, Job, Plan, Source, StepError, Stepped, SwapWork, Written,
 };
 use crate::manifest::{Compacted, SegmentEntry, SegmentName};
+use crate::recovery::DirectoryState;
 use crate::segment::{Extent, Segment};
 
 /// How a log is compacted.
@@ -156,8 +158,11 @@ impl Log {
         self.compacting.put_off_until = None;
         let last = self.manifest.segments[count - 1].sealed;
         // A marker of a clean close goes before there are files that a clean open would leave.
-        self.upkeep.is_checkpoint_due |= self.upkeep.is_marked_clean
-            || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end());
+        if self.maintenance.directory == DirectoryState::MarkedClean
+            || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end())
+        {
+            self.maintenance.due.insert(Due::Checkpoint);
+        }
     }
 
     /// How many segments end at or before `end`. The last one does not count, because the log continues from it.
@@ -192,7 +197,7 @@ impl Log {
     /// Where what may be compacted ends. Recovery never begins in it, nor finds a high watermark there: it would lie in a
     /// gap, and behind it what took the place of records that were read before.
     fn compactable_end(&self) -> Offset {
-        self.upkeep.checkpoint.min(self.upkeep.certain_high_watermark)
+        self.maintenance.checkpoint.offset.min(self.maintenance.checkpoint.high_watermark)
     }
 
     /// Whether a compaction or a merge is due or under way.
@@ -299,7 +304,7 @@ impl Log {
         if compaction.wants_serial() {
             // A job that is out has the manifest, and brings it back. How many segments there are in the end is looked at
             // then: compaction is what makes them fewer.
-            if self.upkeep.is_under_way || !self.manifest.has_serial() {
+            if self.maintenance.running.is_some() || !self.manifest.has_serial() {
                 return None;
             }
             compaction.give_serial(self.manifest.next_serial);
@@ -331,12 +336,13 @@ impl Log {
     fn plan(&mut self) -> Option<Plan> {
         let (now, wanted) = (self.compacting.decided_at, self.compacting.wanted?);
         // What retention is about to delete is not copied.
-        let is_early = self.upkeep.is_checkpoint_due || self.upkeep.retain_from.is_some();
-        if self.upkeep.is_under_way || is_early || self.compacting.written.is_some() {
+        let is_early =
+            self.maintenance.due.contains(Due::Checkpoint) || self.maintenance.due.deletion.is_some();
+        if self.maintenance.running.is_some() || is_early || self.compacting.written.is_some() {
             return None;
         }
         self.compacting.wanted = None;
-        if self.upkeep.is_marked_clean {
+        if self.maintenance.directory == DirectoryState::MarkedClean {
             return None;
         }
         match wanted {

@@ -34,13 +34,14 @@ use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
 use crate::poison::{Lack, Poison, PoisonReason};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
-use crate::recovery::{self, Absent, Corruption, Recovered, RecoveryReport};
+use crate::recovery::{self, Absent, Corruption, DirectoryState, Recovered, RecoveryReport};
 use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::suspicion::Suspicion;
 
 use compacting::Compacting;
-use work::{Flush, SpaceWanted, Upkeep};
+use work::Flush;
+use work::state::{AllocationStatus, Due, Maintenance, SpaceWanted};
 
 pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
@@ -125,7 +126,7 @@ pub struct Log {
     behind_to: Offset,
     epochs: EpochCache,
     flush: Flush,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     compacting: Compacting,
     poison: Poison,
     corruption: Option<Corruption>,
@@ -209,9 +210,7 @@ impl Log {
             failure,
             epochs,
             checkpoint,
-            is_marked_clean,
-            is_cut_unstored,
-            is_new,
+            directory,
             report,
         } = recovered;
         // A leadership that had not written yet when the log was closed.
@@ -232,7 +231,7 @@ impl Log {
             behind_to: Offset::ZERO,
             epochs,
             flush: Flush::default(),
-            upkeep: Upkeep::new(is_marked_clean, is_cut_unstored, is_new, checkpoint, high_watermark),
+            maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: Compacting::default(),
             poison: failure.map(Poison::from).unwrap_or_default(),
             corruption: report.corruption.clone(),
@@ -277,15 +276,15 @@ impl Log {
     pub fn start_epoch(&mut self, leader_epoch: LeaderEpoch) {
         assert!(leader_epoch >= self.tail.leader_epoch, "leader epochs never decrease");
         if self.enter_epoch(leader_epoch, self.tail.next_offset) {
-            self.upkeep.is_checkpoint_due = true;
+            self.maintenance.due.insert(Due::Checkpoint);
         }
     }
 
     /// Has the next job write a checkpoint, unless the last one covers all that is synced. Damage below a checkpoint is
     /// never taken for a torn tail. It costs the syncs of a few small files.
     pub fn request_checkpoint(&mut self) {
-        if self.durable.next_offset > self.upkeep.checkpoint {
-            self.upkeep.is_checkpoint_due = true;
+        if self.durable.next_offset > self.maintenance.checkpoint.offset {
+            self.maintenance.due.insert(Due::Checkpoint);
         }
     }
 
@@ -308,7 +307,7 @@ impl Log {
     pub fn set_options(&mut self, options: LogOptions) {
         if options.is_synced != self.options.is_synced {
             // The next recovery goes by the checkpoint to tell whether acknowledged records can be missing.
-            self.upkeep.is_checkpoint_due = true;
+            self.maintenance.due.insert(Due::Checkpoint);
             self.acked_unsynced_to = self.tail.next_offset;
         }
         self.options = options;
@@ -392,7 +391,7 @@ impl Log {
     /// Whether [`Log::restart_at`] makes good a failed write or sync: not where the log had no file yet, and it is not known
     /// what is there.
     pub fn can_begin_anew(&self) -> bool {
-        !self.upkeep.is_new
+        self.maintenance.directory != DirectoryState::Unwritten
     }
 
     /// What is damaged, if recovery found records damaged that were on disk.
@@ -409,7 +408,7 @@ impl Log {
     /// next job notes it on disk, so that the next open knows of damage that recovery would not come across.
     pub fn mark_corrupt(&mut self) {
         self.is_marked_corrupt = true;
-        self.upkeep.verdict = Some(Verdict::Suspect(Suspicion::DAMAGED));
+        self.maintenance.due.verdict = Some(Verdict::Suspect(Suspicion::DAMAGED));
     }
 
     /// What is held against this replica: found by recovery, or noted by an earlier process and not taken back yet.
@@ -421,7 +420,7 @@ impl Log {
     /// more, once the next job is done. Damage stays until the log begins anew.
     pub fn trust(&mut self) {
         if self.suspicion.is_any() && !self.is_corrupt() {
-            self.upkeep.verdict = Some(Verdict::Trusted);
+            self.maintenance.due.verdict = Some(Verdict::Trusted);
             self.aside.log_is_complete_at(self.tail.next_offset);
         }
     }
@@ -429,7 +428,8 @@ impl Log {
     /// Whether the next checkpoint is near and the owner knows more of the producers than it told. A snapshot that waits is replaced only
     /// by one that the checkpoint can store, because each costs time and under load the newest is never durable.
     pub fn wants_producers(&self) -> bool {
-        let is_storable = self.upkeep.is_checkpoint_due && self.durable.next_offset == self.tail.next_offset;
+        let is_storable = self.maintenance.due.contains(Due::Checkpoint)
+            && self.durable.next_offset == self.tail.next_offset;
         self.producers_told_to < self.tail.next_offset
             && self.is_checkpoint_near()
             && (self.producers.is_none() || is_storable)
@@ -449,7 +449,7 @@ impl Log {
     /// Gives back the descriptor and the maps of a log that is not in use, and asks for a checkpoint of it. The next
     /// append makes a job open it again. Does nothing while something is unsynced or a job is under way.
     pub fn rest(&mut self) {
-        if self.flush.unsynced_bytes > 0 || self.flush.is_under_way || self.upkeep.is_under_way {
+        if self.flush.unsynced_bytes > 0 || self.flush.is_under_way || self.maintenance.running.is_some() {
             return;
         }
         if let Some(active) = &mut self.active {
@@ -467,20 +467,22 @@ impl Log {
     /// Has the next job make that room, though no append waits for it. What comes of it is [`Completed::space`].
     pub fn look_for_room(&mut self) {
         if let Err(wanted) = self.space_for(self.room_wanted(), 1)
-            && !self.upkeep.is_rolling
+            && !self.maintenance.is_rolling()
         {
-            self.upkeep.is_refused_ahead = false;
-            self.upkeep.space.get_or_insert(wanted);
+            if self.is_refused_room() {
+                self.maintenance.allocation.status = AllocationStatus::Recovering;
+            }
+            self.maintenance.due.space.get_or_insert(wanted);
         }
     }
 
     /// Whether the last attempt to make room failed.
     pub fn is_refused_room(&self) -> bool {
-        self.upkeep.is_refused_ahead
+        self.maintenance.allocation.status == AllocationStatus::Failed
     }
 
     fn room_wanted(&self) -> u64 {
-        self.upkeep.refused_bytes.max(ROOM_BYTES_MIN.min(self.options.segment_bytes))
+        self.maintenance.allocation.rejected_bytes.max(ROOM_BYTES_MIN.min(self.options.segment_bytes))
     }
 
     /// Syncs everything, writes a checkpoint and the indexes, and marks the log clean. Blocks on the disk. Readers keep
@@ -489,7 +491,7 @@ impl Log {
     /// # Errors
     /// If the log can not be marked clean: it is recovered at the next open.
     pub fn close(mut self) -> Result<(), CloseError> {
-        if self.flush.is_under_way || self.upkeep.is_under_way || self.compacting.is_under_way {
+        if self.flush.is_under_way || self.maintenance.running.is_some() || self.compacting.is_under_way {
             return Err(CloseError::JobUnderWay);
         }
         self.drop_compaction();
@@ -498,7 +500,7 @@ impl Log {
         }
         if self.is_corrupt() {
             self.remove_clean_marker()?;
-            if let Some(Verdict::Suspect(why)) = self.upkeep.verdict {
+            if let Some(Verdict::Suspect(why)) = self.maintenance.due.verdict {
                 why.add_if_possible(&*self.shared.disk, &self.shared.dir);
             }
             return Err(CloseError::Corrupt);
@@ -523,15 +525,15 @@ impl Log {
         assert!(bytes <= SEGMENT_LEN_MAX, "an append fits a segment");
         match self.space_for(bytes, records) {
             Ok(file) => Ok(file),
-            Err(wanted) => match self.upkeep.refusal.take() {
+            Err(wanted) => match self.maintenance.allocation.error.take() {
                 // Said once; the next append has another attempt made.
                 Some(refusal) => {
-                    self.upkeep.refused_bytes = bytes;
+                    self.maintenance.allocation.rejected_bytes = bytes;
                     Err(refusal)
                 }
                 None => {
                     // A roll under way makes the space, and another one after it would leave an empty segment.
-                    self.upkeep.space = Some(wanted).filter(|_| !self.upkeep.is_rolling);
+                    self.maintenance.due.space = Some(wanted).filter(|_| !self.maintenance.is_rolling());
                     Err(AppendErrorKind::NoSpaceYet)
                 }
             },
@@ -540,7 +542,7 @@ impl Log {
 
     /// The file, if it has room for so many bytes and offsets; otherwise what has to be done to get it.
     fn space_for(&self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, SpaceWanted> {
-        let Some(active) = self.active.as_ref().filter(|_| !self.upkeep.is_rolling) else {
+        let Some(active) = self.active.as_ref().filter(|_| !self.maintenance.is_rolling()) else {
             return Err(SpaceWanted::Roll { bytes });
         };
         let Some(file) = &active.file else {
@@ -615,7 +617,7 @@ impl Log {
             let _ = file.write_at(position, &[IoSlice::new(&[0; frame::HEADER_LEN])]);
             // The file system allocates without reserving: the next attempt fills the space with zeros, to find out.
             self.active.as_mut().expect("it was written").writable = position;
-            self.upkeep.is_space_doubtful = true;
+            self.maintenance.allocation.is_unreserved = true;
             return AppendErrorKind::DiskFull;
         }
         AppendErrorKind::Poisoned(self.poison("write", error))

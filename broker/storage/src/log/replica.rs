@@ -7,11 +7,13 @@ use bytes::Bytes;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
 
-use super::{Log, Upkeep};
+use super::Log;
+use super::work::state::{Due, Maintenance};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, AppendFramesError, AppendFramesErrorKind};
 use crate::jobs::{CutDone, CutTo, CutWork};
 use crate::poison::Poison;
+use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
 use crate::suspicion::Suspicion;
 
@@ -52,10 +54,10 @@ impl Log {
             return Ok(());
         }
         // Said once; the next append has another attempt made.
-        if let Some(refusal) = self.upkeep.refusal.take() {
+        if let Some(refusal) = self.maintenance.allocation.error.take() {
             return Err(refusal);
         }
-        self.upkeep.is_mark_due = true;
+        self.maintenance.due.insert(Due::MarkCompacted);
         Err(AppendErrorKind::NoSpaceYet)
     }
 
@@ -66,12 +68,12 @@ impl Log {
         let Some(last) = headers.iter().rfind(|header| header.durable_floor > durable) else {
             return Ok(());
         };
-        if !self.upkeep.is_behind_noted {
+        if !self.maintenance.checkpoint.is_behind {
             // Said once; the next append has another attempt made.
-            if let Some(refusal) = self.upkeep.refusal.take() {
+            if let Some(refusal) = self.maintenance.allocation.error.take() {
                 return Err(refusal);
             }
-            self.upkeep.is_note_due = true;
+            self.maintenance.due.insert(Due::MarkBehind);
             return Err(AppendErrorKind::NoSpaceYet);
         }
         self.behind_to = last.next_offset();
@@ -120,13 +122,13 @@ impl Log {
     /// If `to` lies before the log start.
     pub fn truncate(&mut self, to: Offset) {
         assert!(to >= self.start_offset(), "a log is cut within itself");
-        self.upkeep.cut = Some(CutTo::End(to));
+        self.maintenance.due.cut = Some(CutTo::End(to));
     }
 
     /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
     /// passed them again, and the replica is suspect until [`Log::trust`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
-        self.upkeep.cut = Some(CutTo::Anew(at));
+        self.maintenance.due.cut = Some(CutTo::Anew(at));
     }
 
     /// Records before `to` are no part of the log any more once the next jobs are done; whole segments of them are
@@ -150,7 +152,7 @@ impl Log {
 
     /// Whether the log is about to be cut.
     pub(super) fn is_cutting(&self) -> bool {
-        self.upkeep.cut.is_some()
+        self.maintenance.due.cut.is_some()
     }
 
     pub(super) fn cut_work(&self, to: CutTo) -> CutWork {
@@ -165,7 +167,7 @@ impl Log {
             to,
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
-            is_new: self.upkeep.is_new,
+            is_new: self.maintenance.directory == DirectoryState::Unwritten,
         }
     }
 
@@ -173,7 +175,7 @@ impl Log {
     pub(super) fn was_cut(&mut self, done: CutDone) -> Offset {
         let CutDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
         let end = point.next_offset;
-        let is_anew = matches!(self.upkeep.cut, Some(CutTo::Anew(_)));
+        let is_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
         self.shared.cut(segments, manifest.log_start, end);
         self.manifest = manifest;
         self.active = None;
@@ -197,9 +199,10 @@ impl Log {
             let is_unwritten = is_new && self.aside.files().is_empty();
             self.suspicion = if is_unwritten { Suspicion::default() } else { Suspicion::UNCLEAN };
         }
-        let verdict = self.upkeep.verdict.take().filter(|_| !is_anew);
-        self.upkeep = Upkeep::new(false, false, is_new, end, self.high_watermark());
-        self.upkeep.verdict = verdict;
+        let verdict = self.maintenance.due.verdict.take().filter(|_| !is_anew);
+        let directory = if is_new { DirectoryState::Unwritten } else { DirectoryState::InUse };
+        self.maintenance = Maintenance::new(directory, end, self.high_watermark());
+        self.maintenance.due.verdict = verdict;
         self.forget_compaction();
         end
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quire_protocol::ids::Timestamp;
 
-use super::{Opening, Recovered, RecoveryReport, derived};
+use super::{DirectoryState, Opening, Recovered, RecoveryReport, derived};
 use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
 use crate::index::SegmentIndex;
@@ -48,9 +48,7 @@ pub(super) fn open(
         failure: None,
         epochs,
         checkpoint: clean.next_offset,
-        is_marked_clean: true,
-        is_cut_unstored: false,
-        is_new: false,
+        directory: DirectoryState::MarkedClean,
         report,
     })
 }

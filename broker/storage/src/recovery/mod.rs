@@ -119,14 +119,32 @@ pub(crate) struct Recovered {
     pub(crate) epochs: EpochCache,
     /// What the checkpoint on disk covers.
     pub(crate) checkpoint: Offset,
-    /// The clean marker is still there.
-    pub(crate) is_marked_clean: bool,
-    /// The manifest on disk does not say yet where the log was cut: there was no room. Until it does, every recovery
-    /// cuts the log again.
-    pub(crate) is_cut_unstored: bool,
-    /// There was never a segment: a marker is all that is on disk.
-    pub(crate) is_new: bool,
+    pub(crate) directory: DirectoryState,
     pub(crate) report: RecoveryReport,
+}
+
+/// The state of a log's directory, as far as the next job has to respect it.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirectoryState {
+    /// The log never had a segment, and only its marker is on disk.
+    Unwritten,
+    /// The clean marker of the last close still exists. It is removed before anything changes.
+    MarkedClean,
+    /// The disk was too full to store where recovery cut the log. Every recovery cuts it again until a manifest is stored.
+    StaleManifest,
+    #[default]
+    InUse,
+}
+
+impl DirectoryState {
+    /// Moves to `InUse` if this is `state`, and returns whether it was.
+    pub(crate) fn leave(&mut self, state: DirectoryState) -> bool {
+        let was = *self == state;
+        if was {
+            *self = DirectoryState::InUse;
+        }
+        was
+    }
 }
 
 /// What is opened where nothing is.
@@ -304,9 +322,7 @@ impl Opening<'_> {
             failure: None,
             epochs: EpochCache::new(),
             checkpoint: Offset::ZERO,
-            is_marked_clean: false,
-            is_cut_unstored: false,
-            is_new: true,
+            directory: DirectoryState::Unwritten,
             report: RecoveryReport { was_clean: true, removed, suspicion, ..RecoveryReport::default() },
         })
     }

@@ -11,7 +11,9 @@ use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use super::anew::Anew;
 use super::derived::{self, Covered};
 use super::scan::{self, Cut, Piece, Scan, Totals};
-use super::{Corruption, FileBytes, Opening, Recovered, RecoveryReport, log_file, sync_directories};
+use super::{
+    Corruption, DirectoryState, FileBytes, Opening, Recovered, RecoveryReport, log_file, sync_directories,
+};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode};
 use crate::epochs::EpochCache;
@@ -315,9 +317,7 @@ impl Ending<'_> {
             failure: None,
             epochs,
             checkpoint: self.start.point.next_offset,
-            is_marked_clean: false,
-            is_cut_unstored: false,
-            is_new: false,
+            directory: DirectoryState::InUse,
             report: self.report,
         })
     }
@@ -384,9 +384,7 @@ impl Ending<'_> {
             durable,
             epochs,
             checkpoint: durable.next_offset,
-            is_marked_clean: false,
-            is_cut_unstored: false,
-            is_new: false,
+            directory: DirectoryState::InUse,
             failure: Some(PoisonReason { operation, error: error.to_string(), lack: Some(lack) }),
             report: self.report,
         })
@@ -420,9 +418,7 @@ impl Ending<'_> {
             epochs,
             failure: None,
             checkpoint: if is_stored { tail.next_offset } else { self.start.point.next_offset },
-            is_marked_clean: false,
-            is_cut_unstored: on_disk.is_some(),
-            is_new: false,
+            directory: if on_disk.is_some() { DirectoryState::StaleManifest } else { DirectoryState::InUse },
             report: self.report,
         })
     }

@@ -4,6 +4,7 @@
 //! a sync is out, appends go on; the next sync covers all of them. That is group commit without a timer.
 
 mod pieces;
+pub(super) mod state;
 
 use std::io;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
+use self::state::{AllocationStatus, Deletion, Due, SpaceWanted};
 use super::{Active, Log};
 use crate::checkpoint::{CLEAN_FILE_NAME, Checkpoint};
 use crate::disk::DiskFile;
@@ -21,6 +23,7 @@ use crate::jobs::{
 };
 use crate::manifest::{Compacted, Manifest, Sealed, SegmentEntry, SegmentName};
 use crate::poison::PoisonReason;
+use crate::recovery::DirectoryState;
 use crate::retention::{Retained, RetentionReason};
 use crate::segment::Segment;
 use crate::suspicion::Suspicion;
@@ -88,101 +91,13 @@ pub(super) struct Unsynced {
     end: Checkpoint,
 }
 
-/// Account of everything else that is done to files.
-#[derive(Debug, Default)]
-pub(super) struct Upkeep {
-    pub(super) is_under_way: bool,
-    /// It makes the space that an append lacked.
-    is_for_append: bool,
-    /// What the last append lacked.
-    pub(super) space: Option<SpaceWanted>,
-    /// The active segment is being sealed: nothing is appended to it.
-    pub(super) is_rolling: bool,
-    /// Why the last attempt to make space failed, if no append was told yet.
-    pub(super) refusal: Option<AppendErrorKind>,
-    /// What the last append that was refused for that needed (bytes).
-    pub(super) refused_bytes: u64,
-    /// A write into allocated space found none.
-    pub(super) is_space_doubtful: bool,
-    pub(super) is_checkpoint_due: bool,
-    /// The last attempt to write a checkpoint found no room.
-    is_checkpoint_refused: bool,
-    /// The checkpoint on disk says that durable floors prove nothing.
-    pub(super) is_behind_noted: bool,
-    /// An append waits for a checkpoint that says so.
-    pub(super) is_note_due: bool,
-    /// An append waits for a manifest that says that there are compacted frames.
-    pub(super) is_mark_due: bool,
-    /// The clean marker of the last shutdown is still there; it goes before anything is changed.
-    pub(super) is_marked_clean: bool,
-    /// The manifest on disk does not list yet where recovery cut the log. The next change of it does.
-    is_cut_unstored: bool,
-    /// There was never a segment: nothing but the marker that says so is on disk.
-    pub(super) is_new: bool,
-    /// Allocating ahead found no room: wait until an append needs it.
-    pub(super) is_refused_ahead: bool,
-    /// That there is no room was said, and allocating ahead has found none since.
-    is_refusal_said: bool,
-    is_seal_due: bool,
-    /// The log is to be cut; nothing is appended before it was.
-    pub(super) cut: Option<CutTo>,
-    /// What is to be noted of the replica's trustworthiness.
-    pub(super) verdict: Option<Verdict>,
-    /// Segments before this offset are to be deleted.
-    pub(super) retain_from: Option<Offset>,
-    /// Why.
-    retain_reason: Option<RetentionReason>,
-    /// It was chosen for being where a segment ended.
-    is_segment_end: bool,
-    /// The owner's uptime (ms) when it last looked at how old records are; `None` before the first look.
-    looked_at_ms: Option<u64>,
-    /// Bytes synced since the last checkpoint.
-    synced_bytes: u64,
-    /// Everything below was covered by a sync when the checkpoint on disk was written.
-    pub(super) checkpoint: Offset,
-    /// Whatever happens, an open finds the high watermark here or beyond: the checkpoint on disk says so.
-    pub(super) certain_high_watermark: Offset,
-}
-
-impl Upkeep {
-    /// Of a log just opened, of which everything below `checkpoint` is known to be durable, and every open finds this high
-    /// watermark.
-    pub(super) fn new(
-        is_marked_clean: bool,
-        is_cut_unstored: bool,
-        is_new: bool,
-        checkpoint: Offset,
-        certain_high_watermark: Offset,
-    ) -> Upkeep {
-        Upkeep {
-            is_marked_clean,
-            is_cut_unstored,
-            is_new,
-            checkpoint,
-            certain_high_watermark,
-            ..Upkeep::default()
-        }
-    }
-}
-
-/// What an append lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SpaceWanted {
-    /// The active segment's file is not open.
-    Open,
-    /// Space up to `end` (bytes) in the active segment's file.
-    Grow { end: u64 },
-    /// Another segment, with room for so many bytes.
-    Roll { bytes: u64 },
-}
-
 impl Log {
     /// The next job that is due, if any; run it on a thread that may block, and bring its result to
     /// [`Log::complete`]. Ask again until there is none, after appends and after completions. At most one sync and
     /// one other job of a log are out at a time.
     pub fn next_job(&mut self, want: Want) -> Option<Job> {
         // A log that begins anew leaves its damage behind, and files that could not be written or synced.
-        let begins_anew = matches!(self.upkeep.cut, Some(CutTo::Anew(_)));
+        let begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
         if self.is_poisoned() && !begins_anew {
             // What was being compacted holds memory, and others wait for it to be over.
             self.cancel_compaction();
@@ -203,9 +118,9 @@ impl Log {
         }
         // A cut waits for the sync that is out, and syncs what is left itself; and for a compaction to be given up.
         let is_waiting = self.is_cutting() && (self.flush.is_under_way || self.compacting.is_busy());
-        if !self.upkeep.is_under_way
+        if self.maintenance.running.is_none()
             && !is_waiting
-            && let Some(work) = self.next_upkeep()
+            && let Some(work) = self.next_maintenance()
         {
             return Some(self.upkeep_job(work));
         }
@@ -214,23 +129,24 @@ impl Log {
 
     /// All that is done to a damaged log: the next open is to know of it.
     fn next_verdict(&mut self) -> Option<Job> {
-        if self.upkeep.is_under_way {
+        if self.maintenance.running.is_some() {
             return None;
         }
-        let verdict = self.upkeep.verdict.take()?;
+        let verdict = self.maintenance.due.verdict.take()?;
         Some(self.upkeep_job(UpkeepWork::Judge(verdict)))
     }
 
     fn upkeep_job(&mut self, work: UpkeepWork) -> Job {
-        self.upkeep.is_under_way = true;
-        Job::upkeep(self.place(), work)
+        let job = Job::upkeep(self.place(), work);
+        self.maintenance.running = Some(job.kind());
+        job
     }
 
     pub(super) fn place(&self) -> Place {
         Place {
             disk: Arc::clone(&self.shared.disk),
             dir: self.shared.dir.clone(),
-            is_marked_clean: self.upkeep.is_marked_clean,
+            is_marked_clean: self.maintenance.directory == DirectoryState::MarkedClean,
         }
     }
 
@@ -277,37 +193,36 @@ impl Log {
     /// Segments before `offset` are to be deleted by the next job.
     pub(crate) fn retain_from(&mut self, offset: Offset, reason: RetentionReason) {
         // Recovery starts at the checkpoint, and needs its segment or the one right behind it.
-        if offset > self.upkeep.checkpoint {
-            self.upkeep.is_checkpoint_due = true;
+        if offset > self.maintenance.checkpoint.offset {
+            self.maintenance.due.insert(Due::Checkpoint);
         }
-        self.upkeep.retain_from = Some(offset);
-        self.upkeep.retain_reason = Some(reason);
-        self.upkeep.is_segment_end = false;
+        self.maintenance.due.deletion = Some(Deletion { before: offset, is_segment_end: false });
+        self.maintenance.retention_reason = Some(reason);
     }
 
     /// The same, of an offset where a segment ends: if there is none any more by then, nothing is deleted.
     pub(crate) fn retain_from_segment(&mut self, offset: Offset, reason: RetentionReason) {
         // A requested log start that deletes more is not replaced, because the request may not come again.
-        if !self.upkeep.is_segment_end && self.upkeep.retain_from.is_some_and(|from| from >= offset) {
+        if self.maintenance.due.deletion.is_some_and(|due| !due.is_segment_end && due.before >= offset) {
             return;
         }
         self.retain_from(offset, reason);
-        self.upkeep.is_segment_end = true;
+        self.maintenance.due.deletion = Some(Deletion { before: offset, is_segment_end: true });
     }
 
     /// The owner looks at how old records are; when it did before (ms of its uptime).
     pub(crate) fn looks_at_ages(&mut self, uptime_ms: u64) -> Option<u64> {
-        self.upkeep.looked_at_ms.replace(uptime_ms)
+        self.maintenance.ages_checked_at_ms.replace(uptime_ms)
     }
 
     /// The active segment is to be sealed by the next job.
     pub(crate) fn seal_active(&mut self) {
-        self.upkeep.is_seal_due = true;
+        self.maintenance.due.insert(Due::Seal);
     }
 
     /// The next open recovers the log, also if nothing was written since the last close.
     pub(super) fn remove_clean_marker(&self) -> Result<(), CloseError> {
-        if !self.upkeep.is_marked_clean {
+        if self.maintenance.directory != DirectoryState::MarkedClean {
             return Ok(());
         }
         small_file::remove(&*self.shared.disk, &self.shared.dir, CLEAN_FILE_NAME)
@@ -316,12 +231,13 @@ impl Log {
     }
 
     pub(super) fn finish(mut self) -> Result<(), CloseError> {
-        if let Some(verdict) = self.upkeep.verdict.take() {
+        if let Some(verdict) = self.maintenance.due.verdict.take() {
             self.upkeep_job(UpkeepWork::Judge(verdict)).run().into_result()?;
-            self.upkeep.is_marked_clean = false;
+            self.maintenance.directory.leave(DirectoryState::MarkedClean);
         }
-        let is_untouched = self.upkeep.is_marked_clean && !self.upkeep.is_checkpoint_due;
-        if is_untouched || self.upkeep.is_new {
+        let is_untouched = self.maintenance.directory == DirectoryState::MarkedClean
+            && !self.maintenance.due.contains(Due::Checkpoint);
+        if is_untouched || self.maintenance.directory == DirectoryState::Unwritten {
             return Ok(());
         }
         if let Some(work) = self.next_sync() {
@@ -344,7 +260,7 @@ impl Log {
     /// Writes the checkpoint of a log that is synced to its end.
     fn store_end(&mut self) -> Result<Checkpoint, CloseError> {
         let place = self.place();
-        if self.upkeep.is_cut_unstored {
+        if self.maintenance.directory == DirectoryState::StaleManifest {
             self.manifest
                 .store(&*place.disk, &place.dir)
                 .map_err(|source| CloseError::Io { operation: "replacing the manifest", source })?;
@@ -372,20 +288,20 @@ impl Log {
         })
     }
 
-    fn next_upkeep(&mut self) -> Option<UpkeepWork> {
-        match self.upkeep.cut {
+    fn next_maintenance(&mut self) -> Option<UpkeepWork> {
+        match self.maintenance.due.cut {
             Some(CutTo::End(to)) if self.is_nothing_beyond(to) => return Some(UpkeepWork::CutNothing),
             Some(to) => return Some(UpkeepWork::Cut(self.cut_work(to))),
             None => {}
         }
-        if let Some(verdict) = self.upkeep.verdict.take() {
+        if let Some(verdict) = self.maintenance.due.verdict.take() {
             return Some(UpkeepWork::Judge(verdict));
         }
         if let Some(files) = self.aside.take_replaced(self.durable.next_offset) {
             return Some(UpkeepWork::DeleteAside(files));
         }
-        let wanted = self.upkeep.space.take();
-        self.upkeep.is_for_append = wanted.is_some();
+        let wanted = self.maintenance.due.space.take();
+        self.maintenance.allocation.is_for_append = wanted.is_some();
         if let Some(wanted) = wanted {
             return Some(match wanted {
                 SpaceWanted::Open => self.open_work()?,
@@ -393,17 +309,19 @@ impl Log {
                 SpaceWanted::Roll { bytes } => self.roll_work(bytes),
             });
         }
-        if std::mem::take(&mut self.upkeep.is_mark_due) {
-            self.upkeep.is_for_append = true;
+        if self.maintenance.due.remove(Due::MarkCompacted) {
+            self.maintenance.allocation.is_for_append = true;
             let compacted = self.manifest.compacted.or(Some(Compacted::default()));
             return Some(UpkeepWork::Mark(Manifest { compacted, ..self.manifest.clone() }));
         }
         // Tried once for each append that waits for it: what makes room has its turn in between.
-        if !self.upkeep.is_new && std::mem::take(&mut self.upkeep.is_note_due) {
-            self.upkeep.is_for_append = true;
+        if self.maintenance.directory != DirectoryState::Unwritten
+            && self.maintenance.due.remove(Due::MarkBehind)
+        {
+            self.maintenance.allocation.is_for_append = true;
             return Some(UpkeepWork::Checkpoint(self.checkpoint_work(true)));
         }
-        if std::mem::take(&mut self.upkeep.is_seal_due) && self.has_active_frames() {
+        if self.maintenance.due.remove(Due::Seal) && self.has_active_frames() {
             return Some(self.roll_work(0));
         }
         if self.is_growth_due() {
@@ -414,17 +332,18 @@ impl Log {
         }
         // Without room for a checkpoint recovery reads more, and deletion is what makes room. What is being compacted stays
         // until that is over.
-        let may_retain = |from| {
-            (from <= self.upkeep.checkpoint || self.upkeep.is_checkpoint_refused && self.survives_to(from))
-                && !self.compacting.is_busy()
-        };
-        if self.upkeep.retain_from.is_some_and(may_retain) {
-            let from = self.upkeep.retain_from.take()?;
-            return self.retain_work(from);
+        if let Some(Deletion { before, .. }) = self.maintenance.due.deletion
+            && (before <= self.maintenance.checkpoint.offset
+                || self.maintenance.checkpoint.is_overdue && self.survives_to(before))
+            && !self.compacting.is_busy()
+        {
+            self.maintenance.due.deletion = None;
+            return self.retain_work(before);
         }
-        if !self.upkeep.is_new && std::mem::take(&mut self.upkeep.is_checkpoint_due) {
-            // Until it is done.
-            self.upkeep.is_checkpoint_refused = true;
+        if self.maintenance.directory != DirectoryState::Unwritten
+            && self.maintenance.due.remove(Due::Checkpoint)
+        {
+            self.maintenance.checkpoint.is_overdue = true;
             return Some(UpkeepWork::Checkpoint(self.checkpoint_work(false)));
         }
         None
@@ -465,7 +384,7 @@ impl Log {
         };
         let last_step = self.step(active.writable / 2);
         let left = active.writable.saturating_sub(active.segment.position());
-        !self.upkeep.is_refused_ahead && active.writable < active.segment.size_limit() && left < last_step / 2
+        !self.is_refused_room() && active.writable < active.segment.size_limit() && left < last_step / 2
     }
 
     /// The next step of the active segment, at least up to `needed` (bytes).
@@ -478,12 +397,11 @@ impl Log {
             from: active.writable,
             needed,
             end,
-            is_zeroed: self.is_syncing_little() || self.upkeep.is_space_doubtful,
+            is_zeroed: self.is_syncing_little() || self.maintenance.allocation.is_unreserved,
         }))
     }
 
-    fn roll_work(&mut self, bytes: u64) -> UpkeepWork {
-        self.upkeep.is_rolling = true;
+    fn roll_work(&self, bytes: u64) -> UpkeepWork {
         let size_limit = self.options.segment_bytes;
         // A log that filled a segment will fill the next; one that is sealed by age stays small.
         let filled = self.active.as_ref().map_or(0, |active| active.segment.position());
@@ -495,8 +413,8 @@ impl Log {
             base_offset: self.tail.next_offset,
             needed: bytes,
             end: first,
-            is_zeroed: self.is_syncing_little() || self.upkeep.is_space_doubtful,
-            is_first: self.upkeep.is_new,
+            is_zeroed: self.is_syncing_little() || self.maintenance.allocation.is_unreserved,
+            is_first: self.maintenance.directory == DirectoryState::Unwritten,
         })
     }
 
@@ -513,8 +431,8 @@ impl Log {
     }
 
     pub(super) fn is_checkpoint_near(&self) -> bool {
-        self.upkeep.is_checkpoint_due
-            || self.upkeep.synced_bytes >= self.options.checkpoint_interval_bytes / 2
+        self.maintenance.due.contains(Due::Checkpoint)
+            || self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes / 2
     }
 
     /// `is_behind` if it is to say so for what is about to be appended.
@@ -526,7 +444,7 @@ impl Log {
             ..self.durable
         };
         // From here on: what is appended while it is being written would be taken for caught up by a checkpoint before it.
-        self.upkeep.is_behind_noted &= checkpoint.is_behind;
+        self.maintenance.checkpoint.is_behind &= checkpoint.is_behind;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
         CheckpointWork {
@@ -570,7 +488,7 @@ impl Log {
         assert!(point.next_offset > self.durable.next_offset, "a sync covers what was unsynced");
         if self.durable.next_offset < self.acked_unsynced_to && self.acked_unsynced_to <= point.next_offset {
             // What the checkpoint on disk says of the log is over.
-            self.upkeep.is_checkpoint_due = true;
+            self.maintenance.due.insert(Due::Checkpoint);
         }
         self.durable = point;
         self.flush.unsynced_bytes -= bytes;
@@ -579,18 +497,20 @@ impl Log {
             average => (average * 7 + bytes) / 8,
         };
         self.flush.sealed.retain(|unsynced| unsynced.end.next_offset > point.next_offset);
-        self.upkeep.synced_bytes += bytes;
-        if self.upkeep.synced_bytes >= self.options.checkpoint_interval_bytes {
-            self.upkeep.is_checkpoint_due = true;
+        self.maintenance.checkpoint.bytes_synced_since += bytes;
+        if self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes {
+            self.maintenance.due.insert(Due::Checkpoint);
         }
         Completed { durable_end: Some(point.next_offset), ..Completed::default() }
     }
 
     fn kept_up(&mut self, result: Result<UpkeepDone, Failure>) -> Completed {
-        self.upkeep.is_under_way = false;
+        let is_fatal = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal);
+        self.maintenance.is_roll_abandoned = is_fatal && self.maintenance.is_rolling();
+        self.maintenance.running = None;
         match result {
             Ok(done) => {
-                self.upkeep.is_marked_clean = false;
+                self.maintenance.directory.leave(DirectoryState::MarkedClean);
                 self.upkeep_done(done)
             }
             Err(failure) => self.upkeep_failed(failure),
@@ -604,10 +524,13 @@ impl Log {
                 let active = self.active.as_mut().expect("the job opened it");
                 active.segment.set_file(&file);
                 // The file's length says nothing of space that a write did not find.
-                active.writable =
-                    if self.upkeep.is_space_doubtful { active.segment.position() } else { writable };
+                active.writable = if self.maintenance.allocation.is_unreserved {
+                    active.segment.position()
+                } else {
+                    writable
+                };
                 active.file = Some(file);
-                self.upkeep.space = None;
+                self.maintenance.due.space = None;
                 completed.space = true;
             }
             UpkeepDone::Grown { end } => {
@@ -616,56 +539,52 @@ impl Log {
                 completed.space = true;
             }
             UpkeepDone::Rolled { manifest, name, file, writable } => {
-                self.manifest = manifest;
-                self.upkeep.is_cut_unstored = false;
+                self.manifest_stored(manifest);
                 // A log that acknowledges before it syncs says so on disk from its first record on.
-                self.upkeep.is_checkpoint_due |= self.upkeep.is_new && !self.options.is_synced;
-                self.upkeep.is_new = false;
-                self.upkeep.is_rolling = false;
-                self.upkeep.is_seal_due = false;
+                if self.maintenance.directory.leave(DirectoryState::Unwritten) && !self.options.is_synced {
+                    self.maintenance.due.insert(Due::Checkpoint);
+                }
+                self.maintenance.due.remove(Due::Seal);
                 self.rolled(name, file, writable);
                 self.has_space();
                 completed.space = true;
             }
             UpkeepDone::Retained { manifest, removed } => {
                 let (from, to) = (self.manifest.log_start, manifest.log_start);
-                let reason = self.upkeep.retain_reason.unwrap_or(RetentionReason::LogStart);
+                let reason = self.maintenance.retention_reason.unwrap_or(RetentionReason::LogStart);
                 completed.retained = (from < to).then_some(Retained { from, to, reason });
                 self.shared.drop_segments(removed, manifest.log_start);
                 if self.epochs.forget_before(manifest.log_start) {
                     self.shared.show_epochs(&self.epochs);
                 }
                 completed.log_start = Some(manifest.log_start);
-                self.manifest = manifest;
-                self.upkeep.is_cut_unstored = false;
+                self.manifest_stored(manifest);
             }
             UpkeepDone::Compacted { manifest, replaced } => {
-                self.manifest = manifest;
+                self.manifest_stored(manifest);
                 self.compaction_listed(replaced);
-                self.upkeep.is_cut_unstored = false;
                 // If no segment ends there any more, retention chooses again.
                 let is_boundary =
                     |offset| self.manifest.segments.iter().any(|entry| entry.name.base_offset == offset);
-                self.upkeep.retain_from.take_if(|from| self.upkeep.is_segment_end && !is_boundary(*from));
+                self.maintenance.due.deletion.take_if(|due| due.is_segment_end && !is_boundary(due.before));
             }
             UpkeepDone::Marked { manifest } => {
-                self.manifest = manifest;
-                self.upkeep.is_cut_unstored = false;
+                self.manifest_stored(manifest);
                 completed.space = true;
             }
             UpkeepDone::Cut(done) => {
-                completed.begins_anew = matches!(self.upkeep.cut, Some(CutTo::Anew(_)));
+                completed.begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
                 completed.cut = Some(self.was_cut(*done));
                 completed.space = true;
             }
             UpkeepDone::AsideDeleted => {}
             UpkeepDone::CutNothing => {
-                self.upkeep.cut = None;
+                self.maintenance.due.cut = None;
                 completed.cut = Some(self.tail.next_offset);
                 completed.space = true;
             }
             UpkeepDone::CutRefused => {
-                self.upkeep.cut = None;
+                self.maintenance.due.cut = None;
                 completed.is_cut_refused = true;
                 completed.space = true;
             }
@@ -673,25 +592,32 @@ impl Log {
             UpkeepDone::Judged(Verdict::Trusted) => self.suspicion = Suspicion::default(),
             UpkeepDone::Checkpointed { checkpoint, stored } => {
                 stored.iter().for_each(|segment| segment.index_was_stored());
-                self.upkeep.checkpoint = checkpoint.next_offset;
-                self.upkeep.certain_high_watermark = checkpoint.high_watermark;
-                self.upkeep.is_checkpoint_refused = false;
-                self.upkeep.is_behind_noted = checkpoint.is_behind;
+                self.maintenance.checkpoint.offset = checkpoint.next_offset;
+                self.maintenance.checkpoint.high_watermark = checkpoint.high_watermark;
+                self.maintenance.checkpoint.is_overdue = false;
+                self.maintenance.checkpoint.is_behind = checkpoint.is_behind;
                 completed.space = checkpoint.is_behind;
-                self.upkeep.synced_bytes = 0;
+                self.maintenance.checkpoint.bytes_synced_since = 0;
             }
         }
         completed
     }
 
+    fn manifest_stored(&mut self, manifest: Manifest) {
+        self.manifest = manifest;
+        self.maintenance.directory.leave(DirectoryState::StaleManifest);
+    }
+
     fn has_space(&mut self) {
         // What was asked for meanwhile is asked for again, in view of what there is now.
-        self.upkeep.space = None;
-        self.upkeep.refusal = None;
-        self.upkeep.is_refused_ahead = false;
-        self.upkeep.is_space_doubtful = false;
+        self.maintenance.due.space = None;
+        let allocation = &mut self.maintenance.allocation;
+        allocation.error = None;
+        allocation.is_unreserved = false;
         // The little that an append needs may still fit when the disk is all but full.
-        self.upkeep.is_refusal_said &= self.upkeep.is_for_append;
+        let is_recovering = allocation.is_for_append && allocation.status != AllocationStatus::Healthy;
+        allocation.status =
+            if is_recovering { AllocationStatus::Recovering } else { AllocationStatus::Healthy };
     }
 
     /// Appends go on in a new segment.
@@ -724,20 +650,19 @@ impl Log {
             FailureKind::Fatal => {
                 let reason = self.poison(operation, &error);
                 // What a cut that failed left is not known, and it is not tried again.
-                self.upkeep.cut = None;
+                self.maintenance.due.cut = None;
                 return Completed { poisoned: Some((*reason).clone()), space: true, ..Completed::default() };
             }
         };
         // Said once, however often it is tried again until there is space.
-        if !std::mem::replace(&mut self.upkeep.is_refusal_said, true) {
+        if self.maintenance.allocation.status == AllocationStatus::Healthy {
             tracing::warn!(log = %self.shared.dir.display(), operation, %error, "work on the log's files is postponed");
         }
-        self.upkeep.is_rolling = false;
         // An append is told of the attempt that was made for it, and has one made if that was none.
-        self.upkeep.refusal = self.upkeep.is_for_append.then_some(refusal);
-        self.upkeep.is_refused_ahead = true;
+        self.maintenance.allocation.error = self.maintenance.allocation.is_for_append.then_some(refusal);
+        self.maintenance.allocation.status = AllocationStatus::Failed;
         // Not at once again: the next interval is soon enough.
-        self.upkeep.synced_bytes = 0;
+        self.maintenance.checkpoint.bytes_synced_since = 0;
         Completed { space: true, ..Completed::default() }
     }
 
