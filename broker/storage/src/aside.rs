@@ -2,7 +2,7 @@
 //!
 //! A replica that is fetched again may hold the last intact copy of some records, because its leader can be damaged too. So a reset
 //! renames the segments instead of deleting them. Each is deleted once the new log is durable beyond it, which keeps the extra disk
-//! space at about one segment. [`crate::salvage`] reads them after an unclean election. Drawn in `FORMAT.md`.
+//! space at about one segment. [`crate::salvage`] reads them after an unclean election. See `FORMAT.md`.
 
 use std::io;
 use std::ops::Range;
@@ -15,10 +15,10 @@ use crate::manifest::{self, Manifest, SegmentFile, SegmentName};
 use crate::retention::or_gone;
 use crate::suspicion::{self, Suspicion};
 
-/// The end of a segment that no manifest gives an end.
+/// The end offset used for a segment whose end no manifest records.
 pub(crate) const OPEN_END: Offset = Offset(i64::MAX as u64);
 
-/// A file of frames, and the offsets that count in it. Frames outside them were deleted or truncated.
+/// A file of frames, and its valid offsets. Frames outside them were deleted or truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FrameFile {
     pub(crate) name: String,
@@ -61,7 +61,7 @@ impl AsideFile {
         Some(AsideFile::new(segment, generation, offsets)).filter(|aside| aside.file.name == name)
     }
 
-    /// The name that the file had as a segment.
+    /// The file's original segment name.
     fn segment(&self) -> &str {
         self.file.name.rsplitn(3, '.').last().unwrap_or_default()
     }
@@ -84,7 +84,7 @@ impl Aside {
         self.complete_at.is_none() && self.files.last().is_some_and(|last| last.file.offsets.end > end)
     }
 
-    /// Notes that the log holds every committed record before `end`, and that there are no others.
+    /// Records that the log holds every committed record before `end`, and that there are no others.
     pub(crate) fn log_is_complete_at(&mut self, end: Offset) {
         self.complete_at.get_or_insert(end);
     }
@@ -156,11 +156,11 @@ pub(crate) fn undo_interrupted_reset(disk: &dyn Disk, dir: &Path, names: &mut Ve
     Ok(())
 }
 
-/// Empties the directory of a log that cannot be opened, so that a new log can be created in it. Its segments are set aside. After a
-/// crash, call it again.
+/// Empties the directory of a log that cannot be opened, so that a new log can be created in it. Its segments
+/// are set aside. After a crash, call it again.
 ///
 /// # Errors
-/// If the disk refuses.
+/// On an I/O error.
 pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = or_gone(disk.list(dir))?;
     if names.is_empty() {
@@ -174,7 +174,8 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let stays = |name: &str| {
         AsideFile::parse(name).is_some() || (name == suspicion::FILE_NAME && !aside.files.is_empty())
     };
-    // The manifest goes last, so that a directory that is half emptied is refused and not opened as an empty log.
+    // The manifest is removed last, so that a half-emptied directory fails to open instead of looking like an
+    // empty log.
     for name in names.iter().filter(|name| !stays(name) && *name != manifest::FILE_NAME) {
         or_gone(disk.remove(&dir.join(name)))?;
     }

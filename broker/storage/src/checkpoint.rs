@@ -1,9 +1,9 @@
-//! The recovery point, and the clean-shutdown marker.
+//! The recovery point and the clean-shutdown marker.
 //!
-//! Both say the same of a log: up to here everything was covered by a successful sync. A *checkpoint* is taken now and
-//! then, so that recovery reads no more than what came after it. The *clean marker* is written last at shutdown, when
-//! there is nothing after it, and is removed durably before recovery starts: whoever finds one knows that the last
-//! process ended in order, and a process that dies in between leaves none. Drawn in `FORMAT.md`.
+//! Both record a point up to which the log is synced. A *checkpoint* is written periodically, so that
+//! recovery reads only later frames. The *clean marker* is written last at shutdown, and durably removed
+//! before the log changes again. It therefore exists only if the last process closed the log cleanly. See
+//! `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -40,54 +40,42 @@ pub struct Checkpoint {
     pub chain: Chain,
     /// The append time of the last frame before the point.
     pub last_append_time: Timestamp,
-    /// The leadership of the last frame before the point.
+    /// The leader epoch of the last frame before the point.
     pub leader_epoch: LeaderEpoch,
-    /// The high watermark then. Above `next_offset` if records count as committed before they are synced here.
+    /// The high watermark at that time. It exceeds `next_offset` if records are committed before they are
+    /// synced here.
     pub high_watermark: Offset,
-    /// Whether the log acknowledged nothing that it had not synced. If not, records after the point may have been
-    /// acknowledged and lost, and the replica is suspect after an unclean stop.
+    /// Whether the log synced everything before acknowledging it. If not, acknowledged records after the
+    /// point may be lost, and the replica is suspect after an unclean stop.
     pub is_synced: bool,
-    /// Whether the log, a follower's, takes frames whose durable floor is above what it has synced itself: what they say
-    /// was on disk when they were appended was not on this one. If not, a floor above a bad frame proves damage.
+    /// Whether this follower may be appending frames whose durable floor is above its own durable end. Such a
+    /// floor proves nothing about this disk. Otherwise, a floor above a bad frame proves corruption.
     pub is_behind: bool,
 }
 
 impl Checkpoint {
-    /// The chain up to the point, if it is known: a log that began anew in the middle of its leader's does not know what
-    /// came before its first frame.
+    /// The chain up to the point; `None` at the start of a log that was reset to the middle of its leader's.
     pub(crate) fn known_chain(&self) -> Option<Chain> {
         Some(self.chain).filter(|chain| *chain != Chain::START || self.next_offset == Offset::ZERO)
     }
 
-    /// Replaces the partition's checkpoint, durably. Only what a successful sync covered may be in it.
-    ///
-    /// # Errors
-    /// As [`small_file::replace`].
+    /// Durably replaces the partition's checkpoint. The point must be covered by a successful sync.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
     }
 
-    /// The partition's checkpoint.
-    ///
-    /// # Errors
-    /// As [`small_file::load`], and if it says the impossible.
+    /// Loads and validates the partition's checkpoint.
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Checkpoint, LoadError> {
         let body = small_file::load(disk, dir, FILE_NAME, FORMAT)?;
         Checkpoint::decode(&body).map_err(LoadError::Damaged)
     }
 
-    /// Marks the log as closed in order at this point: the last thing done to it.
-    ///
-    /// # Errors
-    /// As [`small_file::replace`].
+    /// Marks the log as cleanly closed at this point. This must be the last write to the log.
     pub fn mark_clean(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         small_file::replace(disk, dir, CLEAN_FILE_NAME, CLEAN_FORMAT, &self.encode())
     }
 
-    /// Where the log was closed, if it was closed in order; looks, and leaves the marker. A damaged marker is none.
-    ///
-    /// # Errors
-    /// If the marker is there and can not be read.
+    /// Reads the clean marker without removing it. A damaged marker counts as missing.
     pub fn peek_clean(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
         match small_file::load(disk, dir, CLEAN_FILE_NAME, CLEAN_FORMAT) {
             Ok(body) => Ok(Checkpoint::decode(&body).ok()),
@@ -96,17 +84,14 @@ impl Checkpoint {
         }
     }
 
-    /// Where the log was closed, if it was closed in order. Removes the marker durably: the first thing done to a log.
-    ///
-    /// # Errors
-    /// If the marker is there and can not be read or removed.
+    /// Reads the clean marker and durably removes it. This must precede any other change to the log.
     pub fn take_clean(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
         let clean = Checkpoint::peek_clean(disk, dir)?;
         small_file::remove(disk, dir, CLEAN_FILE_NAME)?;
         Ok(clean)
     }
 
-    /// The body of the file.
+    /// Encodes the body of the file.
     pub fn encode(&self) -> [u8; BODY_LEN] {
         let mut out = [0; BODY_LEN];
         out[..4].copy_from_slice(&self.segment_serial.to_le_bytes());
@@ -120,10 +105,7 @@ impl Checkpoint {
         out
     }
 
-    /// Reads the body of the file.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Decodes the body of the file, or describes its defect.
     pub fn decode(body: &[u8]) -> Result<Checkpoint, &'static str> {
         let mut body: &[u8] =
             body.first_chunk::<BODY_LEN>().filter(|head| head.len() == body.len()).ok_or("wrong length")?;

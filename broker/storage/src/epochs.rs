@@ -1,8 +1,8 @@
-//! The leader-epoch cache: at which offset each leadership of a partition began.
+//! The leader epoch cache: the start offset of each leader epoch of a partition.
 //!
-//! Epochs and start offsets both increase strictly from entry to entry. A leadership is entered when it starts, with
-//! the log end offset, even if it never writes; every truncation cuts the cache. It is derived from the frames but for
-//! a last entry without any. Drawn in `FORMAT.md`.
+//! Epochs and start offsets both increase strictly. An epoch is added at the log end offset when it starts,
+//! even if it never writes. Every truncation of the log truncates the cache. It can be rebuilt from the
+//! frames, except for a last epoch without any. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -21,16 +21,16 @@ const ENTRY_LEN: usize = 12;
 const FORMAT: Format =
     Format { magic: *b"QEPO", version: 1, body_len_max: ENTRY_LEN * limits::LEADER_EPOCHS_MAX };
 
-/// The start of one leadership.
+/// The start of one leader epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochStart {
-    /// Which leadership.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The first offset it wrote or would have written.
     pub start_offset: Offset,
 }
 
-/// Every leadership that has records in the log, and the current one.
+/// Every leader epoch that has records in the log, and the current one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EpochCache {
     entries: Vec<EpochStart>,
@@ -41,34 +41,34 @@ pub struct EpochCache {
 pub struct Parting {
     /// The latest leader epoch in the log before the reader's position that is not later than the reader's.
     pub epoch: Option<LeaderEpoch>,
-    /// Where that leader epoch starts; without one the same as `end`.
+    /// The start offset of that epoch; equal to `end` if there is none.
     pub epoch_start: Offset,
-    /// Both may be equal up to this offset, exclusive.
+    /// The log and the reader's records may match up to this offset, exclusive.
     pub end: Offset,
 }
 
-/// A leadership that can not have begun there.
+/// A leader epoch or its start offset is lower than the last entry's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("leader epoch {} at offset {} does not follow epoch {} at offset {}",
     .next.epoch, .next.start_offset, .last.epoch, .last.start_offset)]
 pub struct EpochOrderError {
     /// The last entry.
     pub last: EpochStart,
-    /// The entry refused.
+    /// The rejected entry.
     pub next: EpochStart,
 }
 
 impl EpochCache {
-    /// Without any leadership.
+    /// Creates an empty cache.
     pub fn new() -> EpochCache {
         EpochCache::default()
     }
 
-    /// Enters that `epoch` began at `start_offset`; whether that was news. A leadership that wrote nothing before the
-    /// next began at the same offset leaves the cache.
+    /// Records that `epoch` starts at `start_offset`, and returns whether it is new. An earlier epoch with
+    /// the same start offset wrote nothing, and is removed.
     ///
     /// # Errors
-    /// If the epoch or the offset is below the last one's.
+    /// If the epoch or the offset is below the last entry's.
     pub fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> Result<bool, EpochOrderError> {
         let next = EpochStart { epoch, start_offset };
         if let Some(last) = self.entries.last().copied() {
@@ -83,14 +83,14 @@ impl EpochCache {
             }
         }
         if self.entries.len() == limits::LEADER_EPOCHS_MAX {
-            // The oldest leadership is forgotten: who asks for it is sent to the log start.
+            // Drop the oldest epoch. A query for it is then directed to the log start.
             self.entries.remove(0);
         }
         self.entries.push(next);
         Ok(true)
     }
 
-    /// The current leadership.
+    /// The latest leader epoch.
     pub fn latest(&self) -> Option<EpochStart> {
         self.entries.last().copied()
     }
@@ -100,14 +100,14 @@ impl EpochCache {
         &self.entries
     }
 
-    /// The leadership that wrote, or would write, the record at `offset`.
+    /// The leader epoch that wrote, or would write, the record at `offset`.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|at| self.entries[at].epoch)
     }
 
-    /// The last leadership not after `epoch`, and the offset after its last record, in a log that ends at `log_end`.
-    /// `None` if none is known. A follower truncates to the lower of this and its own answer.
+    /// Returns the largest epoch at or below `epoch` and its end offset, in a log that ends at `log_end`;
+    /// `None` if there is none. A follower truncates to the lower of the leader's result and its own.
     pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let found = self.entries[after.checked_sub(1)?];
@@ -137,19 +137,19 @@ impl EpochCache {
         Some(Parting { epoch: Some(found.epoch), epoch_start: found.start_offset.min(end), end })
     }
 
-    /// The log was truncated and now ends at `end`: leaderships that began there or later never were. Whether any did.
+    /// Removes the epochs that start at or after `end`, after a truncation. Returns whether there were any.
     pub fn truncate(&mut self, end: Offset) -> bool {
         self.keep_front(|entry| entry.start_offset < end)
     }
 
-    /// The log was recovered and ends at `end`. Unlike a truncation this keeps a leadership that began exactly there:
-    /// it was entered and had not written. Whether anything was dropped.
+    /// Removes the epochs that start after `end`, after recovery. Unlike a truncation, this keeps an empty
+    /// epoch at `end`. Returns whether any was removed.
     pub fn recover(&mut self, end: Offset) -> bool {
         self.keep_front(|entry| entry.start_offset <= end)
     }
 
-    /// Records before `log_start` are gone: leaderships with no others are forgotten, and the first one left counts
-    /// from there. Whether anything changed.
+    /// Removes the epochs with no records from `log_start` on, and moves the first remaining one's start
+    /// there. Returns whether anything changed.
     pub fn forget_before(&mut self, log_start: Offset) -> bool {
         let before = self.entries.partition_point(|entry| entry.start_offset <= log_start);
         let Some(first) = before.checked_sub(1) else {
@@ -169,7 +169,7 @@ impl EpochCache {
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
     }
 
-    /// The partition's file.
+    /// Loads the partition's file.
     ///
     /// # Errors
     /// As [`small_file::load`], and if its entries are out of order: rebuild it.
@@ -178,7 +178,7 @@ impl EpochCache {
         EpochCache::decode(&body).map_err(LoadError::Damaged)
     }
 
-    /// The body of the file.
+    /// Encodes the body of the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENTRY_LEN * self.entries.len());
         for entry in &self.entries {
@@ -188,10 +188,10 @@ impl EpochCache {
         out
     }
 
-    /// Reads the body of the file.
+    /// Decodes the body of the file.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the defect.
     pub fn decode(body: &[u8]) -> Result<EpochCache, &'static str> {
         let (chunks, rest) = body.as_chunks::<ENTRY_LEN>();
         if !rest.is_empty() || chunks.len() > limits::LEADER_EPOCHS_MAX {
@@ -264,7 +264,8 @@ mod tests {
     }
 
     proptest! {
-        /// Invariant 3: strictly monotonic in epoch and offset, whatever happens; and it survives its file.
+        /// Epochs and offsets stay strictly monotonic under any operations, and the cache survives a round
+        /// trip through its file.
         #[test]
         fn it_is_always_strictly_monotonic(steps in proptest::collection::vec(step(), 0..40)) {
             let mut cache = EpochCache::new();

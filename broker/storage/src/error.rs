@@ -1,4 +1,4 @@
-//! What can go wrong, an enum for each operation.
+//! One error enum for each operation.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,10 +11,10 @@ use quire_protocol::ids::Offset;
 use crate::log::NewBatch;
 use crate::poison::PoisonReason;
 
-/// A log could not be opened. Nothing was changed that a later attempt would miss.
+/// A log could not be opened. A later attempt is safe.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// There is no log where one is known to be.
+    /// A log that is known to exist is missing.
     #[error(
         "{directory} holds no log, but this broker kept one there: mount or restore it; it is not recreated, which \
          would hide what is lost"
@@ -23,7 +23,7 @@ pub enum OpenError {
         /// Where the log should be.
         directory: PathBuf,
     },
-    /// The file that lists the segments is gone while segments exist: opening would hide them.
+    /// The manifest is missing while segments exist. Opening an empty log would hide them.
     #[error("{manifest} is missing, but {segment} exists: restore the manifest, or move the directory away")]
     ManifestMissing {
         /// The file that should be there.
@@ -31,7 +31,7 @@ pub enum OpenError {
         /// One segment that is there.
         segment: String,
     },
-    /// The file that lists the segments is damaged.
+    /// The manifest is damaged.
     #[error("{manifest} is damaged ({what}): restore it, or move the directory away")]
     ManifestDamaged {
         /// The damaged file.
@@ -44,19 +44,19 @@ pub enum OpenError {
     WrongPartition {
         /// The log's directory.
         directory: PathBuf,
-        /// Whose log was asked for.
+        /// The requested partition.
         expected: String,
-        /// Whose log it says it is.
+        /// The partition that the directory names.
         found: String,
     },
-    /// The operating system refused.
+    /// An I/O error.
     #[error("{operation} {path}: {source}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// What it answered.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -75,19 +75,19 @@ impl OpenError {
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub struct AppendError {
-    /// Why.
+    /// The reason.
     pub kind: AppendErrorKind,
-    /// What was to be appended, to try again with.
+    /// The batches, returned for a retry.
     pub batches: Vec<NewBatch>,
 }
 
 /// Why batches were not appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendErrorKind {
-    /// Space is being made: take the next job, and retry once a completion says there is space.
+    /// A job must allocate space first. Run the next job, and retry when a completion has `space` set.
     #[error("space for the batch is being allocated")]
     NoSpaceYet,
-    /// The disk has no room. Retriable later: the next append looks for room again.
+    /// The disk is full. Retriable: the next append tries to allocate again.
     #[error("the disk is full")]
     DiskFull,
     /// The operating system is out of file descriptors or memory. Retriable later: the next append tries again.
@@ -99,10 +99,10 @@ pub enum AppendErrorKind {
         quire_protocol::limits::SEGMENTS_MAX
     )]
     TooManySegments,
-    /// A write or a sync failed: the log takes nothing more until it was opened again.
+    /// A write or a sync failed. The log rejects appends until it is reopened.
     #[error("the log refuses writes since {0}")]
     Poisoned(Arc<PoisonReason>),
-    /// Records that were on disk are damaged: the log serves what is intact and takes nothing more.
+    /// Synced records are damaged. The log serves the intact ones and rejects appends.
     #[error("the log is corrupt")]
     Corrupt,
     /// There are no offsets left.
@@ -114,33 +114,33 @@ pub enum AppendErrorKind {
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub struct AppendFramesError {
-    /// Why.
+    /// The reason.
     pub kind: AppendFramesErrorKind,
-    /// What was to be appended, to try again with.
+    /// The frames, returned for a retry.
     pub frames: Vec<Bytes>,
 }
 
 /// Why frames of a leader were not appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendFramesErrorKind {
-    /// As for batches.
+    /// An error that a leader's append can have too.
     #[error(transparent)]
     Append(#[from] AppendErrorKind),
-    /// One is damaged, or another partition's.
+    /// A frame is damaged, or belongs to another partition.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// They do not continue the log.
+    /// A frame does not continue the log.
     #[error("the frame at offset {offset} does not continue the log: it has {what}")]
     Unfitting {
-        /// The offset of the first that does not.
+        /// The frame's base offset.
         offset: Offset,
-        /// What does not fit.
+        /// The mismatch.
         what: &'static str,
     },
 }
 
 impl AppendErrorKind {
-    /// Whether the same append may succeed later without the log being opened again.
+    /// Whether the same append may succeed later without reopening the log.
     pub fn is_retriable(&self) -> bool {
         matches!(
             self,
@@ -155,7 +155,7 @@ impl AppendErrorKind {
 /// Records could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The offset is not, or no longer, or not yet in the log.
+    /// The offset is outside the log.
     #[error("offset is out of range: the log holds {log_start} to {end} (exclusive)")]
     OutOfRange {
         /// The first offset in the log.
@@ -169,7 +169,7 @@ pub enum ReadError {
     /// The bytes on disk are not what was written.
     #[error("damaged record at offset {offset}: {segment}, byte {position}: {what}")]
     Corrupt {
-        /// The offset that can not be read.
+        /// The offset that cannot be read.
         offset: Offset,
         /// File name of the segment.
         segment: String,
@@ -178,12 +178,12 @@ pub enum ReadError {
         /// What is wrong.
         what: String,
     },
-    /// The operating system refused.
+    /// An I/O error.
     #[error("reading {segment}: {source}")]
     Io {
         /// File name of the segment.
         segment: String,
-        /// What it answered.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -191,21 +191,21 @@ pub enum ReadError {
 /// A log was not closed cleanly; the next open recovers it.
 #[derive(Debug, thiserror::Error)]
 pub enum CloseError {
-    /// A job is still out whose result the log has not seen.
+    /// A job is still running, or its result was not applied.
     #[error("a file job is still under way")]
     JobUnderWay,
-    /// An earlier write or sync failed: there is nothing to be trusted that could be marked clean.
+    /// An earlier write or sync failed, so the log cannot be marked clean.
     #[error("the log refuses writes since {0}")]
     Poisoned(Arc<PoisonReason>),
     /// Records are damaged; marking the log clean would hide that from the next open.
     #[error("the log is corrupt")]
     Corrupt,
-    /// The operating system refused.
+    /// An I/O error.
     #[error("{operation}: {source}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         operation: &'static str,
-        /// What it answered.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -1,48 +1,48 @@
-//! Going through the frames of a segment file, wherever its bytes come from.
+//! Iterates over and searches for frames in a segment file, from any source of bytes.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 
-/// Bytes looked at together when searching for the next intact frame.
+/// Bytes read at once when searching for the next intact frame.
 const SEARCH_WINDOW_BYTES: u64 = 256 * 1024;
 /// Zeros are skipped in blocks of this size (bytes).
 const BLOCK_BYTES: usize = 1024;
-/// Bytes that tell a damaged header from an intact one.
+/// The bytes needed to verify a frame header's CRC.
 const SEAL_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
 
-/// Gives the bytes of a range of a file: all of them, or those that are left of a file that was cut short.
+/// A source of a segment file's bytes.
 pub(crate) trait FrameBytes {
-    /// Why they can not be had.
+    /// The error of a failed read.
     type Error;
 
-    /// The bytes of `range`; fewer if the file ends in it.
+    /// Reads `range`, or less if the file ends inside it.
     fn bytes(&self, range: Range<u64>) -> Result<Bytes, Self::Error>;
 }
 
 /// Why there is no next frame.
 #[derive(Debug)]
 pub(crate) enum WalkError<E> {
-    /// The bytes could not be had.
+    /// The read failed.
     Read(E),
-    /// What begins at this position is no intact frame.
+    /// The bytes at this position are not an intact frame.
     Frame { position: u64, error: FrameError },
 }
 
 /// A frame's position, header and bytes.
 pub(crate) type WholeFrame = (u64, FrameHeader, Bytes);
 
-/// Goes from frame to frame.
+/// A cursor over consecutive frames.
 pub(crate) struct Walk<'a, B: FrameBytes> {
     source: &'a B,
     /// Where the next frame begins.
     position: u64,
     /// No frame reaches beyond this.
     end: u64,
-    /// Bytes asked for at once; a longer frame is asked for as a whole.
+    /// Bytes read at once. A longer frame is read whole.
     window_len: u64,
-    /// The bytes from `window_start` on that were asked for last.
+    /// The bytes read last, starting at `window_start`.
     window: Bytes,
     window_start: u64,
 }
@@ -53,7 +53,8 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Walk { source, position, end, window_len, window: Bytes::new(), window_start: position }
     }
 
-    /// The next frame's position and header, which is only parsed: good for finding the way, not for serving.
+    /// Returns the next frame's position and unchecked header, which is enough for seeking but not for
+    /// serving.
     pub(crate) fn next_header(&mut self) -> Result<Option<(u64, FrameHeader)>, WalkError<B::Error>> {
         let position = self.position;
         if position >= self.end {
@@ -65,7 +66,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Ok(Some((position, header)))
     }
 
-    /// The next frame, checked completely: its position, header and bytes.
+    /// Returns the next frame's position, header and bytes, fully checked.
     pub(crate) fn next_frame(&mut self, seed: FrameSeed) -> Result<Option<WholeFrame>, WalkError<B::Error>> {
         let position = self.position;
         if position >= self.end {
@@ -84,12 +85,12 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Ok(Some((position, header, bytes)))
     }
 
-    /// Goes on at another position.
+    /// Moves to another position.
     pub(crate) fn seek(&mut self, position: u64) {
         self.position = position;
     }
 
-    /// At least `len` bytes from here on, unless the end comes first.
+    /// Returns at least `len` bytes from the current position, or all that are left.
     fn peek(&mut self, len: u64) -> Result<&[u8], WalkError<B::Error>> {
         let wanted = (self.position + len).min(self.end);
         let window_end = self.window_start + self.window.len() as u64;
@@ -125,14 +126,14 @@ pub(crate) fn behind_bad<B: FrameBytes>(
         return Ok(range.start + 1);
     }
     let seal = source.bytes(range.start..range.start + SEAL_LEN)?;
-    // Given this many bytes, the check asks for the rest only if the header's CRC is right.
+    // With this many bytes, the check returns `Short` only if the header's CRC is right.
     let is_intact = seal.len() as u64 == SEAL_LEN
         && matches!(FrameHeader::check(seed, &seal), Err(FrameError::Short { .. }));
     let header = FrameHeader::parse(&seal).ok().filter(|header| is_intact && is_in_place(header));
     Ok(range.start + header.map_or(1, |header| header.frame_len() as u64))
 }
 
-/// The first intact frame that begins in `range`, wherever it does; its position and header.
+/// Returns the position and header of the first intact frame that starts at any byte of `range`.
 pub(crate) fn search<B: FrameBytes>(
     source: &B,
     seed: FrameSeed,
@@ -140,7 +141,7 @@ pub(crate) fn search<B: FrameBytes>(
 ) -> Result<Option<(u64, FrameHeader)>, B::Error> {
     let mut start = range.start;
     while start + SEAL_LEN <= range.end {
-        // A magic that the window's end cuts through is found by the next window.
+        // Windows overlap, so the next one finds a magic number that straddles this one's end.
         let window_end = (start + SEARCH_WINDOW_BYTES).min(range.end);
         let window = source.bytes(start..window_end)?;
         for at in magics(&window) {
@@ -157,7 +158,7 @@ pub(crate) fn search<B: FrameBytes>(
     Ok(None)
 }
 
-/// The position after the last byte of `range` that is not zero, if any is not.
+/// Returns the position after the last non-zero byte of `range`, if there is one.
 pub(crate) fn end_of_content<B: FrameBytes>(source: &B, range: Range<u64>) -> Result<Option<u64>, B::Error> {
     let mut end = range.end;
     while end > range.start {
@@ -194,7 +195,7 @@ fn magics(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
     places.filter(|at| bytes[*at..].first_chunk() == Some(&frame::MAGIC))
 }
 
-/// Most of what is searched is space that was allocated and never written.
+/// A fast path, because most searched bytes are preallocated zeros.
 fn is_zeros(block: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     *block == ZEROS[..block.len()]

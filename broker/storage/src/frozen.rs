@@ -1,6 +1,6 @@
-//! Files that were released once: today's code reads them, and writes the same bytes.
+//! Checks that released file formats are still read, and still written byte for byte.
 //!
-//! A file in `testdata/` is never changed, only added to: run with `QUIRE_FREEZE=1` to write the missing ones.
+//! Files in `testdata/` are only added, never changed. Run with `QUIRE_FREEZE=1` to write missing ones.
 
 use std::fmt::Debug;
 use std::fs;
@@ -148,7 +148,8 @@ fn same<T: Debug + PartialEq, E: Debug>(read: Result<T, E>, written: &T) {
     assert_eq!(&read.expect("a released file is read"), written);
 }
 
-/// A disk with the frozen files, each `(name in testdata, name on the disk)`, which are those `written` today.
+/// Returns a disk with the frozen files, each `(name in testdata, name on the disk)`, after checking that
+/// they equal those `written`.
 fn frozen<const COUNT: usize>(names: [(&str, &str); COUNT], written: &SimDisk) -> SimDisk {
     let disk = SimDisk::new(0);
     for (name, file_name) in names {

@@ -1,8 +1,8 @@
-//! Sparse indexes of one segment: from an offset or a timestamp to a frame's position.
+//! The sparse offset and time indexes of one segment, which map to frame positions.
 //!
-//! The active segment's live on the heap; a sealed segment's are loaded whole from small files when a read needs them.
-//! Both are derived from the frames: missing or damaged, they are rebuilt with [`SegmentIndex::note`]. Neither is ever
-//! newer than the log: a file that points behind its segment's cut counts as damaged. Drawn in `FORMAT.md`.
+//! The active segment's indexes are on the heap. A sealed segment's are loaded whole when a read needs them.
+//! Missing or damaged ones are rebuilt from the frames with [`SegmentIndex::note`]. An index is never ahead
+//! of the log: a file that points past its segment's end counts as damaged. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::manifest::{Sealed, SegmentFile, SegmentName};
 use crate::small_file::{self, Format, LoadError};
 
-/// Serial, base offset, end offset, segment length: whose index this is, and of how much.
+/// The file header identifies the indexed segment: serial, base offset, end offset and length.
 const HEAD_LEN: usize = 28;
 const OFFSET_ENTRY_LEN: usize = 8;
 const TIME_ENTRY_LEN: usize = 16;
@@ -44,11 +44,11 @@ pub struct IndexPoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentIndex {
     base_offset: Offset,
-    /// Sorted by offset; one for about every interval of bytes, the first frame not among them.
+    /// Sorted by offset, with about one entry per interval and none for the first frame.
     offsets: Vec<OffsetEntry>,
     /// Sorted by offset, and by timestamp too.
     times: Vec<TimeEntry>,
-    /// The largest timestamp noted so far.
+    /// The largest timestamp so far.
     max_timestamp: Option<Timestamp>,
 }
 
@@ -67,24 +67,24 @@ struct TimeEntry {
 }
 
 impl SegmentIndex {
-    /// Of a segment without frames.
+    /// Creates the index of an empty segment.
     pub fn new(base_offset: Offset) -> SegmentIndex {
         SegmentIndex { base_offset, offsets: Vec::new(), times: Vec::new(), max_timestamp: None }
     }
 
-    /// Takes note of the next frame, which begins at `position` (bytes); it gets an entry if the last one is
-    /// `interval` bytes back. Frames are noted in order.
+    /// Adds the next frame, at `position` (bytes). It gets an entry if the last one is at least `interval`
+    /// bytes back. Frames must be added in order.
     pub fn note(&mut self, frame: &FrameHeader, position: u64, interval: u64) {
         let max_timestamp =
             self.max_timestamp.map_or(frame.max_timestamp, |max| max.max(frame.max_timestamp));
         self.max_timestamp = Some(max_timestamp);
         let indexed_to = self.offsets.last().map_or(0, |entry| u64::from(entry.position));
-        // After a resume the last indexed frame is noted again.
+        // After `resume`, the last indexed frame is added again.
         let is_due = position > indexed_to && position - indexed_to >= interval;
         if !is_due || self.offsets.len() >= limits::INDEX_ENTRIES_MAX {
             return;
         }
-        // What does not fit 32 bits gets no entry: sparser, and still right.
+        // A value beyond 32 bits gets no entry. The index is then sparser, but still correct.
         let relative_offset = u32::try_from(frame.base_offset.since(self.base_offset));
         if let (Ok(relative_offset), Ok(position)) = (relative_offset, u32::try_from(position)) {
             self.offsets.push(OffsetEntry { relative_offset, position });
@@ -92,13 +92,13 @@ impl SegmentIndex {
         }
     }
 
-    /// The largest record timestamp noted; `None` before the first frame. After [`SegmentIndex::up_to`] it may be one of
-    /// a frame that is not in the index any more.
+    /// The largest record timestamp; `None` before the first frame. After [`SegmentIndex::up_to`] it may come
+    /// from a dropped frame.
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         self.max_timestamp
     }
 
-    /// The index of the frames that begin below `position` (bytes) alone.
+    /// Returns the index of only the frames that start below `position` (bytes).
     pub fn up_to(&self, position: u64) -> SegmentIndex {
         let offsets = self.offsets.partition_point(|entry| u64::from(entry.position) < position);
         let times = self.times.partition_point(|entry| u64::from(entry.position) < position);
@@ -106,13 +106,13 @@ impl SegmentIndex {
             base_offset: self.base_offset,
             offsets: self.offsets[..offsets].to_vec(),
             times: self.times[..times].to_vec(),
-            // Too large is still right: a search only starts earlier.
+            // Too large a value is safe: a search only starts earlier.
             max_timestamp: self.max_timestamp,
         }
     }
 
-    /// Prepares an index that was loaded for more frames: its largest timestamp is that of its last entry. The position
-    /// (bytes) of the frame from which on frames have to be noted again.
+    /// Prepares a loaded index for more frames, taking the largest timestamp from its last entry. Returns the
+    /// position (bytes) from which frames must be added again.
     pub fn resume(&mut self) -> u64 {
         let last = self.times.last();
         self.max_timestamp = last.map(|entry| entry.max_timestamp);
@@ -173,7 +173,7 @@ impl SegmentIndex {
         SegmentIndex::decode(name, sealed, &offsets, &times).map_err(LoadError::Damaged)
     }
 
-    /// The bodies of the offset index file and the time index file.
+    /// Encodes the bodies of the offset index file and the time index file.
     pub fn encode(&self, name: SegmentName, sealed: &Sealed) -> (Vec<u8>, Vec<u8>) {
         let head = encode_head(name, sealed);
         let mut offsets = Vec::with_capacity(HEAD_LEN + OFFSET_ENTRY_LEN * self.offsets.len());
@@ -192,10 +192,7 @@ impl SegmentIndex {
         (offsets, times)
     }
 
-    /// Reads the bodies of both files.
-    ///
-    /// # Errors
-    /// What is wrong with them.
+    /// Decodes the bodies of both files, or describes their defect.
     pub fn decode(
         name: SegmentName,
         sealed: &Sealed,
@@ -257,7 +254,7 @@ fn decode_entries<const LEN: usize, T>(
     Ok(entries.iter().map(decode).collect())
 }
 
-/// Offsets and positions increase, and stay inside the segment.
+/// Checks that offsets and positions increase, and stay inside the segment.
 fn check_order(
     mut entries: impl Iterator<Item = (u32, u32)>,
     name: SegmentName,
@@ -290,7 +287,7 @@ mod tests {
 
     const NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 4 };
 
-    /// A frame as far as an index looks at it.
+    /// The parts of a frame that an index uses.
     #[derive(Debug, Clone, Copy)]
     struct Frame {
         header: FrameHeader,
@@ -387,7 +384,7 @@ mod tests {
             let at = frames.iter().position(|frame| frame.position == found.position).expect("a frame's start");
             let first = frames.iter().position(|frame| frame.header.max_timestamp >= timestamp);
             prop_assert!(first.is_none_or(|first| first >= at), "found {} of {:?}", at, first);
-            // And the search is short: the answer, or the next entry, is at most an interval away.
+            // The search is also short: the match, or the next entry, is at most an interval away.
             if let Some(first) = first {
                 prop_assert!(frames[first].position - found.position < interval + 10_000);
             }

@@ -1,7 +1,7 @@
-//! Keeps a partition's records: an append-only log of memory-mapped segment files, synchronous and without a clock.
+//! Stores a partition's records in an append-only log of memory-mapped segment files. It is synchronous and has no clock.
 //!
-//! One [`Log`] per partition is owned by one thread, which appends to it and never waits for the disk: whatever is
-//! slow is handed out as a [`Job`], run on any other thread, and its [`JobDone`] brought back.
+//! One thread owns each [`Log`] and appends to it without waiting for the disk. Slow work is returned as a [`Job`],
+//! which another thread runs and passes back as a [`JobDone`].
 //!
 //! ```text
 //!   owner thread                      flusher threads
@@ -10,8 +10,8 @@
 //!   complete ◄───────────── JobDone   roll, checkpoint
 //! ```
 //!
-//! Where to read on: `log/` for the owner's side, `jobs/` for what runs elsewhere, `reader/` for reads,
-//! `recovery/` for what a start trusts, `FORMAT.md` for the files.
+//! See `log/` for the owner's side, `jobs/` for background work, `reader/` for reads,
+//! `recovery/` for opening a log, `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;

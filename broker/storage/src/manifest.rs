@@ -1,7 +1,7 @@
-//! The manifest: which segments are a partition's log, and how far each reaches.
+//! The manifest: the list of a log's segments and their lengths.
 //!
-//! Truncation, retention and rolling are changes of this one file. A file in the directory that it does not list is
-//! garbage. Drawn in `FORMAT.md`.
+//! Truncation, retention and rolling each replace this one file. Segment files that it does not list are
+//! garbage. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -15,22 +15,22 @@ use crate::small_file::{self, Format, LoadError, ReplaceError};
 
 /// Name of the file in the partition's directory.
 pub const FILE_NAME: &str = "manifest";
-/// The format of frames and indexes that the manifest speaks for.
+/// The format version of the log's frames and indexes.
 const LOG_VERSION: u16 = 1;
-/// The same of a log with frames that were compacted.
+/// The version of a log with compacted frames.
 const LOG_VERSION_COMPACTED: u16 = 2;
-/// The same if there are tombstones among them that are to go in their time.
+/// The version of a compacted log with tombstones that will expire.
 const LOG_VERSION_TOMBSTONES: u16 = 3;
 /// Longest segment (bytes): the largest configurable one, exceeded by one frame.
 pub const SEGMENT_LEN_MAX: u64 = limits::SEGMENT_BYTES_MAX + frame::LEN_MAX as u64;
 
 const HEAD_LEN: usize = 38;
-/// The time behind the head, if there is one.
+/// The optional delete horizon after the header.
 const HORIZON_LEN: usize = 8;
 const ENTRY_LEN: usize = 45;
 const FLAG_SEALED: u8 = 0b01;
 const FLAG_COMPACTED: u8 = 0b10;
-/// What stands in the place of an unsealed segment's end.
+/// The placeholder that is encoded for an unsealed segment's bounds.
 const UNSEALED: Sealed =
     Sealed { end_offset: Offset(0), len: 0, last_append_time: Timestamp(0), max_timestamp: Timestamp(0) };
 const FORMAT: Format = Format { magic: *b"QMAN", version: 1, body_len_max: BODY_LEN_MAX };
@@ -39,55 +39,55 @@ const BODY_LEN_MAX: usize = HEAD_LEN + HORIZON_LEN + ENTRY_LEN * limits::SEGMENT
 /// A partition's log, segment by segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    /// Whose log this is.
+    /// The partition that the log belongs to.
     pub partition: TopicPartition,
     /// The first offset that may be read.
     pub log_start: Offset,
     /// The serial that the next segment gets; above every one ever used here.
     pub next_serial: u32,
-    /// Of a log that may hold compacted frames: its own, or some that its leader had compacted.
+    /// Set if the log may hold compacted frames, its own or its leader's.
     pub compacted: Option<Compacted>,
     /// In offset order without gaps: each segment but the last is sealed and ends where the next begins.
     pub segments: Vec<SegmentEntry>,
 }
 
-/// What is known of the compaction of a log.
+/// The compaction state that a manifest stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Compacted {
-    /// When the first of the tombstones that compaction left in the compacted segments may go; `None` if it left none.
+    /// The earliest delete horizon of the tombstones in compacted segments; `None` if there are none.
     pub next_horizon: Option<Timestamp>,
 }
 
 /// One segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentEntry {
-    /// Which one.
+    /// The segment's base offset and serial.
     pub name: SegmentName,
-    /// Where it ends, once it does; `None` while it is written.
+    /// The segment's bounds; `None` while it is active.
     pub sealed: Option<Sealed>,
-    /// Compaction has been through it and all before it: of each key no more than the last record is in them.
+    /// This segment and all before it are compacted, so they hold at most one record per key.
     pub is_compacted: bool,
 }
 
-/// What is known of a segment that is written no more.
+/// The bounds of a sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sealed {
     /// The offset after its last record.
     pub end_offset: Offset,
-    /// The cut: bytes of the file that are log. What lies behind is not looked at.
+    /// The valid length of the file (bytes). Later bytes are ignored.
     pub len: u64,
-    /// The append time of its last frame; retention goes by it.
+    /// The append time of its last frame, which retention uses.
     pub last_append_time: Timestamp,
     /// The largest record timestamp in it.
     pub max_timestamp: Timestamp,
 }
 
-/// What names a segment's files: `<base offset>-<serial>`.
+/// The stem of a segment's file names: `<base offset>-<serial>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentName {
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// Unique within the partition: offsets come again after a truncation, serials do not.
+    /// Unique within the partition. Offsets can repeat after a truncation, serials cannot.
     pub serial: u32,
 }
 
@@ -96,9 +96,9 @@ pub struct SegmentName {
 pub enum SegmentFile {
     /// The frames.
     Log,
-    /// Where offsets are.
+    /// The offset index.
     OffsetIndex,
-    /// Where timestamps are.
+    /// The time index.
     TimeIndex,
 }
 
@@ -121,14 +121,14 @@ impl SegmentName {
         format!("{self}.{}", file.extension())
     }
 
-    /// What a file name says, if it is a segment's.
+    /// Parses the name of a segment's file.
     pub fn parse(file_name: &str) -> Option<(SegmentName, SegmentFile)> {
         let (stem, extension) = file_name.split_once('.')?;
         let (base_offset, serial) = stem.split_once('-')?;
         let file = SegmentFile::ALL.into_iter().find(|file| file.extension() == extension)?;
         let base_offset = Offset(base_offset.parse().ok()?);
         let name = SegmentName { base_offset, serial: serial.parse().ok()? };
-        // Only the one way to write it: no signs, no missing zeros.
+        // Accept only the canonical form: no signs, no missing zeros.
         (name.file(file) == file_name).then_some((name, file))
     }
 }
@@ -140,7 +140,7 @@ impl std::fmt::Display for SegmentName {
 }
 
 impl Manifest {
-    /// Of a log that has no segment yet and begins at `log_start`.
+    /// Creates the manifest of an empty log that starts at `log_start`.
     pub fn new(partition: TopicPartition, log_start: Offset) -> Manifest {
         Manifest { partition, log_start, next_serial: 0, compacted: None, segments: Vec::new() }
     }
@@ -155,7 +155,7 @@ impl Manifest {
         self.next_serial < u32::MAX
     }
 
-    /// Whether a file of this name is a listed segment's.
+    /// Whether the manifest lists this segment.
     pub fn lists(&self, name: SegmentName) -> bool {
         self.segments.iter().any(|segment| segment.name == name)
     }
@@ -171,24 +171,21 @@ impl Manifest {
         small_file::try_replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
     }
 
-    /// As [`Manifest::replace`], for who does not go on after an error.
+    /// Like [`Manifest::replace`], for callers that treat every error as fatal.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         self.replace(disk, dir).map_err(|failed| failed.error)
     }
 
-    /// The partition's manifest.
-    ///
-    /// # Errors
-    /// As [`small_file::load`], and if it contradicts itself.
+    /// Loads and validates the partition's manifest.
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Manifest, LoadError> {
         let body = small_file::load(disk, dir, FILE_NAME, FORMAT)?;
         Manifest::decode(&body).map_err(LoadError::Damaged)
     }
 
-    /// The body of the file.
+    /// Encodes the body of the file.
     ///
     /// # Panics
-    /// If the manifest contradicts itself.
+    /// If the manifest is inconsistent.
     pub fn encode(&self) -> Vec<u8> {
         if let Err(what) = self.check() {
             panic!("a manifest to be written has {what}: {self:?}");
@@ -215,10 +212,7 @@ impl Manifest {
         out
     }
 
-    /// Reads the body of the file.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Decodes the body of the file, or describes its defect.
     pub fn decode(body: &[u8]) -> Result<Manifest, &'static str> {
         let (mut head, mut entries) = body.split_at_checked(HEAD_LEN).ok_or("cut short")?;
         let version = head.get_u16_le();
@@ -231,7 +225,8 @@ impl Manifest {
             TopicPartition { topic: TopicId(topic), partition: PartitionIndex(head.get_u32_le()) };
         let (log_start, next_serial) = (Offset(head.get_u64_le()), head.get_u32_le());
         let count = head.get_u32_le() as usize;
-        // What an earlier version can not read it is not to take for damage.
+        // Compaction raises the version, so that older releases reject the log instead of treating its gaps
+        // as damage.
         let compacted = match version {
             LOG_VERSION => None,
             LOG_VERSION_COMPACTED => Some(Compacted { next_horizon: None }),
@@ -240,7 +235,7 @@ impl Manifest {
                 Some(Compacted { next_horizon: Some(next_horizon) })
             }
         };
-        // The count is held against the bytes that are there before anything is allocated for it.
+        // Check the count against the actual length before allocating for it.
         if count > limits::SEGMENTS_MAX || entries.len() != count * ENTRY_LEN {
             return Err("a wrong segment count");
         }
@@ -252,7 +247,7 @@ impl Manifest {
         manifest.check().map(|()| manifest)
     }
 
-    /// What must hold of every manifest, written or read.
+    /// Checks the invariants of every manifest, written or read.
     fn check(&self) -> Result<(), &'static str> {
         if self.segments.len() > limits::SEGMENTS_MAX {
             return Err("too many segments");
@@ -421,7 +416,8 @@ mod tests {
             prop_assert_eq!(Manifest::load(&disk, Path::new("/")).expect("intact"), manifest);
         }
 
-        /// Also bytes that the seal would have caught are no danger, and mean nothing that is not written again alike.
+        /// Damage that the CRC would have caught must not panic either, and whatever decodes must encode to
+        /// the same bytes.
         #[test]
         fn damaged_bytes_are_an_error_or_another_manifest(
             manifest in any_manifest(),
@@ -480,7 +476,7 @@ mod tests {
         assert!(fine.lists(fine.segments[1].name) && !fine.is_full());
     }
 
-    /// As many segments as there may be are compacted all the same.
+    /// A log at the segment limit can still be compacted.
     #[test]
     fn a_log_of_too_many_segments_still_has_serials() {
         let segments = (0..limits::SEGMENTS_MAX as u32).map(|serial| entry(0, serial, Some(0))).collect();

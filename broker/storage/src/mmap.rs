@@ -1,15 +1,15 @@
-//! Segment files mapped for reading: the crate's only `unsafe`.
+//! Read-only maps of segment files: the crate's only `unsafe`.
 //!
-//! Two things can go wrong with a map, and this file is where both are ruled out:
-//! - *A page behind the end of the file is SIGBUS.* A [`Mapping`] may be longer than its file, which grows under it;
-//!   it gives out only bytes below the length that the file is known to have reached ([`Extent`]), and
-//!   no file is ever cut short (`trait Disk` has no truncation). A page that the device can not read is SIGBUS too:
-//!   a slice that is not in the page cache is populated first, where that is an ordinary error.
-//! - *A byte that changes while someone holds it as `&[u8]`* is undefined behaviour. Nothing stores through a map, and
-//!   the file behind it is written only above every byte given out: [`Extent::permits_write`], which `OsDisk` asks
+//! This file rules out the two hazards of a map:
+//! - *Accessing a page past the end of the file raises SIGBUS.* A [`Mapping`] may be longer than its growing
+//!   file. It returns only bytes below the file's known length ([`Extent`]), and files never shrink (`trait
+//!   Disk` has no truncation). An unreadable page raises SIGBUS too, so uncached slices are populated first,
+//!   which fails with an ordinary error.
+//! - *Changing a byte that is borrowed as `&[u8]`* is undefined behaviour. Nothing writes through a map, and
+//!   the file is written only above every byte returned so far: `OsDisk` checks [`Extent::permits_write`]
 //!   before each write.
 //!
-//! Other processes must keep their hands off: the data directory is locked.
+//! Other processes must not modify the files; the data directory is locked.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -25,32 +25,32 @@ use rustix::io::Errno;
 
 use crate::disk::system;
 
-/// Maps alive in this process: the kernel's limit (`vm.max_map_count`) is one for the whole of it.
+/// The number of live maps. The kernel's limit (`vm.max_map_count`) applies to the whole process.
 static MAPS: AtomicUsize = AtomicUsize::new(0);
 
-/// What is known of an open file, shared by the file and its maps.
+/// The known length and the borrowed prefix of an open file, shared with its maps.
 #[derive(Debug, Default)]
 pub struct Extent {
     /// The file is at least this long (bytes), and never gets shorter.
     len: AtomicU64,
-    /// First byte that was never given out of a map.
+    /// The end of the bytes that any map has returned.
     given_out: AtomicU64,
-    /// The kernel does not tell this process which of its pages are in memory.
+    /// The kernel does not report to this process which pages are cached.
     hides_residency: bool,
 }
 
 impl Extent {
-    /// Of a file that is now `len` bytes long.
+    /// Creates the extent of a file that is `len` bytes long.
     pub fn new(len: u64) -> Extent {
         Extent { len: AtomicU64::new(len), given_out: AtomicU64::new(0), hides_residency: false }
     }
 
-    /// Of a file of another user's, which this process may not write: `mincore` calls all of its pages resident.
+    /// Marks a file that this process may not write, for which `mincore` reports every page as resident.
     pub fn hiding_residency(self, hides_residency: bool) -> Extent {
         Extent { hides_residency, ..self }
     }
 
-    /// The file reached this length (bytes).
+    /// Records that the file is at least `len` bytes long.
     pub fn reached(&self, len: u64) {
         self.len.fetch_max(len, Ordering::AcqRel);
     }
@@ -59,7 +59,7 @@ impl Extent {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Whether bytes from `position` on may be written: nobody was given any of them through a map.
+    /// Whether bytes from `position` on may be written, because no map has returned them.
     pub fn permits_write(&self, position: u64) -> bool {
         position >= self.given_out.load(Ordering::Acquire)
     }
@@ -73,7 +73,8 @@ impl Extent {
     }
 }
 
-/// The front of a file, mapped read-only. Clones share the map; it ends with the last clone and the last slice.
+/// A read-only map of the start of a file. Clones share it, and it is unmapped when the last clone and slice
+/// are dropped.
 #[derive(Debug, Clone)]
 pub struct Mapping(Arc<Map>);
 
@@ -85,11 +86,11 @@ struct Map {
 }
 
 impl Mapping {
-    /// Maps the first `len` bytes of `file`, which may lie beyond its end. `None` if as many files are mapped as our
-    /// limit or the kernel's allows, or the file system maps none: read the file instead.
+    /// Maps the first `len` bytes of `file`, which may exceed its length. Returns `None` if our limit of maps
+    /// or the kernel's is reached, or the file system cannot map: read the file instead.
     ///
     /// # Errors
-    /// If the kernel refuses for another reason.
+    /// If `mmap` fails for another reason.
     pub fn new(file: &File, len: u64, extent: Arc<Extent>) -> io::Result<Option<Mapping>> {
         let Some(slot) = Slot::take(&MAPS, limits::MAPS_MAX) else {
             return Ok(None);
@@ -114,8 +115,8 @@ impl Mapping {
         self.len() == 0
     }
 
-    /// Whether every page of a range is in the page cache, so that it is read without waiting for the device. It may leave the
-    /// moment after, as a page that was populated may. `false` where the kernel does not tell.
+    /// Whether every page of a range is in the page cache. Pages may be evicted right afterwards, as
+    /// populated ones may. `false` if the kernel does not report it.
     pub fn is_resident(&self, range: &Range<u64>) -> bool {
         if self.0.extent.hides_residency {
             return false;
@@ -124,17 +125,17 @@ impl Mapping {
         is_inside && self.0.is_resident(&(range.start as usize..range.end as usize))
     }
 
-    /// The bytes of a range, without a copy, brought into memory. They keep the map alive. `None` if the range is not
-    /// wholly inside map and file, or the device can not read it: read the file instead, which tells why.
+    /// Returns a zero-copy slice that keeps the map alive. Blocks on the device if the pages are not cached.
+    /// Returns `None` if the range is outside the map or the file, or is unreadable: read the file instead to
+    /// get the error.
     ///
-    /// The caller asks only for bytes that were completely written before; they can not be written again. Blocks on the
-    /// device if they have left the page cache.
+    /// Request only bytes that are completely written, because they can never be written again.
     pub fn slice(&self, range: Range<u64>) -> Option<Bytes> {
         self.give_out(range, Map::populate)
     }
 
-    /// As [`Mapping::slice`], but `None` unless every page of the range is in the page cache. The device has read such pages, so only
-    /// the last is populated: that fails if somebody cut the file, and to populate all would walk each page again.
+    /// Like [`Mapping::slice`], but returns `None` unless every page is cached. Only the last page is
+    /// populated, which detects a truncated file without walking every page again.
     pub fn resident_slice(&self, range: Range<u64>) -> Option<Bytes> {
         let populate_last = |map: &Map, range: &Range<usize>| map.populate(&(range.end - 1..range.end));
         self.is_resident(&range).then(|| self.give_out(range, populate_last))?
@@ -161,17 +162,17 @@ impl Map {
         let mut pages = vec![0u8; (range.end - start).div_ceil(page)];
         // SAFETY: `start` is below `raw.len()`, as `Mapping` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
-        // SAFETY: the bytes lie inside a live map, which is only asked about, and `pages` has a byte for each of their
-        // pages.
+        // SAFETY: the bytes lie inside a live map, which is only queried, and `pages` has a byte for each of
+        // their pages.
         let asked =
             unsafe { libc::mincore(address.cast_mut().cast(), range.end - start, pages.as_mut_ptr().cast()) };
-        // The other bits mean nothing.
+        // The other bits are undefined.
         asked == 0 && pages.iter().all(|page| page & 1 == 1)
     }
 
-    /// Reads a range into the page cache and maps its pages. If the device can not, this is an error, where a plain look
-    /// would be SIGBUS. (So it is on a kernel older than 5.14, which does not know how.) A system without such a call gets an error
-    /// unless the pages are in memory already.
+    /// Reads a range into the page cache and maps its pages. Returns an error where an access would raise
+    /// SIGBUS, and always on Linux before 5.14. On a system without such a call, it fails unless the pages
+    /// are already cached.
     fn populate(&self, range: &Range<usize>) -> io::Result<()> {
         let Some(advice) = system::current().populate_advice() else {
             let is_resident = !self.extent.hides_residency && self.is_resident(range);
@@ -211,20 +212,20 @@ impl AsRef<[u8]> for Slice {
     }
 }
 
-/// Anonymous memory of which every page was written, in huge pages where the kernel has them. The page cache can have it the moment
-/// it is dropped, which an allocator would not promise.
+/// Anonymous memory with every page touched, in huge pages if available. Unlike heap memory, it returns to
+/// the kernel as soon as it is dropped.
 #[derive(Debug)]
 pub struct HeldMemory(MmapMut);
 
 impl HeldMemory {
-    /// Takes so many bytes into use.
+    /// Allocates and touches `bytes` of memory.
     ///
     /// # Errors
-    /// If the kernel has none.
+    /// If the kernel is out of memory.
     pub fn take(bytes: usize) -> io::Result<HeldMemory> {
         let mut map = MmapMut::map_anon(bytes)?;
         if let Some(advice) = system::current().huge_page_advice() {
-            // A kernel without huge pages refuses, and gives small ones.
+            // A kernel without huge pages rejects the advice and uses normal pages.
             let _ = map.advise(advice);
         }
         map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
@@ -307,7 +308,7 @@ mod tests {
     fn what_can_not_be_read_is_not_given_out() {
         let (_file, extent, map) = mapped(&[7; 10_000], 1 << 20);
         assert_eq!(map.slice(5_000..10_000).expect("there").len(), 5_000);
-        // As a device does that fails: the pages are promised, and are not there.
+        // Imitates a failing device: the extent claims pages that cannot be read.
         extent.reached(1 << 20);
         assert_eq!(map.slice(0..1 << 20), None);
         assert_eq!(map.resident_slice(0..1 << 20), None);

@@ -1,4 +1,5 @@
-//! The rules of this crate that tests can leave out, to see that it is noticed. Never in a build that keeps records.
+//! Switches that disable safety rules, so that tests can prove that the simulator notices. Never enabled in
+//! production builds.
 
 use std::cell::Cell;
 
@@ -9,7 +10,7 @@ std::thread_local! {
     static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether logs that this thread opens go on in files of which a sync failed.
+/// Makes logs opened on this thread keep writing to files whose sync failed.
 pub fn keep_failed_files(keeps: bool) {
     KEEPS_FILES.set(keeps);
 }
@@ -18,7 +19,7 @@ pub(crate) fn keeps_failed_files() -> bool {
     KEEPS_FILES.get()
 }
 
-/// Whether logs that this thread closes without a checkpoint leave no note of how far they are synced.
+/// Makes logs closed on this thread without a checkpoint omit the note of their synced end.
 pub fn forget_synced_end(forgets: bool) {
     FORGETS_SYNCED_END.set(forgets);
 }

@@ -1,5 +1,5 @@
-//! New segments that take the place of others: files that no manifest lists yet. Compaction writes them, and recovery after a
-//! failed sync.
+//! Writes replacement segments that no manifest lists yet, for compaction and for recovery after a failed
+//! sync.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::recovery;
 
 /// Bytes written at once.
 const WRITE_BYTES: u64 = 1024 * 1024;
-/// Bytes between two syncs: the disk is not left with all of a segment at once.
+/// Bytes between two syncs, so that the disk never has to flush a whole segment at once.
 const SYNC_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Where new segments go, and when one is full.
@@ -25,9 +25,9 @@ const SYNC_BYTES: u64 = 16 * 1024 * 1024;
 pub(crate) struct OutputOptions {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    /// Bytes in one, unless a single frame has more.
+    /// The size limit of a segment, unless a single frame is larger.
     pub(crate) segment_bytes: u64,
-    /// Its frames were appended within so long (ms).
+    /// The longest span of append times in a segment (ms).
     pub(crate) span_ms_max: u64,
     pub(crate) index_interval: u64,
 }
@@ -36,17 +36,17 @@ pub(crate) struct OutputOptions {
 #[derive(Debug)]
 pub(crate) struct Outputs {
     options: OutputOptions,
-    /// The serial of the next one.
+    /// The serial for the next segment.
     pub(crate) spare_serial: Option<u32>,
     /// The offset after the last frame written: where the next segment begins.
     pub(crate) next: Offset,
-    /// The one that is written.
+    /// The segment being written.
     current: Option<Output>,
-    /// Durable, with their indexes.
+    /// The finished segments, durable with their indexes.
     pub(crate) done: Vec<SegmentEntry>,
 }
 
-/// A segment that is written.
+/// A segment being written.
 #[derive(Debug)]
 struct Output {
     name: SegmentName,
@@ -54,14 +54,14 @@ struct Output {
     /// Bytes that are in the file.
     written: u64,
     unsynced: u64,
-    /// What comes behind them.
+    /// Buffered bytes that follow them.
     waiting: Vec<Bytes>,
     waiting_bytes: u64,
     index: SegmentIndex,
     /// `None` before the first frame.
     first_append_time: Option<Timestamp>,
     last_append_time: Timestamp,
-    /// Whether the keys of all its records were noted.
+    /// Whether the offset map covered all its records.
     is_compacted: bool,
 }
 
@@ -70,12 +70,12 @@ impl Outputs {
         Outputs { options, spare_serial: None, next: Offset::ZERO, current: None, done: Vec::new() }
     }
 
-    /// The first segment begins there.
+    /// Sets the base offset of the first segment.
     pub(crate) fn begin_at(&mut self, base_offset: Offset) {
         self.next = base_offset;
     }
 
-    /// Has a segment that takes the frame; `false` if a serial is needed for another.
+    /// Ensures that the current segment has space for the frame. Returns `false` if that needs a new serial.
     pub(crate) fn has_place(&mut self, frame: &FrameHeader, is_compacted: bool) -> Result<bool, Failure> {
         let is_taken = self.current.as_ref().is_some_and(|current| {
             let relative = frame.next_offset().since(current.name.base_offset);
@@ -106,12 +106,12 @@ impl Outputs {
         if current.waiting_bytes >= WRITE_BYTES { current.flush() } else { Ok(()) }
     }
 
-    /// Writes what waits, so that no memory is held for it.
+    /// Writes the buffered frames, to release their memory.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.current.as_mut().map_or(Ok(()), Output::flush)
     }
 
-    /// All is written and durable, the files' names included.
+    /// Finishes the last segment and syncs the directory.
     pub(crate) fn end(&mut self) -> Result<(), Failure> {
         self.finish()?;
         let synced = self.options.disk.sync_dir(&self.options.dir);
@@ -129,7 +129,7 @@ impl Outputs {
     fn create(&self, name: SegmentName, is_compacted: bool) -> Result<Output, Failure> {
         let (disk, path) = (&self.options.disk, self.options.dir.join(name.file(SegmentFile::Log)));
         let created = match disk.open(&path, OpenMode::CreateNew) {
-            // Left by a process that was stopped before it was listed, and could not be removed.
+            // Left unlisted by a process that stopped, and recovery could not remove it.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 disk.remove(&path).and_then(|()| disk.open(&path, OpenMode::CreateNew))
             }
@@ -150,7 +150,7 @@ impl Outputs {
         })
     }
 
-    /// The next frame begins another segment.
+    /// Finishes the current segment, so that the next frame starts a new one.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         let Some(current) = &mut self.current else { return Ok(()) };
         current.flush()?;

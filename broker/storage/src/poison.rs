@@ -1,24 +1,24 @@
-//! After one failed write or sync nothing more is appended to a log.
+//! After one failed write or sync, a log accepts no more appends.
 //!
-//! The kernel reports lost pages once and then answers OK, so the only safe answer to a failed sync is to stop
-//! trusting what was written and to start again from what is really on disk.
+//! The kernel reports lost pages once and then returns success. The only safe reaction is to distrust
+//! everything unsynced and recover from the disk.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// Why a log takes no more records in this process.
+/// Why a log accepts no more records in this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoisonReason {
-    /// What was attempted.
+    /// The operation that failed.
     pub operation: &'static str,
-    /// What the operating system answered.
+    /// The operating system's error.
     pub error: String,
-    /// What was lacking, if that was why: once it is there again, the log can be opened again as after a crash, without a
-    /// restart.
+    /// The exhausted resource that caused the failure, if any. Once it is available, the log can be reopened
+    /// as after a crash, without restarting the broker.
     pub lack: Option<Lack>,
 }
 
-/// What may be there again later.
+/// A resource that ran out and may become available again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lack {
     /// Space on the disk.
@@ -33,7 +33,7 @@ impl fmt::Display for PoisonReason {
     }
 }
 
-/// Set once, and cleared only with the files that it is about.
+/// The first write or sync failure. Only a reset, which replaces the files, clears it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Poison(OnceLock<Arc<PoisonReason>>);
 
@@ -44,7 +44,7 @@ impl From<PoisonReason> for Poison {
 }
 
 impl Poison {
-    /// Records the first failure; later ones say nothing new.
+    /// Records the failure, unless an earlier one is recorded.
     pub(crate) fn set(&self, reason: PoisonReason) {
         // A second failure is a consequence of the first.
         let _ = self.0.set(Arc::new(reason));

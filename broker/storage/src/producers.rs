@@ -1,9 +1,9 @@
-//! What is remembered of a partition's producers, stored beside its log: bytes that are their owner's to understand, and
-//! the offset up to which they cover the log.
+//! The producer snapshot stored next to a log: opaque bytes from the owner, and the offset up to which they
+//! cover the log.
 //!
-//! It is derived from the frames and never newer than they are: it is written once all it covers is durable, and taken
-//! away before a cut that reaches below it. So what lies between it and the log's end can be read to bring it up to
-//! date. Drawn in `FORMAT.md`.
+//! The snapshot is never ahead of the log. It is written only once everything it covers is durable, and
+//! removed before a cut below its offset. Replaying the later frames therefore brings it up to date. See
+//! `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -22,17 +22,17 @@ const HEAD_LEN: usize = 8;
 const FORMAT: Format =
     Format { magic: *b"QPRO", version: 1, body_len_max: HEAD_LEN + limits::PRODUCER_SNAPSHOT_BYTES_MAX };
 
-/// What was known of a partition's producers at one point of its log.
+/// A partition's producer state at one offset of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerSnapshot {
-    /// The offset after the last record that it knows of.
+    /// The offset after the last record that it includes.
     pub covers: Offset,
-    /// What is known.
+    /// The encoded state.
     pub bytes: Bytes,
 }
 
 impl ProducerSnapshot {
-    /// Replaces the partition's file, durably. Only what is durable may be covered.
+    /// Durably replaces the file. The snapshot must cover only durable records.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let mut body = Vec::with_capacity(HEAD_LEN + self.bytes.len());
         body.extend_from_slice(&self.covers.0.to_le_bytes());
@@ -40,7 +40,7 @@ impl ProducerSnapshot {
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &body)
     }
 
-    /// The partition's file. A damaged one is as good as none: it can be made again.
+    /// Loads the file. A damaged one counts as missing, because it can be rebuilt.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Option<ProducerSnapshot>> {
         let body = match small_file::load(disk, dir, FILE_NAME, FORMAT) {
             Ok(body) => Bytes::from(body),
@@ -54,7 +54,7 @@ impl ProducerSnapshot {
         Ok(covers(&body).map(|covers| ProducerSnapshot { covers, bytes: body.slice(HEAD_LEN..) }))
     }
 
-    /// Takes the file away, durably, if it covers more than `end`, or can not be read.
+    /// Durably removes the file if it is damaged or covers offsets beyond `end`.
     pub(crate) fn remove_beyond(disk: &dyn Disk, dir: &Path, end: Offset) -> io::Result<()> {
         match small_file::load(disk, dir, FILE_NAME, FORMAT) {
             Ok(body) if covers(&body).is_some_and(|covers| covers <= end) => Ok(()),

@@ -1,7 +1,7 @@
-//! What of a log is likely in the page cache still: what was written lately, measured in bytes and not in time.
+//! Estimates which part of a log is still in the page cache, by bytes written since and not by time.
 //!
-//! All logs of the process share one page cache, so that a byte grows old by what is written to any of them. Each log
-//! keeps a few marks of how much all of them had written when it had written how much.
+//! All logs of the process share the page cache, so a write to any log ages every byte. Each log keeps a few
+//! marks that pair its own count of written bytes with the total.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quire_protocol::limits;
 
-/// Bytes that all logs together write between two marks of one.
+/// Bytes written to all logs between two marks of one log.
 const MARK_STEP_BYTES: u64 = limits::RECENT_BYTES / 64;
 /// Bytes written to all logs of this process.
 static WRITTEN_TO_ALL: AtomicU64 = AtomicU64::new(0);
@@ -17,9 +17,9 @@ static WRITTEN_TO_ALL: AtomicU64 = AtomicU64::new(0);
 /// How recent the bytes are that were written to one log since it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Recency {
-    /// In order.
+    /// Oldest first.
     marks: Mutex<VecDeque<Mark>>,
-    /// The next mark is due when so much was written to all.
+    /// The total of written bytes at which the next mark is due.
     due_at: AtomicU64,
 }
 
@@ -30,17 +30,17 @@ struct Mark {
 }
 
 impl Recency {
-    /// After `written` bytes of this log, `bytes` more were written.
+    /// Records a write of `bytes` to this log, which had `written` before.
     pub(crate) fn note(&self, written: u64, bytes: u64) {
         self.mark(WRITTEN_TO_ALL.fetch_add(bytes, Ordering::Relaxed), written);
     }
 
-    /// From here on, in bytes written to this log, of which there are `written`, they are likely in memory.
+    /// Returns the point, in this log's `written` bytes, from which data is likely in the page cache.
     pub(crate) fn recent_from(&self, written: u64) -> u64 {
         self.recent_from_at(WRITTEN_TO_ALL.load(Ordering::Relaxed), written)
     }
 
-    /// Nothing written so far counts as recent any more, and nothing is kept of it.
+    /// Drops all marks, so that nothing written so far counts as recent.
     pub(crate) fn forget(&self) {
         *self.marks() = VecDeque::new();
         self.due_at.store(0, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Which segments are old or many enough to go, and how a whole log goes.
+//! Time-based and size-based retention, and the deletion of a whole log.
 
 use std::fmt;
 use std::io;
@@ -13,13 +13,13 @@ use crate::log::Log;
 use crate::manifest;
 use crate::segment::Segment;
 
-/// The clocks by which retention tells how old records are.
+/// The clocks that retention uses to compute the age of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetentionClocks {
-    /// The wall clock, by which append times are.
+    /// The wall clock, which append times come from.
     pub wall: Timestamp,
-    /// For how long the owner has run, by a clock that never jumps; `None` if append times alone count. Records that the owner
-    /// appended meanwhile are no older, and those whose append time lies in the future age by it.
+    /// The owner's monotonic uptime; `None` to use append times alone. It caps the age of records that this
+    /// process appended, and ages records whose append time is in the future.
     pub uptime: Option<Duration>,
 }
 
@@ -35,32 +35,33 @@ impl RetentionClocks {
     }
 }
 
-/// A segment that seems older than it can be by more than this (ms) was appended by a clock that was behind.
+/// A segment that appears older than the uptime allows by more than this (ms) was stamped by a clock that was
+/// behind.
 const BEHIND_MS_MIN: i64 = 60_000;
 
-/// Records that are no part of a log any more.
+/// A range of records that was deleted from a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retained {
-    /// The log start before.
+    /// The previous log start.
     pub from: Offset,
-    /// The log start now.
+    /// The new log start.
     pub to: Offset,
-    /// Why.
+    /// Why they were deleted.
     pub reason: RetentionReason,
 }
 
 /// Why records are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetentionReason {
-    /// All of them were appended longer ago than the topic keeps records.
+    /// They were older than the topic's retention time.
     Time,
     /// The log was larger than the topic allows.
     Size,
-    /// Some for the one reason, some for the other.
+    /// Some were too old, and others exceeded the size limit.
     TimeAndSize,
-    /// The owner said where the log starts: a follower's leader has deleted them.
+    /// The follower's leader has deleted them.
     LogStart,
-    /// Somebody asked for it.
+    /// A client requested the deletion.
     Request,
 }
 
@@ -77,10 +78,10 @@ impl fmt::Display for RetentionReason {
 }
 
 impl Log {
-    /// Marks whole sealed segments for deletion: those whose newest record was appended longer ago than `retention`,
-    /// and the oldest while the log is larger than `retention_bytes`. Nothing at or beyond the high watermark goes. An
-    /// active segment that has become too old, or of which nothing is to be kept, is sealed: its turn comes the next
-    /// time. Segments before the log start are deleted too, whatever the limits are. The next jobs do all of this.
+    /// Schedules the deletion of sealed segments: those whose newest record is older than `retention`, the
+    /// oldest ones while the log exceeds `retention_bytes`, and all before the log start. Nothing at or above
+    /// the high watermark is deleted. An active segment that is too old or fully expired is sealed now, and
+    /// deleted by a later call.
     pub fn retain(
         &mut self,
         now: impl Into<RetentionClocks>,
@@ -108,10 +109,10 @@ impl Log {
         }
         let mut excess = retention_bytes.map_or(0, |most| self.size_bytes().saturating_sub(most));
         let (mut keep_from, mut is_for_time, mut is_for_size) = (None, false, false);
-        // The last one stays: the log goes on from it.
+        // The last segment stays, because the log continues from it.
         for (at, segment) in segments.iter().enumerate().take(segments.len().saturating_sub(1)) {
             let len = segment.position();
-            // An empty one holds nothing worth its files, whatever is kept.
+            // Always true for an empty segment, which is not worth its files.
             let is_over_size = excess >= len;
             if segment.end() > high_watermark || !(is_over_size || segment.end() <= log_start || is_older(at))
             {
@@ -132,11 +133,12 @@ impl Log {
         }
     }
 
-    /// Takes note of when records were appended, by the clock that never jumps. A follower, which may lead later, calls this now and
-    /// then in the place of [`Log::retain`]. Unless what came since the last look is new, it may be as old as it says.
+    /// Records when segments grew, by the monotonic clock. A follower, which may lead later, calls this
+    /// periodically instead of [`Log::retain`]. Unless `is_new`, the records that arrived since the last call
+    /// age by their append times alone.
     pub fn note_growth(&mut self, now: RetentionClocks, is_new: bool) {
         let Some(uptime_ms) = now.uptime_ms() else { return };
-        // Logs are looked at soon after they were opened.
+        // The first check comes soon after the log is opened.
         let looked_at_ms = self.looks_at_ages(uptime_ms).unwrap_or(uptime_ms);
         let looked_at_ms = Some(looked_at_ms).filter(|_| is_new);
         let segments = self.segments();
@@ -144,8 +146,8 @@ impl Log {
         let _ = written.take_while(|segment| segment.note_growth(looked_at_ms)).count();
     }
 
-    /// Gives the active segment the right time if its last record was appended by a clock that was behind, and seals it, so that it
-    /// keeps the time over a restart.
+    /// Corrects the active segment's last append time if it came from a clock that was behind, and seals the
+    /// segment so that the correction survives a restart.
     fn correct_active(&mut self, now: RetentionClocks) {
         let segments = self.segments();
         let Some(last) = segments.last().filter(|last| !last.is_empty()) else { return };
@@ -165,11 +167,11 @@ impl Log {
     }
 }
 
-/// How long ago the newest record of the first of these segments was appended, at least (ms).
+/// Returns a lower bound on the age (ms) of the newest record in the first of `segments`.
 ///
-/// A record that the owner appended itself is no older than the time since the look before that, whatever its append time says.
-/// Where the append time lies in the future, the clock was wrong. Such a segment is older than the one behind it, and than the time
-/// for which it was known to be there.
+/// A record that this process appended is no older than the time since the preceding check, whatever its
+/// append time says. An append time in the future came from a wrong clock. Such a segment is at least as old
+/// as the next one, and as the time since it was first seen.
 fn age_ms(segments: &[Arc<Segment>], now: RetentionClocks) -> u64 {
     let since =
         |segment: &Segment| u64::try_from(now.wall.0.saturating_sub(segment.last_append_time().0)).ok();
@@ -183,14 +185,14 @@ fn age_ms(segments: &[Arc<Segment>], now: RetentionClocks) -> u64 {
     known_for.max(behind.unwrap_or(0))
 }
 
-/// Deletes the log in `dir` and the directory. A crash in between leaves a directory that no log opens from; call it
-/// again. Two may do it at the same time.
+/// Deletes the log in `dir`, and the directory. A crash leaves a directory that cannot be opened as a log;
+/// call this again. Concurrent calls are safe.
 ///
 /// # Errors
-/// If a file can not be removed. What is not there is no error.
+/// If a file cannot be removed. A missing file is not an error.
 pub fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = or_gone(disk.list(dir))?;
-    // The manifest last: what is half deleted is refused at open, and not taken for an empty log.
+    // The manifest is removed last, so that a half-deleted log fails to open instead of looking empty.
     for name in names.iter().filter(|name| *name != manifest::FILE_NAME) {
         or_gone(disk.remove(&dir.join(name)))?;
     }
@@ -204,7 +206,7 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// What is gone already needs no removing.
+/// Treats `NotFound` as success.
 pub(crate) fn or_gone<T: Default>(done: io::Result<T>) -> io::Result<T> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),

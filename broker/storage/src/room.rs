@@ -1,23 +1,23 @@
-//! Whether a disk takes data, found out beside a log and not in it.
+//! Probes whether a disk has space, with a temporary file next to the log.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 
-/// As every temporary file, recovery removes it if a crash leaves it.
+/// Recovery removes it after a crash, like every temporary file.
 const FILE_NAME: &str = "room.tmp";
-/// Bytes written to find out.
+/// The size of the probe.
 const PROOF_BYTES: u64 = 1024 * 1024;
 
 /// Zeros written with one call.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// Writes a file into the directory, syncs it and removes it. Some file systems report that they are full only when a file is
-/// synced, so that neither free space nor a successful write says that a log can be written.
+/// Writes, syncs and removes a file in `dir`. Some file systems report a full disk only at sync, so neither
+/// free space nor a successful write proves that a log is writable.
 ///
 /// # Errors
-/// If the disk takes nothing.
+/// If any step fails.
 pub fn prove_room(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     match disk.remove(&path) {

@@ -40,7 +40,8 @@ const BLOCK_BYTES: u64 = 4096;
 pub(crate) struct IntactFrame {
     pub(crate) header: FrameHeader,
     pub(crate) bytes: Bytes,
-    /// No record is missing from here to the frame. It lies before the frame where compaction left a gap.
+    /// No record is missing between this offset and the frame. It is below the frame's base offset after a
+    /// compaction gap.
     pub(crate) covers_from: Offset,
 }
 
@@ -58,9 +59,9 @@ struct Generation<'a> {
     dir: &'a Path,
     seed: FrameSeed,
     files: VecDeque<FrameFile>,
-    /// The first of the files, once it is open, and the bytes of it that were not read yet.
+    /// The first file, once it is open, and its unread range.
     open: Option<(Readable, Range<u64>)>,
-    /// Frames that were read and not taken.
+    /// Frames that were read and not returned yet.
     ahead: VecDeque<IntactFrame>,
     /// The end of the last frame that was read.
     end: Offset,
@@ -71,11 +72,11 @@ struct Generation<'a> {
 /// A file whose unreadable blocks read as zeros.
 struct Readable(FileBytes);
 
-/// Reads all files of the log in `dir`, and reports what they hold intact. `end` is the log end offset if the log is open; nothing may
-/// be appended to it meanwhile. Blocks on the disk.
+/// Reads all files of the log in `dir`, and reports the intact ranges. `end` is the log end offset if the log
+/// is open; nothing may be appended meanwhile. Blocks on the disk.
 ///
 /// # Errors
-/// If the disk refuses, or the directory holds another partition's log.
+/// On an I/O error, or if the directory holds another partition's log.
 pub fn survey(
     disk: &dyn Disk,
     dir: &Path,
@@ -100,7 +101,7 @@ pub fn survey(
                 |range: &Range<Offset>| range.start <= first.offsets.start && range.end >= last.offsets.end;
             contents.is_damaged = !alone.first().is_some_and(is_whole);
         }
-        // A compaction may have replaced files while they were read, which is no damage.
+        // Retry if a compaction replaced files during the read, which would look like damage.
         if load_manifest(disk, dir, partition)? == manifest {
             return Ok(contents);
         }
@@ -195,7 +196,7 @@ impl<'a> IntactFrames<'a> {
                 continue;
             };
             if self.previous.is_some_and(|previous| !frame.may_follow(&previous)) {
-                // The generation has another history from here on, which a later leader replaced.
+                // The generation diverges here: a later leader replaced this history.
                 generation.discard();
                 continue;
             }
@@ -331,8 +332,8 @@ impl Generation<'_> {
 }
 
 impl Readable {
-    /// How many bytes at `position` certainly begin no frame. Where only the batch is damaged it is skipped whole, because a record's
-    /// value may look like a frame.
+    /// Returns how many bytes at `position` cannot start a frame. If only the batch is damaged, the whole
+    /// frame is skipped, because a record's value may look like a frame.
     fn damaged_len(&self, position: u64, error: &FrameError) -> io::Result<u64> {
         if !matches!(error, FrameError::Batch(_)) {
             return Ok(1);

@@ -1,7 +1,7 @@
-//! One segment as the log and its readers share it: how far it is written, where its frames are, and its open file.
+//! One segment, shared by the log and its readers: its written length, its index, and its open file.
 //!
-//! The owner alone writes; what readers may look at is published in atomics after it was written. A segment that was
-//! dropped from the log stays readable for who still holds it.
+//! Only the owner writes, and it publishes frames through atomics after writing them. A segment that left the
+//! log stays readable for readers that still hold it.
 
 use std::io;
 use std::path::Path;
@@ -33,19 +33,19 @@ pub(crate) struct Segment {
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<Searched>>,
-    /// The append time of the first frame; the earliest time if that is not known.
+    /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
     /// The append time of the last frame.
     last_append_time: AtomicI64,
-    /// Up to where it was written when its owner last looked at its age.
+    /// The written length at the last age check.
     aged_position: AtomicU64,
-    /// The owner's uptime (ms) after which it appended the last frame; `u64::MAX` if that is not known.
+    /// The owner's uptime (ms) at the age check before the last append; `u64::MAX` if unknown.
     aged_from_ms: AtomicU64,
-    /// What was written since the log was opened is likely still in memory.
+    /// The part written since the log was opened, which may still be in the page cache.
     recent: Recent,
     /// `None` until a read needs it, for a segment that was sealed when the log was opened.
     index: RwLock<Option<SegmentIndex>>,
-    /// Whether the index files say what `index` says.
+    /// Whether the index files match `index`.
     is_index_stored: AtomicBool,
     file: ArcSwapOption<OpenFile>,
     map: ArcSwapOption<Mapping>,
@@ -60,16 +60,16 @@ pub(crate) struct Searched {
     pub(crate) latest: Timestamp,
 }
 
-/// Where a segment lies in all that was written since the log was opened.
+/// Relates a segment's positions to the count of bytes written since the log was opened.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Recent {
-    /// Bytes from here on were written since the log was opened.
+    /// The first position written since the log was opened.
     pub(crate) from: u64,
-    /// Bytes that were written to the log since it was opened when `from` was written.
+    /// The log's count of written bytes when `from` was written.
     pub(crate) written_before: u64,
 }
 
-/// What is in a segment that has frames already.
+/// The bounds of the frames in an existing segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Extent {
     pub(crate) position: u64,
@@ -93,10 +93,10 @@ impl Extent {
 }
 
 impl Segment {
-    /// The largest timestamp of a segment whose frames were not looked at yet: any may be in it.
+    /// Stands for the largest timestamp of a segment that was not read yet, which may hold any.
     pub(crate) const TIMESTAMP_UNKNOWN: Timestamp = Timestamp(i64::MAX);
 
-    /// An empty segment, about to be written.
+    /// Creates an empty active segment.
     pub(crate) fn new(name: SegmentName, size_limit: u64, index_interval: u64, written: u64) -> Segment {
         let extent = Extent {
             position: 0,
@@ -109,7 +109,7 @@ impl Segment {
         Segment::with(name, size_limit, index_interval, extent, recent, index)
     }
 
-    /// A segment found at open, written up to `extent`. Without an index, its files are loaded when needed.
+    /// Creates a segment for an existing file. Without `index`, the index files are loaded on demand.
     pub(crate) fn found(
         name: SegmentName,
         size_limit: u64,
@@ -169,7 +169,7 @@ impl Segment {
         self.name.base_offset
     }
 
-    /// Bytes of whole frames: what may be read.
+    /// The readable length: bytes of whole frames.
     pub(crate) fn position(&self) -> u64 {
         self.position.load(Ordering::Acquire)
     }
@@ -183,8 +183,8 @@ impl Segment {
         Timestamp(self.max_timestamp.load(Ordering::Acquire))
     }
 
-    /// A time that no record is after. Where no batch has a max timestamp, append times limit it until the records were read:
-    /// otherwise one lookup would read the whole log.
+    /// Returns an upper bound on record timestamps. If no batch has a max timestamp, the bound comes from
+    /// append times until the records are read; otherwise one lookup would read the whole log.
     pub(crate) fn timestamp_bound(&self) -> Timestamp {
         let max_timestamp = self.max_timestamp();
         if max_timestamp != Timestamp::NONE {
@@ -208,13 +208,12 @@ impl Segment {
         }
     }
 
-    /// The append time of the first frame, if it has one and that was looked at.
+    /// The append time of the first frame, if it is known.
     pub(crate) fn first_append_time(&self) -> Option<Timestamp> {
         let time = Timestamp(self.first_append_time.load(Ordering::Acquire));
         Some(time).filter(|time| *time != Timestamp(i64::MIN))
     }
 
-    /// The first frame of a segment found at open was appended then.
     pub(crate) fn set_first_append_time(&self, time: Timestamp) {
         self.first_append_time.store(time.0, Ordering::Release);
     }
@@ -223,13 +222,13 @@ impl Segment {
         Timestamp(self.last_append_time.load(Ordering::Acquire))
     }
 
-    /// Sets the append time of the last frame, where that was appended by a clock that was behind.
+    /// Corrects a last append time that came from a clock that was behind.
     pub(crate) fn set_last_append_time(&self, time: Timestamp) {
         self.last_append_time.store(time.0, Ordering::Release);
     }
 
-    /// Whether frames were appended since the last look. They age from that look on, which was at this uptime (ms) of the owner, or
-    /// by their append times alone.
+    /// Returns whether frames were appended since the last age check. If so, they age from that check's
+    /// uptime (ms), or by their append times alone if it is `None`.
     pub(crate) fn note_growth(&self, looked_at_ms: Option<u64>) -> bool {
         let position = self.position();
         let has_grown = self.aged_position.swap(position, Ordering::Relaxed) != position;
@@ -239,38 +238,39 @@ impl Segment {
         has_grown
     }
 
-    /// How old (ms) the last frame is at most, by a clock that never jumps; `None` if it was copied, or was there when the log was
-    /// opened.
+    /// Returns an upper bound on the last frame's age (ms), by the monotonic clock. `None` if the frame was
+    /// replicated while catching up, or predates the open.
     pub(crate) fn age_ms_max(&self, uptime_ms: u64) -> Option<u64> {
         let from_ms = self.aged_from_ms.load(Ordering::Relaxed);
         (from_ms != u64::MAX).then(|| uptime_ms.saturating_sub(from_ms))
     }
 
-    /// The same of a segment whose last append time lies in the future: if nothing else is known, it ages from now on.
+    /// Returns how long (ms) this process has known of a segment whose last append time is in the future. The
+    /// first call may start the count.
     pub(crate) fn known_for_ms(&self, uptime_ms: u64) -> u64 {
         let from_ms = self.aged_from_ms.fetch_min(uptime_ms, Ordering::Relaxed);
         uptime_ms.saturating_sub(from_ms)
     }
 
-    /// A merged segment is no older than any of its sources is known to be.
+    /// Gives a merged segment the age of its youngest source.
     pub(crate) fn inherit_age(&self, sources: &[Arc<Segment>]) {
         let known = sources.iter().map(|source| source.aged_from_ms.load(Ordering::Relaxed));
         let youngest = known.filter(|from_ms| *from_ms != u64::MAX).max();
         self.aged_from_ms.store(youngest.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Bytes that appends may fill; what is allocated ahead ends here.
+    /// The size limit for appends and preallocation (bytes).
     pub(crate) fn size_limit(&self) -> u64 {
         self.size_limit
     }
 
-    /// Whether so many bytes and records more, from `next_offset` on, belong into this segment.
+    /// Whether `bytes` and `records` more, starting at `next_offset`, fit into this segment.
     pub(crate) fn takes(&self, bytes: u64, records: u64, next_offset: Offset) -> bool {
         let relative = next_offset.since(self.name.base_offset) + records;
         self.position() + bytes <= self.size_limit && relative <= u64::from(u32::MAX)
     }
 
-    /// As it would be sealed now.
+    /// Returns the segment's bounds as if it were sealed now.
     pub(crate) fn sealed(&self) -> Sealed {
         Sealed {
             end_offset: self.end(),
@@ -280,12 +280,12 @@ impl Segment {
         }
     }
 
-    /// As the manifest lists it once it is sealed.
+    /// Returns the manifest entry that seals the segment.
     pub(crate) fn sealed_entry(&self) -> SegmentEntry {
         SegmentEntry { name: self.name, sealed: Some(self.sealed()), is_compacted: false }
     }
 
-    /// Publishes a frame that was written at the end. The owner only.
+    /// Publishes a frame that was written at the end. Only the owner calls this.
     pub(crate) fn push(&self, frame: &FrameHeader) {
         let position = self.position.load(Ordering::Relaxed);
         {
@@ -329,7 +329,7 @@ impl Segment {
         self.index.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// The index of everything below `position`, if it is on the heap and not in its files yet.
+    /// Returns the index below `position`, if it is in memory and newer than its files.
     pub(crate) fn unstored_index(&self, position: u64) -> Option<SegmentIndex> {
         if self.is_index_stored.load(Ordering::Relaxed) {
             return None;
@@ -338,7 +338,7 @@ impl Segment {
         index.as_ref().map(|index| index.up_to(position))
     }
 
-    /// Gives readers an index that was loaded from its files, or rebuilt; one that is there already stays.
+    /// Installs a loaded or rebuilt index, unless the segment has one already.
     pub(crate) fn provide_index(&self, index: SegmentIndex, is_stored: bool) {
         let mut current = self.index.write().unwrap_or_else(PoisonError::into_inner);
         if current.is_none() {
@@ -347,7 +347,7 @@ impl Segment {
         }
     }
 
-    /// Sets the index to which the frames to come are added, and with it the largest timestamp.
+    /// Installs the index that later appends extend, and takes the largest timestamp from it.
     pub(crate) fn continue_index(&self, index: SegmentIndex) {
         let max_timestamp = index.max_timestamp().unwrap_or(Timestamp(i64::MIN));
         *self.index.write().unwrap_or_else(PoisonError::into_inner) = Some(index);
@@ -355,12 +355,12 @@ impl Segment {
         self.max_timestamp.store(max_timestamp.0, Ordering::Release);
     }
 
-    /// The files of this sealed segment's index are on disk.
+    /// Records that this sealed segment's index files are on disk.
     pub(crate) fn index_was_stored(&self) {
         self.is_index_stored.store(true, Ordering::Relaxed);
     }
 
-    /// The open file, opened for reading if it was not open.
+    /// Returns the file, opening it for reading if necessary.
     pub(crate) fn open(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(file) = self.file.load().as_ref() {
             return Ok(Arc::clone(&file.0));
@@ -374,14 +374,14 @@ impl Segment {
         self.file.load().is_some()
     }
 
-    /// Gives readers the owner's file.
+    /// Shares the owner's open file with readers.
     pub(crate) fn set_file(&self, file: &Arc<dyn DiskFile>) {
         self.map.store(None);
         self.file.store(Some(Arc::new(OpenFile(Arc::clone(file)))));
     }
 
-    /// Gives back the descriptor and the map, and the index if its files hold it. Who reads keeps what it has. Whether
-    /// there was anything to give back.
+    /// Drops the descriptor, the map, and the index if it is stored. Running reads keep their handles.
+    /// Returns whether a file or map was open.
     pub(crate) fn release(&self) -> bool {
         let had_file = self.file.swap(None).is_some();
         let had_map = self.map.swap(None).is_some();
@@ -402,8 +402,7 @@ impl Segment {
         Ok(map)
     }
 
-    /// The first byte of the segment that was written when `written` bytes or more had been written to the log since it
-    /// was opened.
+    /// Converts a count of bytes written since the log was opened into a position in this segment.
     pub(crate) fn recent_from(&self, written: u64) -> u64 {
         self.recent.from + written.saturating_sub(self.recent.written_before)
     }

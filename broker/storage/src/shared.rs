@@ -1,4 +1,5 @@
-//! What a log shows to its readers: the list of segments, swapped whole, and the offsets that bound reads.
+//! The state that a log shares with its readers: the segment list, which is swapped whole, and the offsets
+//! that bound reads.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,16 +17,17 @@ use crate::epochs::EpochCache;
 use crate::recency::Recency;
 use crate::segment::Segment;
 
-/// Older segments of one log that are kept open for readers: for two that go on in order, each with the next one ahead.
+/// Old segments of one log that stay open: enough for two sequential readers, each with the next segment read
+/// ahead.
 const OPEN_SEGMENTS_MAX: usize = 4;
 
-/// Shared by a log and its readers. The owner writes, readers look; nobody waits.
+/// The state shared by a log and its readers. The owner publishes changes without blocking them.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) seed: FrameSeed,
-    /// In offset order; those but the last are sealed.
+    /// In offset order. All but the last are sealed.
     segments: ArcSwap<Vec<Arc<Segment>>>,
     log_start: AtomicU64,
     high_watermark: AtomicU64,
@@ -98,7 +100,8 @@ impl Shared {
         self.written.load(Ordering::Acquire)
     }
 
-    /// What was written from here on, counted from when the log was opened, is likely in memory.
+    /// Returns the point, in bytes written since the log was opened, from which data is likely in the page
+    /// cache.
     pub(crate) fn recent_from(&self) -> u64 {
         self.recency.recent_from(self.written())
     }
@@ -107,12 +110,12 @@ impl Shared {
         self.high_watermark.fetch_max(high_watermark.0, Ordering::AcqRel);
     }
 
-    /// What lies before is, durably, no part of the log any more.
+    /// Publishes a new log start, which must be durable already.
     pub(crate) fn raise_log_start(&self, log_start: Offset) {
         self.log_start.fetch_max(log_start.0, Ordering::AcqRel);
     }
 
-    /// So many bytes of frames were written and published in their segment; the log now ends at `end`.
+    /// Publishes the new log end, after `bytes` of frames were published in their segment.
     pub(crate) fn published(&self, end: Offset, bytes: u64) {
         self.recency.note(self.written(), bytes);
         self.written.fetch_add(bytes, Ordering::AcqRel);
@@ -120,7 +123,7 @@ impl Shared {
         self.end.store(end.0, Ordering::Release);
     }
 
-    /// A new segment follows the last.
+    /// Adds a segment at the end.
     pub(crate) fn push_segment(&self, segment: Arc<Segment>) {
         let mut segments = self.segments().to_vec();
         segments.push(segment);
@@ -128,7 +131,7 @@ impl Shared {
         self.release_old();
     }
 
-    /// The first `count` segments, all that lay before `log_start`, are gone.
+    /// Removes the first `count` segments, which all lie before `log_start`.
     pub(crate) fn drop_segments(&self, count: usize, log_start: Offset) {
         self.raise_log_start(log_start);
         let segments = self.segments();
@@ -138,7 +141,7 @@ impl Shared {
         self.lock_opened().retain(|segment| segment.base_offset() >= log_start);
     }
 
-    /// Some segments were compacted or merged into new ones. Whoever reads the old ones keeps what it has.
+    /// Replaces segments with their compacted or merged copies. Running reads keep the old ones.
     pub(crate) fn swap(&self, replaced: Range<usize>, new: Vec<Arc<Segment>>) {
         let mut segments = self.segments().to_vec();
         let size = |segments: &[Arc<Segment>]| segments.iter().map(|segment| segment.position()).sum::<u64>();
@@ -150,10 +153,10 @@ impl Shared {
         self.lock_opened().retain(|opened| !old.iter().any(|old| Arc::ptr_eq(old, opened)));
     }
 
-    /// The log was cut: these segments are left, and it ends at `end`. Whoever reads what is gone keeps what it has.
+    /// Publishes the segments and bounds after a cut. Running reads keep the old segments.
     pub(crate) fn cut(&self, segments: Vec<Arc<Segment>>, log_start: Offset, end: Offset) {
         let bytes = segments.iter().map(|segment| segment.position()).sum();
-        // The end first: whoever looks in between finds less than there is, and not more.
+        // Lower the end first, so that a concurrent reader sees too little and never too much.
         self.end.store(end.0, Ordering::Release);
         let high_watermark = self.high_watermark().min(end).max(log_start);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
@@ -163,7 +166,8 @@ impl Shared {
         self.lock_opened().clear();
     }
 
-    /// The log was opened again, and is what `other` shows. What readers saw to be committed stays so, as far as it is there.
+    /// Takes over the contents of `other`, after the log was reopened. The high watermark does not go back,
+    /// unless the log end does.
     pub(crate) fn become_like(&self, other: &Shared) {
         self.recency.forget();
         self.written.store(other.written(), Ordering::Release);
@@ -189,7 +193,7 @@ impl Shared {
         Ok(file)
     }
 
-    /// Gives back every descriptor and map.
+    /// Closes every descriptor and map.
     pub(crate) fn release_files(&self) {
         self.recency.forget();
         self.lock_opened().clear();
@@ -198,7 +202,7 @@ impl Shared {
         }
     }
 
-    /// Gives back what belongs to segments that are no longer recent.
+    /// Closes the files of segments that are no longer recent or being read.
     fn release_old(&self) {
         let recent_from = self.recent_from();
         let segments = self.segments();
@@ -207,7 +211,7 @@ impl Shared {
             let is_in_use = segment.recent_from(recent_from) < segment.position()
                 || opened.iter().any(|other| Arc::ptr_eq(other, segment));
             if !is_in_use && !segment.release() {
-                // It was released before, and so were all before it.
+                // It was already closed, and so are all earlier ones.
                 break;
             }
         }

@@ -1,11 +1,11 @@
-//! Small files: sealed, and replaced whole.
+//! Small checksummed files that are replaced atomically.
 //!
 //! ```text
 //! 0       4         6      8        12            12 + length
 //! | magic | version | 0  0 | length | body …      | CRC-32 of all before |
 //! ```
 //! All integers are little-endian. [`replace`] is the only way such a file is written: a temporary file beside it,
-//! sync, rename, sync the directory; whoever looks sees the old file or the new one. A temporary file that a crash
+//! sync, rename, sync the directory; a reader sees the old file or the new one. A temporary file that a crash
 //! left ([`is_temporary`]) is garbage.
 
 use std::io::{self, IoSlice};
@@ -15,28 +15,28 @@ use crate::disk::{Disk, OpenMode};
 
 const HEADER_LEN: usize = 12;
 const CRC_LEN: usize = 4;
-/// Bytes that sealing adds to a body.
+/// Bytes that the header and CRC add to a body.
 pub const SEAL_LEN: usize = HEADER_LEN + CRC_LEN;
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// What distinguishes one kind of small file from the others.
+/// The magic number, version and size limit of one kind of small file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Format {
     /// The first four bytes.
     pub magic: [u8; 4],
     /// The version of the body that this code writes, and the only one it reads.
     pub version: u16,
-    /// Longest body (bytes); a file that says more is damaged, and is not read.
+    /// The longest body (bytes). A longer file counts as damaged, and is not read.
     pub body_len_max: usize,
 }
 
-/// Why a small file gave nothing.
+/// Why a small file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// There is no such file.
     #[error("missing")]
     Missing,
-    /// The file is there, but is not what was written.
+    /// The file is damaged.
     #[error("damaged: {0}")]
     Damaged(&'static str),
     /// Written by another version of the software.
@@ -44,7 +44,7 @@ pub enum LoadError {
     Version {
         /// The version in the file.
         found: u16,
-        /// The version known here.
+        /// The version that this code reads.
         known: u16,
     },
     /// It could not be read.
@@ -56,9 +56,9 @@ pub enum LoadError {
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct ReplaceError {
-    /// What failed.
+    /// The cause.
     pub error: io::Error,
-    /// Whether the old file is certainly still there. If not, which of the two a crash leaves is not known.
+    /// Whether the old file is certainly still in place. If not, a crash may leave either version.
     pub is_unchanged: bool,
 }
 
@@ -73,10 +73,10 @@ pub fn replace(disk: &dyn Disk, dir: &Path, name: &str, format: Format, body: &[
     try_replace(disk, dir, name, format, body).map_err(|failed| failed.error)
 }
 
-/// As [`replace`], for who has to know what a failure left.
+/// Like [`replace`], but the error says whether the old file is still in place.
 ///
 /// # Errors
-/// If a step fails. Then the old file is still there, unless only the last step, syncing the directory, failed.
+/// If a step fails. The old file is unchanged unless the last step, syncing the directory, failed.
 ///
 /// # Panics
 /// If the body is longer than the format allows.
@@ -91,17 +91,17 @@ pub fn try_replace(
     let written = write_new(disk, &temporary, &seal(format, body))
         .and_then(|()| disk.rename(&temporary, &dir.join(name)));
     if let Err(error) = written {
-        // It may never have been there; the error worth telling is the first.
+        // The file may not exist, and the first error is the one to report.
         let _ = disk.remove(&temporary);
         return Err(ReplaceError { error, is_unchanged: true });
     }
     disk.sync_dir(dir).map_err(|error| ReplaceError { error, is_unchanged: false })
 }
 
-/// The body of the file `name` in `dir`.
+/// Loads the body of the file `name` in `dir`.
 ///
 /// # Errors
-/// If it is missing, damaged, another version's, or can not be read.
+/// If it is missing, damaged, of another version, or unreadable.
 pub fn load(disk: &dyn Disk, dir: &Path, name: &str, format: Format) -> Result<Vec<u8>, LoadError> {
     let file = disk.open(&dir.join(name), OpenMode::Read).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => LoadError::Missing,
@@ -117,32 +117,32 @@ pub fn load(disk: &dyn Disk, dir: &Path, name: &str, format: Format) -> Result<V
     Ok(body.to_vec())
 }
 
-/// Removes the file `name` in `dir` durably; whether it was there. After an error it may be gone and come back with a
-/// power loss: try again.
+/// Durably removes the file `name` in `dir`, and returns whether it existed. After an error, retry: a power
+/// loss could bring the file back.
 ///
 /// # Errors
-/// If it can not be removed, or the directory not synced.
+/// If the removal or the directory sync fails.
 pub fn remove(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<bool> {
     let was_there = match disk.remove(&dir.join(name)) {
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(error),
     };
-    // Also if it is not there: an earlier attempt may have failed right here.
+    // Sync even if the file is gone, because an earlier attempt may have failed at this step.
     disk.sync_dir(dir).map(|()| was_there)
 }
 
-/// Name of what is to replace the file `name`, while it is written.
+/// Returns the temporary name under which the replacement of `name` is written.
 pub(crate) fn temporary(name: &str) -> String {
     format!("{name}{TEMPORARY_SUFFIX}")
 }
 
-/// Whether a file of this name is what an interrupted [`replace`] left.
+/// Whether this is a temporary file's name, as an interrupted [`replace`] leaves it.
 pub fn is_temporary(name: &str) -> bool {
     name.ends_with(TEMPORARY_SUFFIX)
 }
 
-/// The file's bytes for a body.
+/// Wraps a body in its header and CRC.
 ///
 /// # Panics
 /// If the body is longer than the format allows.
@@ -158,10 +158,10 @@ pub fn seal(format: Format, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The body in a file's bytes.
+/// Checks a file's header and CRC, and returns its body.
 ///
 /// # Errors
-/// If they are damaged or another version's.
+/// If the file is damaged or of another version.
 pub fn open(format: Format, bytes: &[u8]) -> Result<&[u8], LoadError> {
     use LoadError::Damaged;
     let (sealed, crc) = bytes.split_last_chunk::<CRC_LEN>().ok_or(Damaged("cut short"))?;
@@ -185,7 +185,7 @@ pub fn open(format: Format, bytes: &[u8]) -> Result<&[u8], LoadError> {
 
 fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = match disk.open(path, OpenMode::CreateNew) {
-        // Garbage of an earlier crash.
+        // Left by an earlier crash.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             disk.remove(path)?;
             disk.open(path, OpenMode::CreateNew)?
@@ -301,8 +301,8 @@ mod tests {
         }
     }
 
-    /// Stops at every step, then loses power in many ways: the old file or the new one, and the new one if the
-    /// replacement said so.
+    /// Stops at every step and then loses power in many ways. The old or the new file survives, and the new
+    /// one if `replace` succeeded.
     #[test]
     fn no_crash_leaves_anything_between_old_and_new() {
         for operations in 0..=5 {

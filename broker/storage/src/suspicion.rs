@@ -1,9 +1,9 @@
-//! What is held against a replica: why records that it acknowledged may be missing from it, or be damaged.
+//! The reasons why a replica is suspect: why acknowledged records may be missing or damaged.
 //!
-//! It stands in a small file beside the log from the moment it is known, because what tells of it is soon gone: the next
-//! stop may be an orderly one, a failed sync is reported once, and a damaged frame below the recovery point is not read
-//! by recovery. It goes when the replica has caught up with a leader; one that has begun anew lacks records until then.
-//! Drawn in `FORMAT.md`.
+//! A reason is stored in a small file as soon as it is known, because the evidence disappears: the next stop
+//! may be clean, a failed sync is reported only once, and recovery does not read frames below the recovery
+//! point. The file is removed when the replica has caught up with a leader. A replica that was reset is
+//! suspect until then. See `FORMAT.md`.
 
 use std::fmt;
 use std::io;
@@ -21,19 +21,19 @@ const FLAG_UNCLEAN: u8 = 1;
 const FLAG_LOST_WRITES: u8 = 2;
 const FLAG_DAMAGED: u8 = 4;
 
-/// Name of the file that tells that there was something to be noted. It need not survive a loss of power: what was lost then is
-/// seen to be missing.
+/// Returns the name of the empty file that shows that a suspicion could not be stored. It need not survive a
+/// power loss, because recovery then finds the lost writes missing.
 pub(crate) fn unwritten_note() -> String {
     small_file::temporary(FILE_NAME)
 }
 
-/// Why a replica is not to be trusted with leadership; for no reason, if nothing is set.
+/// The reasons why a replica must not lead. The default has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Suspicion {
-    /// It was not closed in order, and acknowledged before it synced, or was cut at a bad frame while it was behind its
-    /// leader, or has begun anew: the last records may be missing.
+    /// The last records may be missing: the log acknowledged before syncing and stopped uncleanly, or was
+    /// truncated at a bad frame while behind its leader, or was reset.
     pub is_unclean: bool,
-    /// A sync failed, or a write of an earlier process was lost unseen.
+    /// A sync failed, or an earlier process lost a write without noticing.
     pub has_lost_writes: bool,
     /// Records that were on disk are damaged.
     pub is_damaged: bool,
@@ -50,12 +50,12 @@ impl Suspicion {
     pub(crate) const DAMAGED: Suspicion =
         Suspicion { is_unclean: false, has_lost_writes: false, is_damaged: true };
 
-    /// Whether anything is held against the replica.
+    /// Whether any reason is set.
     pub fn is_any(self) -> bool {
         self != Suspicion::default()
     }
 
-    /// What either holds against it.
+    /// Returns the union of both sets of reasons.
     pub(crate) fn and(self, other: Suspicion) -> Suspicion {
         Suspicion {
             is_unclean: self.is_unclean || other.is_unclean,
@@ -64,7 +64,7 @@ impl Suspicion {
         }
     }
 
-    /// What is held against the log in `dir`. A damaged file held something, and now holds everything.
+    /// Loads the stored reasons. A damaged file counts as all reasons.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Suspicion> {
         match small_file::load(disk, dir, FILE_NAME, FORMAT) {
             Ok(body) => Ok(Suspicion::decode(&body)),
@@ -74,7 +74,7 @@ impl Suspicion {
         }
     }
 
-    /// Holds it against the log in `dir`, durably, beside what already was. Gives all that is.
+    /// Durably adds these reasons to the stored ones, and returns the union.
     pub(crate) fn add(self, disk: &dyn Disk, dir: &Path) -> io::Result<Suspicion> {
         self.add_in(disk, &Turn::take(dir))
     }
@@ -88,8 +88,8 @@ impl Suspicion {
         Ok(all)
     }
 
-    /// As [`Suspicion::add`], where the disk is in trouble already. If it takes no more bytes, the temporary file stays without
-    /// any: the next open of the log learns from it that writes may be lost ([`unwritten_note`]).
+    /// Like [`Suspicion::add`], for a disk that is already failing. If the write fails, an empty temporary
+    /// file stays, from which the next open infers lost writes ([`unwritten_note`]).
     pub(crate) fn add_if_possible(self, disk: &dyn Disk, dir: &Path) {
         let turn = Turn::take(dir);
         let Err(error) = self.add_in(disk, &turn) else { return };
@@ -99,13 +99,13 @@ impl Suspicion {
         }
     }
 
-    /// Holds this against the log in `dir`, durably, and nothing else any more.
+    /// Durably replaces the stored reasons with these.
     pub(crate) fn store(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let _turn = Turn::take(dir);
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &[self.encode()])
     }
 
-    /// Nothing is held against the log in `dir` any more, durably.
+    /// Durably clears the stored reasons.
     pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let _turn = Turn::take(dir);
         small_file::remove(disk, dir, FILE_NAME).map(drop)
@@ -132,8 +132,8 @@ impl Suspicion {
     }
 }
 
-/// The turn to change the file of one log. A sync and another job run side by side and fail together; without turns one renames the
-/// other's empty temporary file, which then reads as damage.
+/// A lock on one log's `suspect` file. A sync and another job can fail at the same time. Without the lock,
+/// one could rename the other's empty temporary file, which would then read as damage.
 struct Turn<'a>(&'a Path);
 
 static TAKEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -196,7 +196,8 @@ mod tests {
         assert!(!Suspicion::load(&disk, root()).expect("none").is_any());
     }
 
-    /// Two jobs of one log found no space at the same moment. They left an empty file, and the intact log counted as corrupt for good.
+    /// Two jobs of one log hit a full disk at the same moment. They left an empty file, and the intact log
+    /// counted as corrupt permanently.
     #[test]
     fn two_jobs_that_fail_together_note_both_reasons_and_no_damage() {
         for _ in 0..20 {

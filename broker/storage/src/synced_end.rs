@@ -1,8 +1,9 @@
-//! The note of a close that synced everything and could not write its checkpoint.
+//! Records the synced end offset when a close has synced everything but cannot write its checkpoint.
 //!
-//! Without it the next recovery treats damage in the last frames as an interrupted write, and cuts acknowledged records unnoticed.
-//! The offset is in the name of an empty file, because a full disk still takes that. The file goes once a recovery or a close has
-//! written a checkpoint. Its name is a temporary one, so that earlier versions remove it too. Drawn in `FORMAT.md`.
+//! Without this note, the next recovery treats damage in the last frames as a torn write, and silently
+//! truncates acknowledged records. The offset is in the name of an empty file, which even a full disk
+//! accepts. The file is removed once a recovery or a close has written a checkpoint. It has a temporary name,
+//! so that older releases remove it too. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::small_file;
 
 const PREFIX: &str = "synced-";
 
-/// Notes that a successful sync covered everything before `end`, if the disk takes that.
+/// Records that everything before `end` is synced. A failure is only logged.
 pub(crate) fn note(disk: &dyn Disk, dir: &Path, end: Offset) {
     #[cfg(feature = "mutants")]
     if crate::mutant::forgets_synced_end() {
@@ -30,7 +31,7 @@ pub(crate) fn note(disk: &dyn Disk, dir: &Path, end: Offset) {
     }
 }
 
-/// The highest offset that the files of these names note.
+/// Returns the highest synced end among these file names.
 pub(crate) fn noted(names: &[String]) -> Option<Offset> {
     names.iter().filter_map(|name| parse(name)).max()
 }

@@ -1,10 +1,10 @@
-//! The marker of a log that was created and never had a segment: a file without a byte, so that an idle partition takes
-//! no block beside its directory's.
+//! The marker of a log that never had a segment. It is an empty file, so that an idle partition uses no block
+//! beyond its directory.
 //!
-//! Whose log it is stands in its name, `unwritten-<topic id>-<partition>`. It is there, durably, from the log's creation
-//! until the first segment is: then the manifest comes first and the marker goes, both durably, before anything is
-//! appended. So a directory with neither has lost its log, one with both has a manifest that counts, and a marker beside
-//! records is no reason to believe that there are none.
+//! Its name is `unwritten-<topic id>-<partition>`. It exists, durably, from the log's creation until the
+//! first segment. Then the manifest is written and the marker removed, both durably, before the first append.
+//! So a directory with neither has lost its log, the manifest wins if both exist, and a marker next to
+//! records does not mean that the log is empty.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::manifest::{Manifest, SegmentFile, SegmentName};
 use crate::small_file;
 
 const PREFIX: &str = "unwritten-";
-/// What the first segment of every log is called.
+/// The name of every log's first segment.
 const FIRST_SEGMENT: SegmentName = SegmentName { base_offset: Offset::ZERO, serial: 0 };
 
 /// Name of the marker in the partition's directory.
@@ -27,19 +27,16 @@ pub fn file_name(partition: TopicPartition) -> String {
     format!("{PREFIX}{partition}")
 }
 
-/// Whose log a marker of this name speaks of, if it is one.
+/// Parses a marker's file name into its partition.
 pub fn parse(file_name: &str) -> Option<TopicPartition> {
     let (topic, partition) = file_name.strip_prefix(PREFIX)?.split_once('-')?;
     let partition = PartitionIndex(partition.parse().ok()?);
     let partition = TopicPartition { topic: topic.parse().ok()?, partition };
-    // Only the one way to write it: no signs, no capitals.
+    // Accept only the canonical form: no signs, no capitals.
     (self::file_name(partition) == file_name).then_some(partition)
 }
 
-/// Leaves the marker. Durable after `sync_dir` on `dir`.
-///
-/// # Errors
-/// If the disk refuses.
+/// Creates the marker. It is durable after `sync_dir` on `dir`.
 pub fn create(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<()> {
     match disk.open(&dir.join(file_name(partition)), OpenMode::CreateNew) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -47,19 +44,13 @@ pub fn create(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Res
     }
 }
 
-/// Takes the marker away, durably, once the manifest is durable. It may be gone already.
-///
-/// # Errors
-/// As [`small_file::remove`].
+/// Durably removes the marker, if it exists. The manifest must be durable first.
 pub fn remove(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<()> {
     small_file::remove(disk, dir, &file_name(partition)).map(drop)
 }
 
-/// The manifest that the marker stands for, where there is no other; `names` are those of all files in `dir`. `None`
-/// without a marker, and beside anything that only a log with a manifest leaves; a stray file says nothing.
-///
-/// # Errors
-/// If a file can not be read.
+/// Returns the empty manifest that the marker implies, given the `names` of all files in `dir`. Returns
+/// `None` without a marker, or if a file shows that the log once had a manifest. Unrelated files are ignored.
 pub fn manifest(disk: &dyn Disk, dir: &Path, names: &[String]) -> io::Result<Option<Manifest>> {
     let Some(partition) = names.iter().find_map(|name| parse(name)) else { return Ok(None) };
     let is_contradicted = names.iter().any(|name| needs_manifest(name) && !is_garbage(name));
@@ -69,18 +60,18 @@ pub fn manifest(disk: &dyn Disk, dir: &Path, names: &[String]) -> io::Result<Opt
     Ok(Some(Manifest::new(partition, Offset::ZERO)))
 }
 
-/// Whether a file of this name exists only where a manifest does, or did.
+/// Whether this file shows that the log has, or had, a manifest.
 pub fn needs_manifest(name: &str) -> bool {
     SegmentName::parse(name).is_some()
         || [checkpoint::FILE_NAME, checkpoint::CLEAN_FILE_NAME, epochs::FILE_NAME].contains(&name)
 }
 
-/// Whether a file beside the marker is what a first segment leaves that was interrupted while it was made.
+/// Whether a file next to the marker is left over from an interrupted first roll.
 pub fn is_garbage(name: &str) -> bool {
     small_file::is_temporary(name) || SegmentName::parse(name).is_some_and(|(name, _)| name == FIRST_SEGMENT)
 }
 
-/// Nothing but zeros is written to the first segment while the marker is there.
+/// Whether the first segment has data. It holds only zeros while the marker exists.
 fn has_frames(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let file = match disk.open(&dir.join(FIRST_SEGMENT.file(SegmentFile::Log)), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

@@ -1,7 +1,8 @@
-//! The only door to the file system.
+//! The file system abstraction.
 //!
-//! Everything storage does to files goes through [`Disk`] and [`DiskFile`], so that a simulated disk can lose, tear and
-//! refuse what a real one loses, tears and refuses. There is no truncation: a file that may be mapped never shrinks.
+//! All file access in storage goes through [`Disk`] and [`DiskFile`], so that a simulated disk can inject the
+//! lost writes, torn writes and errors of a real one. There is no truncation, because a mapped file must
+//! never shrink.
 
 mod os;
 mod sim;
@@ -22,16 +23,16 @@ pub use sim::{Counters, CrashOptions, Event, Fault, Operation, SimDisk, Stopped,
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// It exists and is only read.
+    /// Opens an existing file read-only.
     Read,
-    /// It exists and is read and written.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// It does not exist yet; created empty.
+    /// Creates an empty file, and fails if it exists.
     CreateNew,
 }
 
-/// A file system. A new file is durable after `sync_data` on it and `sync_dir` on its directory, and one without bytes
-/// after `sync_dir` alone.
+/// A file system. A new file is durable after `sync_data` on it and `sync_dir` on its directory. An empty
+/// file needs only `sync_dir`.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates a directory and its missing parents. Durable after `sync_dir` on each parent.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
@@ -45,7 +46,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Renames a file, replacing another atomically. Durable after `sync_dir`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file. Whoever has it open or mapped keeps reading it.
+    /// Removes a file. Open handles and maps stay readable.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Removes an empty directory.
@@ -63,8 +64,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Takes the exclusive lock that the file at `path` stands for, creating it if needed; held until the returned
-    /// value is dropped or the process ends. `WouldBlock` if another process holds it.
+    /// Takes an exclusive lock on the file at `path`, creating it if needed. The lock is held until the
+    /// returned value is dropped or the process ends. `WouldBlock` if another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
@@ -100,8 +101,9 @@ pub trait DiskFile: Debug + Send + Sync {
     /// of them may have been written.
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
-    /// Makes the file `end` bytes long if it is shorter, and reserves the new space; it reads as zeros. `StorageFull` if there is not
-    /// enough. A write there may still find none: not every file system keeps a reservation.
+    /// Extends the file to `end` bytes if it is shorter, and reserves the new space, which reads as zeros.
+    /// `StorageFull` if there is not enough. A later write may still hit a full disk, because not every file
+    /// system honours reservations.
     fn allocate(&self, end: u64) -> io::Result<()>;
 
     /// Makes everything written so far durable, and the file's length. After an error nothing may be assumed and the
@@ -115,13 +117,13 @@ pub trait DiskFile: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Begins to read a range into the page cache, and does not wait for it. A hint: what does not work out is found
-    /// when the bytes are read. Of a file that no page cache holds (the simulator's) nothing happens.
+    /// Starts reading a range into the page cache, without waiting. This is a hint, and errors surface at the
+    /// actual read. The simulated disk ignores it.
     fn will_need(&self, range: Range<u64>) {
         let _ = range;
     }
 
-    /// Maps the first `len` bytes for reading, which may lie beyond the current end; only what was written may be
-    /// looked at. `None` where files are not mapped (the simulator): read instead.
+    /// Maps the first `len` bytes for reading. `len` may exceed the file's length, but only written bytes may
+    /// be accessed. `None` if the file cannot be mapped, as on the simulated disk: read it instead.
     fn map(&self, len: u64) -> io::Result<Option<Mapping>>;
 }

@@ -18,9 +18,9 @@ use crate::mmap::{Extent, Mapping};
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// Slices that one `pwritev` takes (`IOV_MAX` of Linux and macOS).
+/// The maximum number of slices in one `pwritev` (`IOV_MAX` on Linux and macOS).
 const SLICES_MAX: usize = 1024;
-/// Zeros written at once where the file system can not allocate (bytes).
+/// Zeros written at once where the file system cannot allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
 
 /// The file system of this machine.
@@ -35,7 +35,7 @@ impl Disk for OsDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            // A name that is not UTF-8 is none that storage ever gave.
+            // Storage never creates a name that is not UTF-8.
             names.extend(entry?.file_name().into_string());
         }
         names.sort_unstable();
@@ -92,7 +92,7 @@ impl Disk for OsDisk {
     }
 }
 
-/// Whether this process may write the file. Files that came back from a backup may be another user's.
+/// Whether this process may write the file. Files restored from a backup may belong to another user.
 fn is_writable(path: &Path) -> bool {
     rustix::fs::accessat(rustix::fs::CWD, path, Access::WRITE_OK, AtFlags::EACCESS).is_ok()
 }
@@ -153,7 +153,7 @@ impl DiskFile for OsFile {
     }
 }
 
-/// Writes all of `slices`, however few bytes the kernel takes at a time; returns the position after the last byte.
+/// Writes all of `slices`, continuing after short writes. Returns the position after the last byte.
 fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::Result<u64> {
     let mut rest = slices.to_vec();
     let mut rest = rest.as_mut_slice();
@@ -174,7 +174,8 @@ fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::R
     Ok(position)
 }
 
-/// Allocates on a file system that can not: only behind the end of the file, where nothing can be overwritten.
+/// Emulates allocation by writing zeros. The range must be past the end of the file, so that nothing is
+/// overwritten.
 fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     let zeros = vec![0; ZEROS_LEN];
     let mut position = range.start;
@@ -185,7 +186,7 @@ fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// A quota is a full disk to us: room can come back.
+/// Maps an exceeded quota to a full disk, because both are retriable.
 fn no_space(errno: Errno) -> io::Error {
     match errno {
         Errno::DQUOT => io::Error::new(io::ErrorKind::StorageFull, io::Error::from(errno)),

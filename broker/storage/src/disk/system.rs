@@ -1,6 +1,7 @@
-//! Everything in storage that differs between operating systems.
+//! The system calls that differ between operating systems.
 //!
-//! The methods of [`System`] are the portable way, and each system overrides those for which it has a better or a necessary call.
+//! The default methods of [`System`] are portable. Each system overrides those for which it has a better or a
+//! necessary call.
 
 use std::fs::File;
 use std::io;
@@ -28,12 +29,13 @@ pub(crate) trait System {
         Ok(rustix::fs::fsync(dir)?)
     }
 
-    /// Grows a file by `range`, which starts at its end. The portable way reserves nothing, so a later write finds the full disk.
+    /// Extends a file by `range`, which starts at its end. The default reserves nothing, so only a later
+    /// write detects a full disk.
     fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
         rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| Reserved::Done)
     }
 
-    /// Writes a range to the disk ahead of a sync. The portable way leaves it to the sync.
+    /// Writes a range to the disk ahead of a sync. The default leaves it to the sync.
     fn write_back(&self, _file: &File, _range: Range<u64>) -> io::Result<()> {
         Ok(())
     }
@@ -71,9 +73,9 @@ mod native {
 
     use super::{File, Range, Reserved, System, io};
 
-    /// Bytes announced at once: Linux ignores what exceeds its read-ahead or one request of the device.
+    /// Bytes per `fadvise` call. Linux ignores anything beyond its read-ahead size or one device request.
     const ADVICE_STEP_BYTES: u64 = 128 * 1024;
-    /// A `tmpfs` with less room than this has its space reserved, as any disk (bytes).
+    /// On a `tmpfs` with less free space than this (bytes), space is reserved as on any disk.
     const MEMORY_PLENTY_BYTES: u64 = 1024 * 1024 * 1024;
 
     pub(super) struct Native;
@@ -89,7 +91,8 @@ mod native {
                 let grow = || rustix::fs::ftruncate(file, range.end);
                 return rustix::io::retry_on_intr(grow).map(|()| Reserved::Done);
             }
-            // Only what is new: writes wait while the kernel walks the range. A write into an earlier hole may find no space.
+            // Allocate only the new range, because writes wait while the kernel walks it. A write into an
+            // earlier hole may hit a full disk.
             let allocate = || rustix::fs::fallocate(file, FallocateFlags::empty(), range.start, len);
             match rustix::io::retry_on_intr(allocate) {
                 Ok(()) => Ok(Reserved::Done),
@@ -120,8 +123,8 @@ mod native {
         }
     }
 
-    /// Whether the file is on a `tmpfs` with far more room than these bytes. To reserve space there is to take memory and clear it, which
-    /// the write does for less and only when it is needed.
+    /// Whether the file is on a `tmpfs` with far more than `bytes` free. Reserving there allocates and clears
+    /// memory, which the write does more cheaply and only when needed.
     fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
         let is_tmpfs =
             rustix::fs::fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) == libc::TMPFS_MAGIC.into());

@@ -1,4 +1,4 @@
-//! What is in the frames of a log, for who has to know it while no broker has the log open.
+//! Reads the batches of a log that no broker has open.
 
 use std::io;
 use std::path::Path;
@@ -19,11 +19,11 @@ use crate::unwritten;
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
-/// Gives every batch of the log in `dir` to `each`, in order, up to the first frame that is not intact or does not
-/// follow. Whether all that is known to have been synced was given; not so if the log can not be used.
+/// Passes every batch of the log in `dir` to `each`, in order, up to the first damaged or out-of-sequence
+/// frame. Returns whether that covered everything known to be synced; `false` if the log is unusable.
 ///
 /// # Errors
-/// If the disk refuses.
+/// On an I/O error.
 pub fn each_batch(
     disk: &dyn Disk,
     dir: &Path,
@@ -33,10 +33,10 @@ pub fn each_batch(
     each_frame(disk, dir, partition, |_, batch| each(batch))
 }
 
-/// As [`each_batch`], with the header of each batch's frame.
+/// Like [`each_batch`], with each batch's frame header.
 ///
 /// # Errors
-/// If the disk refuses.
+/// On an I/O error.
 pub fn each_frame(
     disk: &dyn Disk,
     dir: &Path,
@@ -88,6 +88,6 @@ pub fn each_frame(
             break;
         }
     }
-    // Only the frames behind a bad one tell a torn tail from damage.
+    // Only the frames after a bad one distinguish a torn tail from corruption.
     Ok(expected >= synced_end && (!is_cut_short || verify(disk, dir, Some(partition))?.is_intact()))
 }

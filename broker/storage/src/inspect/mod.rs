@@ -1,7 +1,7 @@
-//! Looking at a log that no broker has open: read-only, and without recovery.
+//! Inspects a log that no broker has open, read-only and without recovery.
 //!
-//! [`inspect`] reads the small files; [`verify`] reads every frame; [`verify_each`], [`each_batch`] and
-//! [`each_frame`] give out what is in them.
+//! [`inspect`] reads the small files, and [`verify`] reads every frame. [`verify_each`], [`each_batch`] and
+//! [`each_frame`] also pass the batches to a callback.
 
 mod batches;
 mod verify;
@@ -23,18 +23,18 @@ use crate::unwritten;
 pub use batches::{each_batch, each_frame};
 pub use verify::{Finding, FindingKind, SegmentCheck, VerifyReport, verify, verify_each};
 
-/// A log could not be looked at.
+/// A log could not be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// There is no log in this directory.
     #[error("{} holds no log: it has no manifest and no segments", .0.display())]
     NoLog(PathBuf),
-    /// The operating system refused.
+    /// An I/O error.
     #[error("reading {}: {source}", .path.display())]
     Io {
-        /// Which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// What it answered.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -42,35 +42,35 @@ pub enum InspectError {
 /// Whether a small file can be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileState {
-    /// It is there and intact.
+    /// The file is intact.
     Intact,
-    /// It is not there.
+    /// The file does not exist.
     Missing,
-    /// It is there, and can not be used.
+    /// The file exists but is unusable.
     Damaged(String),
 }
 
 impl FileState {
-    /// Whether it can be used.
+    /// Whether the file is usable.
     pub fn is_intact(&self) -> bool {
         *self == FileState::Intact
     }
 }
 
-/// What the small files of a log say.
+/// The contents of a log's small files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogReport {
-    /// Where it lies.
+    /// The log's directory.
     pub directory: PathBuf,
-    /// The file that lists the segments. If it is not intact, no segment is listed here.
+    /// The state of the manifest. Unless it is intact, `segments` is empty.
     pub manifest: FileState,
     /// The log was created and never had a segment: it has no manifest yet, and needs none.
     pub is_unwritten: bool,
-    /// Whose log it is.
+    /// The partition that the log belongs to.
     pub partition: Option<TopicPartition>,
     /// The first offset that may be read.
     pub log_start: Offset,
-    /// Where the log was closed in order; `None` if it was not, or was opened again since.
+    /// The point of the clean marker; `None` if the log was not closed cleanly, or has changed since.
     pub closed_at: Option<Point>,
     /// The file that holds the recovery point.
     pub checkpoint: FileState,
@@ -78,7 +78,7 @@ pub struct LogReport {
     pub recovery_point: Option<Point>,
     /// The file of leader epochs.
     pub epochs_file: FileState,
-    /// Where each leadership began, oldest first.
+    /// The start of each leader epoch, oldest first.
     pub epochs: Vec<EpochStart>,
     /// In offset order; all but the last are sealed.
     pub segments: Vec<SegmentReport>,
@@ -93,30 +93,30 @@ pub struct Point {
     pub next_offset: Offset,
     /// The serial of the segment that it lies in.
     pub segment_serial: u32,
-    /// Where it lies in that segment (bytes).
+    /// Its position in that segment (bytes).
     pub position: u64,
     /// The chain up to the point.
     pub chain: Chain,
-    /// The high watermark when the point was noted.
+    /// The high watermark when the point was written.
     pub high_watermark: Offset,
-    /// The latest leadership then.
+    /// The latest leader epoch at that time.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// One segment, as the manifest and its files say.
+/// One segment, as described by the manifest and its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
     /// Name of the file with its frames.
     pub file_name: String,
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// The offset after its last record; `None` if only its frames say it, because the log was not closed cleanly.
+    /// The offset after its last record; `None` for the active segment of a log that was not closed cleanly.
     pub end_offset: Option<Offset>,
     /// Bytes of frames; `None` as above.
     pub log_bytes: Option<u64>,
     /// Length of the file, space allocated ahead included (bytes); `None` if it is missing.
     pub file_bytes: Option<u64>,
-    /// Whether it is written no more.
+    /// Whether it is sealed.
     pub is_sealed: bool,
     /// The append time of its last frame; `None` as above, or if it has no frame.
     pub last_append_time: Option<Timestamp>,
@@ -126,10 +126,10 @@ pub struct SegmentReport {
     pub indexes: FileState,
 }
 
-/// Reads what the small files in `dir` say of its log.
+/// Reads the small files of the log in `dir`.
 ///
 /// # Errors
-/// If there is no log, or the disk refuses. Damage is part of the report.
+/// If there is no log, or on an I/O error. Damage is part of the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     let names = disk.list(dir).map_err(io_error(dir))?;
     let (mut loaded, state) = told(dir, manifest::FILE_NAME, Manifest::load(disk, dir))?;
@@ -197,7 +197,7 @@ fn segment_report(
         Err(error) => return Err(io_error(&path)(error)),
     };
     let is_here = |point: &Checkpoint| point.segment_serial == entry.name.serial;
-    // The indexes of a segment that is still written reach as far as the last point noted in it.
+    // The active segment's indexes reach up to the last checkpoint in it.
     let point = clean.or(point).filter(is_here);
     let covered = entry.sealed.or(point.map(|point| Sealed {
         end_offset: point.next_offset,
@@ -233,7 +233,7 @@ fn segment_report(
     })
 }
 
-/// What there is to tell of a file that was loaded or not.
+/// Splits a load result into the value and the file's state.
 fn told<T>(
     dir: &Path,
     name: &str,

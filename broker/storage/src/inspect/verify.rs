@@ -1,4 +1,4 @@
-//! Reading every frame of a log, as recovery would, and changing nothing.
+//! Checks every frame of a log as recovery would, without changing anything.
 
 use std::io;
 use std::path::Path;
@@ -16,10 +16,10 @@ use crate::recovery::Corruption;
 use crate::recovery::scan::{self, Cut, Piece, Scan, Totals};
 use crate::{synced_end, unwritten};
 
-/// What reading a whole log found.
+/// The result of verifying a whole log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// What its small files say.
+    /// The contents of its small files.
     pub log: LogReport,
     /// Each segment that was read.
     pub segments: Vec<SegmentCheck>,
@@ -27,22 +27,22 @@ pub struct VerifyReport {
     pub frames: u64,
     /// Records in them.
     pub records: u64,
-    /// Bytes of them.
+    /// Their total size.
     pub bytes: u64,
-    /// Frames whose chain was computed and continues that of the frame before. The first frame of a log whose start
-    /// was deleted, and the first behind damage, have none before them to continue.
+    /// Frames whose chain was verified against the previous frame. That excludes the first frame after a
+    /// deleted start or after damage.
     pub links: u64,
     /// The offset after the last intact frame.
     pub end_offset: Offset,
     /// The chain at the end, if there is any frame.
     pub chain: Option<Chain>,
-    /// The first thing wrong, if anything is.
+    /// The first problem, if there is one.
     pub finding: Option<Finding>,
 }
 
 impl VerifyReport {
-    /// Whether nothing proves that a record is damaged that was once on disk. Of a torn tail nothing does, though it may
-    /// be damage: see [`Finding::is_suspicious`].
+    /// Whether no synced record is proven to be damaged. A torn tail counts as intact, although it may be
+    /// damage: see [`Finding::is_suspicious`].
     pub fn is_intact(&self) -> bool {
         let is_harmless = |kind| [FindingKind::TornTail, FindingKind::BeyondEnd].contains(&kind);
         self.finding.as_ref().is_none_or(|finding| is_harmless(finding.kind))
@@ -60,49 +60,48 @@ pub struct SegmentCheck {
     pub end_offset: Offset,
     /// Intact frames.
     pub frames: u64,
-    /// Up to where it was read (bytes).
+    /// The position up to which it was read (bytes).
     pub bytes: u64,
 }
 
-/// What kind of thing is wrong.
+/// The kind of problem that verification found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FindingKind {
-    /// The log can not be opened.
+    /// The log cannot be opened.
     Unusable,
-    /// An end that is not intact and that nothing proves to have been on disk: a write that was interrupted, as far as
-    /// can be told.
+    /// A damaged end that is not proven to have been synced, most likely an interrupted write.
     TornTail,
     /// Records that were on disk are damaged.
     Corruption,
-    /// Something lies behind the end at which the log was closed in order: harmless.
+    /// Harmless bytes after the point at which the log was closed cleanly.
     BeyondEnd,
 }
 
-/// The first thing wrong with a log.
+/// The first problem in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What kind of thing.
+    /// The kind of problem.
     pub kind: FindingKind,
-    /// In which file.
+    /// The affected file.
     pub file_name: String,
-    /// Where in it (bytes).
+    /// The position in that file (bytes).
     pub position: u64,
     /// The first offset affected.
     pub offset: Offset,
-    /// The first offset behind damage that is intact again, or the end of all that was on disk.
+    /// The first intact offset after the damage, or the known log end.
     pub intact_from: Option<Offset>,
-    /// What is there in place of what should be.
+    /// A description of the defect.
     pub what: String,
-    /// Whether a torn tail looks rather like damage to what was written whole.
+    /// Whether a torn tail looks more like damage to a completely written frame.
     pub is_suspicious: bool,
-    /// What that means, and what happens next: a sentence.
+    /// An explanation for the user, with what happens next.
     pub meaning: String,
 }
 
-/// Reads all of the log in `dir`. With a partition given, the log must be that partition's.
+/// Verifies the whole log in `dir`, and that it belongs to `partition` if one is given.
 ///
 /// # Errors
-/// If there is no log, or the disk refuses. Damage is part of the report.
+/// If there is no log, or on an I/O error. Damage is part of the report.
 pub fn verify(
     disk: &dyn Disk,
     dir: &Path,
@@ -111,11 +110,11 @@ pub fn verify(
     verify_each(disk, dir, partition, &mut |_, _| Ok(()))
 }
 
-/// As [`verify`], and gives the batch of every intact frame to `each`, with the frame's header: also those behind damage,
-/// and none that a torn tail takes with it.
+/// Like [`verify`], and passes the header and batch of every intact frame to `each`. That includes frames
+/// after corruption, but none in a torn tail.
 ///
 /// # Errors
-/// Also those of `each`, which end it.
+/// Also the first error of `each`.
 pub fn verify_each(
     disk: &dyn Disk,
     dir: &Path,
@@ -223,7 +222,7 @@ fn whole_log(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
     }
 }
 
-/// What is missing from the end although the clean marker or the checkpoint says that it was synced.
+/// Reports records that are missing from the end although the clean marker or the checkpoint covers them.
 fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[Piece<'_>]) -> Option<Corruption> {
     let end = scan.synced_end;
     if end <= scan.expected.max(manifest.log_start) {
@@ -239,7 +238,7 @@ fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[Piece<'_>]) -> Option<Co
     })
 }
 
-/// Whether the log was closed in order where the scan stopped.
+/// Whether the scan stopped at the point of the clean marker.
 fn is_end(scan: &Scan, pieces: &[Piece<'_>], cut: &Cut, clean: &Checkpoint) -> bool {
     let piece = &pieces[cut.piece];
     let is_marked = clean.segment_serial == piece.entry.name.serial;
@@ -274,7 +273,7 @@ fn torn_tail(scan: &Scan, pieces: &[Piece<'_>], cut: Cut) -> io::Result<Option<F
 }
 
 impl Finding {
-    /// Of what lies behind the end at which the log was closed in order.
+    /// Reclassifies the finding as bytes after a cleanly closed end.
     fn beyond_end(self) -> Finding {
         let meaning = format!(
             "The log was closed in order at offset {}, before this byte: no record of it is there. It is harmless: the \
@@ -284,7 +283,7 @@ impl Finding {
         Finding { kind: FindingKind::BeyondEnd, is_suspicious: false, meaning, ..self }
     }
 
-    /// Of damage; whether it begins where the log was closed in order.
+    /// Describes corruption. `is_beyond` is set if it starts where the log was closed cleanly.
     fn corruption(corruption: &Corruption, is_beyond: bool) -> Finding {
         let (first, end) = (corruption.offset.0, corruption.intact_from.0);
         let affected = match end.saturating_sub(first) {

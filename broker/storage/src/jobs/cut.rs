@@ -1,15 +1,15 @@
-//! Cutting a log: truncating its end, or dropping all of it to begin anew elsewhere.
+//! Cuts a log: truncates its end, or resets it to an empty log at another offset.
 //!
-//! Both are one change of the manifest. What must never be beyond the log's end, the checkpoint, the leader epochs and what
-//! is known of the producers, is lowered before; it fits the log as it was, so that a crash in between only leaves it
-//! uncut. The checkpoint goes first: from there on recovery reads what the others no longer tell. The files that go are
-//! removed last; what was held against the replica gives way after them to the note that it has to catch up.
+//! Either is one manifest change. The checkpoint, the leader epochs and the producer snapshot must never be
+//! ahead of the log, so they are lowered first. They still match the uncut log, so a crash in between is
+//! harmless. The checkpoint is lowered first of all, because recovery rebuilds the others from there. Dropped
+//! files are deleted last. After a reset, the only remaining suspicion is that the replica must catch up.
 //!
-//! A log is not truncated before the end of what was compacted: records that stay may be all that tells of a key whose
-//! later record goes, but those that compaction took for it would be missing. Nor so that nothing is left behind the log
-//! start. Such a log stays as it is, and begins anew.
+//! A log is not truncated inside its compacted range: the cut could remove the latest record of a key whose
+//! earlier records compaction has dropped. Nor is it truncated to before its log start. Such a log stays
+//! unchanged, and the owner resets it.
 //!
-//! A reset first sets the segments aside that hold offsets from its new start on (`aside.rs`).
+//! A reset first sets aside the segments with offsets from its new start on (`aside.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -35,36 +35,36 @@ use crate::{small_file, synced_end, unwritten};
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// What is noted of a log that begins anew.
+/// The operation's name in errors.
 const BEGUN_ANEW: &str = "recording that the replica is reset";
 
-/// What a cut needs.
+/// The inputs of a truncation or reset.
 #[derive(Debug)]
 pub(crate) struct CutWork {
     pub(crate) shared: Arc<Shared>,
     pub(crate) manifest: Manifest,
     pub(crate) epochs: EpochCache,
-    /// With frames that no sync covered yet: what is kept of them is synced.
+    /// Files with unsynced frames. A truncation syncs them.
     pub(crate) unsynced: Vec<Arc<dyn DiskFile>>,
     pub(crate) durable_end: Offset,
     pub(crate) to: CutTo,
     pub(crate) index_interval: u64,
-    /// The log acknowledges nothing that it did not sync.
+    /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
-    /// There was never a segment, and a marker says so.
+    /// The log has only its `unwritten` marker.
     pub(crate) is_new: bool,
 }
 
 /// Where the log ends after a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CutTo {
-    /// At the last frame's end that is not after this.
+    /// Truncate to the last frame boundary at or before this offset.
     End(Offset),
-    /// Here, with nothing before.
+    /// Reset to an empty log at this offset.
     Anew(Offset),
 }
 
-/// A log that was cut.
+/// The state of a log after a cut.
 #[derive(Debug)]
 pub(crate) struct CutDone {
     pub(crate) manifest: Manifest,
@@ -75,13 +75,13 @@ pub(crate) struct CutDone {
     pub(crate) point: Checkpoint,
     /// Whether the chain at the end is known.
     pub(crate) is_chain_known: bool,
-    /// There is no segment yet, and a marker says so.
+    /// The log still has only its `unwritten` marker.
     pub(crate) is_new: bool,
     /// After a reset, all files that are set aside.
     pub(crate) aside: Option<Aside>,
 }
 
-/// What was found of the last segment that is kept.
+/// The last segment that a truncation keeps.
 struct Kept {
     /// How many segments are kept.
     count: usize,
@@ -93,7 +93,8 @@ struct Kept {
 impl Place {
     pub(super) fn cut(&self, work: CutWork) -> Result<UpkeepDone, Failure> {
         let begins_anew = matches!(work.to, CutTo::Anew(at) if !(work.is_new && at == Offset::ZERO));
-        // It is not to lead before it caught up, from before its records go until it has.
+        // The replica must not lead until it has caught up, so it is marked suspect before its records are
+        // removed.
         let held = match begins_anew {
             true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(BEGUN_ANEW))?,
             false => Suspicion::default(),
@@ -111,14 +112,14 @@ impl Place {
                 recovery::remove_segment(&*self.disk, &self.dir, entry.name);
             }
         }
-        // What was held against it otherwise went with its records.
+        // Other reasons for suspicion applied to the records that are now gone.
         if begins_anew && held != Suspicion::UNCLEAN {
             Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal(BEGUN_ANEW))?;
         }
         Ok(UpkeepDone::Cut(Box::new(done)))
     }
 
-    /// `None` if the log can not be cut there, and is as it was.
+    /// Truncates the log. Returns `None`, with the log unchanged, if it cannot be truncated at `to`.
     fn truncate(&self, work: &CutWork, to: Offset) -> Result<Option<CutDone>, Failure> {
         if work.manifest.compacted.is_some() && self.is_compacted_beyond(work, to) {
             return Ok(None);
@@ -166,7 +167,8 @@ impl Place {
         }))
     }
 
-    /// Whether compaction, here or by a leader, may have gone by records beyond `to`. A leader compacts what is committed.
+    /// Whether compaction, here or on a leader, may have dropped records in favour of ones beyond `to`. A
+    /// leader compacts only committed records.
     fn is_compacted_beyond(&self, work: &CutWork, to: Offset) -> bool {
         let compacted = work.manifest.segments.iter().rfind(|segment| segment.is_compacted);
         let compacted_end = compacted.and_then(|segment| segment.sealed).map(|sealed| sealed.end_offset);
@@ -175,7 +177,7 @@ impl Place {
         }
         let segments = work.shared.segments();
         let mut cut_into = segments.iter().filter(|segment| segment.end() > to);
-        // What can not be read is not truncated either.
+        // An unreadable segment is not truncated either.
         cut_into.any(|segment| self.has_compacted_beyond(segment, to).unwrap_or(true))
     }
 
@@ -262,7 +264,8 @@ impl Place {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let segments = aside::listed_segments(&work.manifest, at..work.shared.end());
         if !segments.is_empty() {
-            // After a crash the old log may come back without its checkpoint, and its damage must not pass for a torn tail.
+            // After a crash the old log may come back without its checkpoint, and its damage must not look
+            // like a torn tail.
             synced_end::note(disk, dir, work.durable_end);
         }
         let aside = aside::set_aside(disk, dir, &segments).map_err(fatal("setting the segments aside"))?;
@@ -300,7 +303,7 @@ impl Place {
         }
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         if !work.is_new {
-            // Without one recovery begins at the front, wherever that is, and asks for no chain before it.
+            // Without a checkpoint, recovery starts at the first frame and accepts its chain unchecked.
             small_file::remove(disk, dir, checkpoint::FILE_NAME).map_err(fatal("removing the checkpoint"))?;
             done.epochs.store(disk, dir).map_err(fatal("writing the leader epochs"))?;
             ProducerSnapshot::remove_beyond(disk, dir, Offset::ZERO)
@@ -315,7 +318,8 @@ impl Place {
     }
 }
 
-/// A log that is to be cut and was not takes nothing more: what it holds is not what its leader has.
+/// Makes every error fatal: a log that should have been cut diverges from its leader, and must accept no more
+/// records.
 fn fatal(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure { operation, error, kind: FailureKind::Fatal }
 }

@@ -1,5 +1,5 @@
-//! What is done to files away from the owner's thread: each job takes what it needs along, blocks on the disk, and
-//! brings back what the log is to know.
+//! File work that runs off the owner's thread. A job carries its inputs, blocks on the disk, and returns a
+//! result for the log.
 
 mod compact;
 mod cut;
@@ -32,7 +32,7 @@ use crate::unwritten;
 pub(crate) use compact::{Compaction, Plan, Source, StepError, Stepped, SwapWork, Written};
 pub(crate) use cut::{CutDone, CutTo, CutWork};
 
-/// File work of one log. Dropping it unrun leaves the log waiting for it for ever.
+/// File work of one log. If it is dropped without running, the log waits for it forever.
 #[derive(Debug)]
 #[must_use]
 pub struct Job {
@@ -44,7 +44,7 @@ pub struct Job {
 pub enum JobKind {
     /// Syncs appended frames.
     Sync,
-    /// Opens the active segment's file again.
+    /// Reopens the active segment's file.
     Open,
     /// Allocates space in the active segment.
     Grow,
@@ -54,15 +54,15 @@ pub enum JobKind {
     Retain,
     /// Writes a checkpoint and indexes.
     Checkpoint,
-    /// Cuts the log's end off, or all of it.
+    /// Truncates or resets the log.
     Cut,
-    /// Notes what is held against the replica, or that nothing is.
+    /// Stores or clears the replica's suspicion.
     Judge,
-    /// Does a part of a compaction, which may take long: it is for its owner to see that no sync waits behind it.
+    /// Runs one step of a compaction. It may be slow, so the owner must not queue syncs behind it.
     Compact,
-    /// Lists compacted segments in the place of others.
+    /// Replaces segments in the manifest with their compacted copies.
     Swap,
-    /// Notes that the log holds frames which its leader compacted.
+    /// Records in the manifest that the log holds frames that its leader compacted.
     Mark,
 }
 
@@ -81,7 +81,7 @@ enum Task {
     Upkeep(Place, UpkeepWork),
     Compact(Box<Compaction>),
     GiveUp(Box<Compaction>),
-    /// Files that a compaction replaced, or wrote before it was given up.
+    /// Deletes the segments that a compaction replaced, or the output of a cancelled one.
     Remove(Place, Vec<SegmentName>),
 }
 
@@ -93,7 +93,7 @@ pub(crate) enum Outcome {
     Compacted { result: Result<Stepped, StepError> },
 }
 
-/// Where upkeep is done.
+/// The log directory that a job works on.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) disk: Arc<dyn Disk>,
@@ -106,7 +106,7 @@ pub(crate) struct SyncWork {
     pub(crate) shared: Arc<Shared>,
     /// In the order in which they were written.
     pub(crate) files: Vec<Arc<dyn DiskFile>>,
-    /// What is synced once all of them are.
+    /// The durable point once all files are synced.
     pub(crate) point: Checkpoint,
     pub(crate) bytes: u64,
 }
@@ -119,22 +119,22 @@ pub(crate) enum UpkeepWork {
     Retain(RetainWork),
     Checkpoint(CheckpointWork),
     Cut(CutWork),
-    /// Nothing lies beyond the cut.
+    /// A truncation with nothing to remove.
     CutNothing,
-    /// The log has replaced these files.
+    /// Deletes set-aside segments that the log has replaced.
     DeleteAside(Vec<AsideFile>),
     Judge(Verdict),
     Swap(SwapWork),
-    /// This manifest differs in what it says of compaction alone.
+    /// Stores a manifest whose only change is to allow compacted frames.
     Mark(Manifest),
 }
 
-/// What becomes of what is held against a replica.
+/// A change to the replica's stored suspicion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// This is held against it as well.
+    /// Adds these reasons.
     Suspect(Suspicion),
-    /// Nothing is.
+    /// Clears all reasons.
     Trusted,
 }
 
@@ -147,9 +147,9 @@ pub(crate) struct OpenWork {
 #[derive(Debug)]
 pub(crate) struct GrowWork {
     pub(crate) file_name: String,
-    /// Allocated so far; nothing beyond is written meanwhile.
+    /// The end of the allocated space. Appends stay below it during the job.
     pub(crate) from: u64,
-    /// Contents that wait need space up to here.
+    /// The end that a waiting append needs.
     pub(crate) needed: u64,
     pub(crate) end: u64,
     pub(crate) is_zeroed: bool,
@@ -159,20 +159,20 @@ pub(crate) struct GrowWork {
 pub(crate) struct RollWork {
     pub(crate) shared: Arc<Shared>,
     pub(crate) manifest: Manifest,
-    /// To be sealed where it ends.
+    /// The segment to seal at its current end.
     pub(crate) active: Option<Arc<Segment>>,
     pub(crate) base_offset: Offset,
     pub(crate) needed: u64,
     pub(crate) end: u64,
     pub(crate) is_zeroed: bool,
-    /// The log never had a segment, and a marker says so.
+    /// This is the log's first segment, so the `unwritten` marker must be removed.
     pub(crate) is_first: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct RetainWork {
     pub(crate) shared: Arc<Shared>,
-    /// Without the segments removed.
+    /// The manifest without the removed segments.
     pub(crate) manifest: Manifest,
     pub(crate) removed: Vec<SegmentName>,
 }
@@ -182,7 +182,7 @@ pub(crate) struct CheckpointWork {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) epochs: EpochCache,
     pub(crate) indexes: Vec<IndexToStore>,
-    /// Covers nothing that is not durable.
+    /// Covers only durable records.
     pub(crate) producers: Option<ProducerSnapshot>,
 }
 
@@ -212,7 +212,7 @@ pub(crate) enum UpkeepDone {
     Marked { manifest: Manifest },
 }
 
-/// Upkeep that was not done.
+/// A failed maintenance job.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) operation: &'static str,
@@ -220,16 +220,15 @@ pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
 }
 
-/// What a failure leaves.
+/// The cause of a failure. All but `Fatal` leave the files unchanged, and the job may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureKind {
-    /// There was no room, and everything is as it was before: it may be tried again.
     DiskFull,
-    /// There was no descriptor or no memory, and everything is as it was before: it may be tried again.
+    /// File descriptors or memory ran out.
     Exhausted,
-    /// The manifest lists no more segments, and everything is as it was before: it may be tried again.
+    /// The manifest is full.
     TooManySegments,
-    /// What is on disk is not known.
+    /// The state on disk is unknown.
     Fatal,
 }
 
@@ -258,7 +257,7 @@ impl Job {
         Job { task: Task::Remove(place, names) }
     }
 
-    /// What it does.
+    /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
             Task::Sync(_) | Task::WriteBack(..) => JobKind::Sync,
@@ -280,7 +279,7 @@ impl Job {
         matches!(&self.task, Task::Upkeep(_, UpkeepWork::Cut(CutWork { to: CutTo::Anew(_), .. })))
     }
 
-    /// Frames that it syncs (bytes); 0 if it does something else.
+    /// The bytes of frames that the job syncs; 0 for other jobs.
     pub fn synced_bytes(&self) -> u64 {
         match &self.task {
             Task::Sync(work) => work.bytes,
@@ -292,7 +291,7 @@ impl Job {
         }
     }
 
-    /// Bytes of segments that it reads to compact them, about; 0 if it does something else.
+    /// The approximate bytes that the job reads for compaction; 0 for other jobs.
     pub fn compacted_bytes(&self) -> u64 {
         match &self.task {
             Task::Compact(_) => Compaction::step_bytes(),
@@ -300,7 +299,7 @@ impl Job {
         }
     }
 
-    /// Does it. Blocks on the disk.
+    /// Runs the job. Blocks on the disk.
     pub fn run(self) -> JobDone {
         let outcome = match self.task {
             Task::Sync(work) => {
@@ -339,7 +338,7 @@ impl Job {
 }
 
 impl JobDone {
-    /// For who does not go on with the log.
+    /// Converts the outcome into an error, for a log that is closing.
     pub(crate) fn into_result(self) -> Result<(), CloseError> {
         match self.outcome {
             Outcome::Synced { result, .. } | Outcome::WrittenBack { result } => {
@@ -401,15 +400,15 @@ impl Place {
 
     fn grow(&self, work: &GrowWork) -> Result<UpkeepDone, Failure> {
         let path = self.dir.join(&work.file_name);
-        // A descriptor of its own: a lost write is reported once to each descriptor that was open then, and the report
-        // that the log's own sync must get is not to be used up here.
+        // Uses its own descriptor: a lost write is reported once per open descriptor, and this job must not
+        // consume the report that the log's sync needs.
         let file =
             self.disk.open(&path, OpenMode::ReadWrite).map_err(Failure::of("opening the active segment"))?;
         self.prepare(&*file, work.from, work.needed, work.end, work.is_zeroed)
             .map(|end| UpkeepDone::Grown { end })
     }
 
-    /// Makes space up to `end`, or `needed` if there is no more. The position up to which there is.
+    /// Allocates up to `end`, or only up to `needed` on a full disk. Returns the end of the allocated space.
     fn prepare(
         &self,
         file: &dyn DiskFile,
@@ -452,14 +451,14 @@ impl Place {
         manifest.segments.push(SegmentEntry { name, sealed: None, is_compacted: false });
         let file = self.create_segment(name)?;
         let writable = self.prepare(&*file, 0, work.needed, work.end, work.is_zeroed).inspect_err(|_| {
-            // Not listed anywhere yet; if it stays, recovery removes it.
+            // No manifest lists the file yet, so recovery removes it if this fails.
             let _ = self.disk.remove(&self.dir.join(name.file(SegmentFile::Log)));
         })?;
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
         self.replace_manifest(&manifest)?;
         if work.is_first {
-            // Not to be taken for the whole truth should the manifest ever be lost.
+            // A leftover marker would make the log look empty if the manifest were ever lost.
             unwritten::remove(&*self.disk, &self.dir, manifest.partition).map_err(|error| Failure {
                 operation: "removing the marker of an unwritten log",
                 error,
@@ -472,7 +471,7 @@ impl Place {
     fn create_segment(&self, name: SegmentName) -> Result<Arc<dyn DiskFile>, Failure> {
         let path = self.dir.join(name.file(SegmentFile::Log));
         let created = match self.disk.open(&path, OpenMode::CreateNew) {
-            // Left by an attempt that found the disk full later on.
+            // Left by an earlier attempt that hit a full disk.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 self.disk.remove(&path).and_then(|()| self.disk.open(&path, OpenMode::CreateNew))
             }
@@ -481,7 +480,7 @@ impl Place {
         created.map_err(Failure::of("creating a segment"))
     }
 
-    /// A lack of anything is survived only if the old manifest is certainly still there.
+    /// Replaces the manifest. A failure is retriable only if the old manifest is certainly still in place.
     fn replace_manifest(&self, new: &Manifest) -> Result<(), Failure> {
         new.replace(&*self.disk, &self.dir).map_err(|ReplaceError { error, is_unchanged }| {
             let kind = if is_unchanged { FailureKind::of(&error) } else { FailureKind::Fatal };
@@ -495,11 +494,12 @@ impl Place {
             if failure.kind != FailureKind::DiskFull {
                 return Err(failure);
             }
-            // Not one block is left: what can be rebuilt makes room for the manifest that frees the rest.
+            // The disk has no free block. Indexes can be rebuilt, so delete them to make space for the
+            // manifest.
             removed.iter().for_each(|name| recovery::remove_indexes(&*self.disk, &self.dir, *name));
             self.replace_manifest(&manifest)
         })?;
-        // Before any file goes, so that a reader that misses one learns why.
+        // Before any file is deleted, so that a reader that misses one reports an offset out of range.
         shared.raise_log_start(manifest.log_start);
         for name in &removed {
             recovery::remove_segment(&*self.disk, &self.dir, *name);
@@ -533,12 +533,14 @@ impl Place {
 }
 
 impl Failure {
-    /// A failure before anything changed that matters: a lack of anything is survived.
+    /// Wraps the error of an operation that changed nothing important, so that resource exhaustion is
+    /// retriable.
     pub(crate) fn of(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
         move |error| Failure { operation, kind: FailureKind::of(&error), error }
     }
 
-    /// A sync failed: what it should have covered may be lost, unless there was no descriptor to sync with.
+    /// Wraps a sync error. It is fatal, because data may be lost, unless the sync never ran for lack of a
+    /// descriptor.
     pub(crate) fn of_sync(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
         move |error| {
             let is_untried = matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE));
@@ -558,7 +560,7 @@ impl FailureKind {
     }
 }
 
-/// What something failed for the lack of, if that may be there again later.
+/// Returns the exhausted resource that caused `error`, if any.
 pub fn lack_of(error: &io::Error) -> Option<Lack> {
     match FailureKind::of(error) {
         FailureKind::DiskFull => Some(Lack::Space),

@@ -1,4 +1,4 @@
-//! When a log is compacted or merged, and what its owner knows of a compaction under way. What is done is in `jobs/compact/`.
+//! Schedules compactions and merges, and tracks the running one. `jobs/compact/` does the copying.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::segment::{Extent, Segment};
 /// How a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionSettings {
-    /// Compacted once what was not compacted yet is this part of what could be (millionths).
+    /// The dirty ratio at which compaction starts, in millionths (`min.cleanable.dirty.ratio`).
     pub dirty_millionths_min: u32,
-    /// What was appended within this time (ms) is left alone.
+    /// Records younger than this (ms) are not compacted.
     pub lag_ms_min: u64,
-    /// What was appended longer ago (ms) is compacted however little it is; its segment is sealed for that.
+    /// Records older than this (ms) are compacted whatever the dirty ratio, which may seal their segment.
     pub lag_ms_max: Option<u64>,
-    /// How long a tombstone stays once compaction has come past it (ms).
+    /// How long a tombstone is kept after compaction first passes it (ms).
     pub delete_retention_ms: u64,
-    /// Keys noted at once, each of about 25 bytes.
+    /// The maximum number of keys in the offset map, at about 25 bytes each.
     pub keys_max: usize,
-    /// Longest time (ms) between the first append of what goes into one segment and the last, so that retention by time
-    /// can delete what is old; `None` if none does.
+    /// The longest span of append times (ms) in one output segment, so that time-based retention can still
+    /// delete old records. `None` without such retention.
     pub span_ms_max: Option<u64>,
 }
 
@@ -48,39 +48,39 @@ impl Default for CompactionSettings {
     }
 }
 
-/// Account of compaction.
+/// The compaction state of a log.
 #[derive(Debug, Default)]
 pub(super) struct Compacting {
-    /// A step is out.
+    /// A step is running.
     pub(super) is_under_way: bool,
-    /// What was begun is to be given up.
+    /// The compaction in progress must be abandoned.
     is_cancelled: bool,
-    /// It is due, as it was decided then.
+    /// The copy that is due, with the settings at the time of the decision.
     wanted: Option<Wanted>,
     /// Whether the copy that was decided last is a merge.
     pub(super) is_merge: bool,
-    /// Listed no more, and still there.
+    /// Segments that left the manifest and whose files still exist.
     replaced: Vec<SegmentName>,
-    /// When the last one was decided.
+    /// When the last copy was decided.
     decided_at: Timestamp,
-    /// Not before then: there was no room.
+    /// After a full disk, no copy starts before this time.
     put_off_until: Option<Timestamp>,
-    /// Between two steps.
+    /// The compaction in progress, between two steps.
     compaction: Option<Box<Compaction>>,
-    /// Written, and not listed yet.
+    /// Output segments that are not in the manifest yet.
     written: Option<Box<Written>>,
-    /// Tombstones below may go.
+    /// Tombstones below this offset may be removed.
     tombstones_to: Offset,
-    /// The leader has dropped tombstones since this log last looked for some to drop.
+    /// The leader has removed tombstones since this log last checked for expired ones.
     is_behind_leader: bool,
-    /// The end of the last batch whose tombstones went, since the log was opened.
+    /// The end of the last batch whose tombstones were removed since the log was opened.
     tombstones_gone_to: Offset,
-    /// What could not be read.
+    /// The read error that ended a compaction.
     damage: Option<ReadError>,
 }
 
 impl Compacting {
-    /// Whether anything of it is under way.
+    /// Whether a compaction has started and is not cleaned up yet.
     pub(super) fn is_busy(&self) -> bool {
         self.is_under_way || self.compaction.is_some() || self.written.is_some() || !self.replaced.is_empty()
     }
@@ -93,7 +93,7 @@ enum Wanted {
     Merge(MergeSettings),
 }
 
-/// The sealed segments that may be compacted, the first ones of a log.
+/// The leading sealed segments that may be compacted.
 struct Eligible {
     count: usize,
     /// How many of them were compacted before.
@@ -103,13 +103,13 @@ struct Eligible {
 }
 
 impl Log {
-    /// Has the log compacted by the next jobs, if enough of it is dirty or some of it has been for too long: of records
-    /// with the same key only the last stays, and a tombstone goes in its time. Records without a key stay. Only sealed
-    /// segments wholly below the high watermark are touched, and the newest is not; an active segment that is old, or
-    /// where most of what is dirty is, is sealed first: its turn comes the next time.
+    /// Schedules a compaction if the dirty ratio or the maximum lag is reached, or tombstones have expired.
+    /// Compaction keeps the last record of each key and all records without a key. It reads only sealed
+    /// segments below the high watermark, and never the newest. An active segment that is old or holds most
+    /// of the dirty bytes is sealed now and compacted next time.
     ///
-    /// Until it is over nothing is deleted by retention. It needs room for another copy of what it reads; without any it is
-    /// put off for [`limits::COMPACTION_RETRY_INTERVAL`]. Ask again now and then.
+    /// Retention pauses meanwhile. Compaction needs disk space for a copy of its input, and is otherwise
+    /// postponed for [`limits::COMPACTION_RETRY_INTERVAL`]. Call this periodically.
     pub fn compact(&mut self, now: Timestamp, settings: &CompactionSettings) {
         if !self.may_begin_copy(now) {
             return;
@@ -136,8 +136,8 @@ impl Log {
         }
     }
 
-    /// Has the next jobs copy some small old segments into one, if that is due. Every frame stays as it is. In all other
-    /// respects a merge is a compaction: see [`Log::compact`].
+    /// Schedules merging small old segments into one, if that is due. Frames are copied unchanged; otherwise
+    /// a merge works like [`Log::compact`].
     pub fn merge(&mut self, now: Timestamp, settings: &MergeSettings) {
         let settled = self.sealed_below(self.high_watermark().min(self.durable.next_offset));
         if self.may_begin_copy(now) && settings.choose(&self.manifest, settled, now).is_some() {
@@ -150,14 +150,15 @@ impl Log {
             && self.compacting.put_off_until.is_none_or(|until| until <= now)
     }
 
-    /// A copy is due of segments among the first `count`.
+    /// Schedules a copy of segments among the first `count`.
     fn want(&mut self, wanted: Wanted, count: usize, now: Timestamp) {
         self.compacting.wanted = Some(wanted);
         self.compacting.is_merge = matches!(wanted, Wanted::Merge(_));
         self.compacting.decided_at = now;
         self.compacting.put_off_until = None;
         let last = self.manifest.segments[count - 1].sealed;
-        // A marker of a clean close goes before there are files that a clean open would leave.
+        // The checkpoint also removes the clean marker. That must precede the output files, which a clean
+        // open would not delete.
         if self.maintenance.directory == DirectoryState::MarkedClean
             || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end())
         {
@@ -170,48 +171,49 @@ impl Log {
         self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
-    /// Tombstones before this offset may go in their time, and none else: the end of what every replica of the log has on
-    /// disk, wherever it is, and zero for who does not know. A replica that never had a tombstone would keep for ever what
-    /// that took away, and show it as soon as it led. Zero at first; to be told again whenever it changes, also to less.
+    /// Allows expired tombstones below `offset` to be removed. Pass the lowest durable end of all replicas,
+    /// in sync or not, or zero if it is unknown. A replica that missed a tombstone would keep the deleted
+    /// value forever, and serve it as leader. The offset starts at zero; report every change, decreases
+    /// included.
     pub fn tombstones_may_go_to(&mut self, offset: Offset) {
         self.compacting.tombstones_to = offset;
     }
 
-    /// The same for a follower, whose leader has dropped tombstones up to this offset. Each time the offset grows, that is worth
-    /// one compaction, also if nothing is dirty.
+    /// Like [`Log::tombstones_may_go_to`], for a follower whose leader has removed tombstones up to `offset`.
+    /// Each increase allows one compaction, even if nothing is dirty.
     pub fn follow_tombstones_to(&mut self, offset: Offset) {
         self.compacting.is_behind_leader |= offset > self.compacting.tombstones_to;
         self.tombstones_may_go_to(offset);
     }
 
-    /// How far tombstones were dropped since the log was opened.
+    /// The offset up to which tombstones were removed since the log was opened.
     pub fn tombstones_gone_to(&self) -> Offset {
         self.compacting.tombstones_gone_to
     }
 
-    /// When the first of the tombstones that stayed may go.
+    /// The earliest delete horizon of the remaining tombstones.
     fn next_horizon(&self) -> Option<Timestamp> {
         self.manifest.compacted.and_then(|compacted| compacted.next_horizon)
     }
 
-    /// Where what may be compacted ends. Recovery never begins in it, nor finds a high watermark there: it would lie in a
-    /// gap, and behind it what took the place of records that were read before.
+    /// The end of the range that may be compacted. Recovery must never start in that range or find its high
+    /// watermark there: it could fall into a gap, ahead of the records that replaced ones already read.
     fn compactable_end(&self) -> Offset {
         self.maintenance.checkpoint.offset.min(self.maintenance.checkpoint.high_watermark)
     }
 
-    /// Whether a compaction or a merge is due or under way.
+    /// Whether a compaction or a merge is due or running.
     pub fn is_compacting(&self) -> bool {
         self.compacting.wanted.is_some() || self.compacting.is_busy()
     }
 
-    /// Gives up what is under way, with the next jobs: the log stays as it is.
+    /// Cancels a due or running compaction. The next jobs remove its output, and the log stays unchanged.
     pub fn cancel_compaction(&mut self) {
         self.compacting.wanted = None;
         self.compacting.is_cancelled = self.compacting.is_busy();
     }
 
-    /// There is no room for what is due or under way: it is given up, and not tried again at once.
+    /// Cancels a due or running compaction for lack of disk space, and delays the next one.
     pub(super) fn put_off_compaction(&mut self) {
         if self.is_compacting() {
             self.wait_with_compaction();
@@ -224,8 +226,8 @@ impl Log {
         self.compacting.put_off_until = Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
     }
 
-    /// What compaction could not read, if it came to damage: to be told once to [`Log::mark_corrupt`], like what a reader
-    /// finds.
+    /// Takes the read error that compaction hit, if any. Handle it like a reader's, with
+    /// [`Log::mark_corrupt`].
     pub fn take_damage(&mut self) -> Option<ReadError> {
         self.compacting.damage.take()
     }
@@ -235,7 +237,7 @@ impl Log {
         let entries = &self.manifest.segments;
         let mut eligible = Eligible { count: 0, compacted: 0, compacted_bytes: 0, dirty_bytes: 0 };
         let mut dirty_bytes = 0;
-        // The log goes on from the last one.
+        // The last segment is excluded, because the log continues from it.
         for (at, entry) in entries.iter().take(entries.len().saturating_sub(1)).enumerate() {
             let Some(sealed) = entry.sealed else { break };
             let is_settled = sealed.end_offset <= committed
@@ -249,7 +251,7 @@ impl Log {
             } else {
                 dirty_bytes += sealed.len;
             }
-            // One without frames at the end is left for the next time.
+            // Trailing empty segments wait for the next compaction.
             if sealed.len > 0 {
                 (eligible.count, eligible.dirty_bytes) = (at + 1, dirty_bytes);
             }
@@ -258,8 +260,9 @@ impl Log {
         eligible
     }
 
-    /// When the first record of this dirty segment and those behind it was appended. That is known of what was appended since
-    /// the log was opened, and of what was the first dirty segment then; else it is not before the one in front ends.
+    /// Returns the append time of the first record from this dirty segment on. It is known for segments
+    /// written since the log was opened, and for the first dirty one at that time. Otherwise the previous
+    /// segment's last append time is a lower bound.
     fn dirty_since(&self, segment: usize) -> Option<Timestamp> {
         let segments = self.shared.segments();
         let first = segments.get(segment..)?.iter().find(|segment| !segment.is_empty());
@@ -269,7 +272,8 @@ impl Log {
             .or_else(|| before().map(|before| before.last_append_time))
     }
 
-    /// What is written little must not grow for as long as its active segment is not full.
+    /// Whether to seal the active segment early, so that a quiet log is compacted without waiting for a full
+    /// segment.
     fn is_active_to_be_sealed(
         &self,
         now: Timestamp,
@@ -283,7 +287,7 @@ impl Log {
         len > 0 && (is_large || is_older(active.segment.first_append_time(), now, settings.lag_ms_max))
     }
 
-    /// The next part of a compaction that is due or under way.
+    /// Returns the next step of a due or running compaction.
     pub(super) fn next_compaction(&mut self) -> Option<Job> {
         if self.compacting.is_under_way {
             return None;
@@ -302,8 +306,8 @@ impl Log {
         }
         let compaction = self.compacting.compaction.as_mut()?;
         if compaction.wants_serial() {
-            // A job that is out has the manifest, and brings it back. How many segments there are in the end is looked at
-            // then: compaction is what makes them fewer.
+            // A running maintenance job returns its own copy of the manifest, which would undo this serial.
+            // The segment limit is checked only at the swap, because compaction reduces the count.
             if self.maintenance.running.is_some() || !self.manifest.has_serial() {
                 return None;
             }
@@ -319,7 +323,7 @@ impl Log {
         (!replaced.is_empty()).then(|| Job::remove(self.place(), replaced))
     }
 
-    /// Compacted segments are listed in the place of these.
+    /// Records the segments that the compacted ones have replaced in the manifest.
     pub(super) fn compaction_listed(&mut self, replaced: Vec<SegmentName>) {
         self.compacting.replaced = replaced;
     }
@@ -332,10 +336,10 @@ impl Log {
         self.compacting.compaction.take().map(Job::give_up)
     }
 
-    /// What is due, once a checkpoint covers it.
+    /// Plans the due copy, once a checkpoint covers its segments.
     fn plan(&mut self) -> Option<Plan> {
         let (now, wanted) = (self.compacting.decided_at, self.compacting.wanted?);
-        // What retention is about to delete is not copied.
+        // Segments that retention is about to delete are not copied.
         let is_early =
             self.maintenance.due.contains(Due::Checkpoint) || self.maintenance.due.deletion.is_some();
         if self.maintenance.running.is_some() || is_early || self.compacting.written.is_some() {
@@ -426,7 +430,7 @@ impl Log {
         Completed::default()
     }
 
-    /// Lists what was written, if the log is still what it was made from.
+    /// Returns the job that puts the output segments into the manifest, if their sources are still there.
     pub(super) fn swap_work(&mut self) -> Option<SwapWork> {
         if self.compacting.is_cancelled {
             return None;
@@ -438,7 +442,7 @@ impl Log {
         let is_as_it_was = names.skip(first).take(count).eq(written.sources.iter().copied());
         let after =
             self.manifest.segments.len() - count.min(self.manifest.segments.len()) + written.entries.len();
-        // One of the replicas may have less than it had.
+        // The tombstone limit may have decreased meanwhile, because a replica lost records.
         let is_early = written.tombstones_gone_to > self.compacting.tombstones_to;
         if !is_as_it_was || is_early || after > limits::SEGMENTS_MAX {
             self.compacting.written = Some(written);
@@ -448,7 +452,7 @@ impl Log {
         self.compacting.tombstones_gone_to = self.tombstones_gone_to().max(written.tombstones_gone_to);
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
-            // What is compacted behind the sources, if anything is, was not gone through this time.
+            // Compacted segments after the sources were not read this time, so their horizon still counts.
             let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
             let before = self.next_horizon().filter(|_| !is_all);
             let next_horizon = written.next_horizon.into_iter().chain(before).min();
@@ -474,7 +478,7 @@ impl Log {
         })
     }
 
-    /// The log is about to be closed: what was begun leaves nothing.
+    /// Removes the files of an unfinished compaction before the log closes.
     pub(super) fn drop_compaction(&mut self) {
         self.compacting.wanted = None;
         for job in self.remove_replaced().into_iter().chain(self.give_up()) {
@@ -482,13 +486,13 @@ impl Log {
         }
     }
 
-    /// The log is another than the one that was compacted.
+    /// Clears the compaction state after a cut.
     pub(super) fn forget_compaction(&mut self) {
         self.compacting = Compacting::default();
     }
 }
 
-/// Whether this time is longer ago than that.
+/// Whether `time` is more than `age_ms` before `now`.
 fn is_older(time: Option<Timestamp>, now: Timestamp, age_ms: Option<u64>) -> bool {
     let (Some(time), Some(age_ms)) = (time, age_ms) else { return false };
     u64::try_from(now.0.saturating_sub(time.0)).is_ok_and(|age| age > age_ms)

@@ -1,9 +1,12 @@
-//! Which small old segments become one large segment, because a manifest lists only [`limits::SEGMENTS_MAX`] of them.
+//! Chooses small old segments to merge into a large one, because a manifest lists at most
+//! [`limits::SEGMENTS_MAX`].
 //!
-//! Retention deletes whole segments. A merged segment therefore spans only a small part of its age, and holds only a small part of
-//! the bytes that follow it. Any retention, also one that is set years later, then keeps at most that part too much.
+//! Retention deletes whole segments. A merged segment therefore spans only a small fraction of its age, and
+//! holds only a small fraction of the bytes that follow it. Any retention, even one set years later, then
+//! keeps at most that fraction too much.
 //!
-//! A merge multiplies the size of the largest segment in it. That bounds how often a byte is copied, however long the log gets.
+//! A merge multiplies the size of its largest segment. That bounds how often a byte is copied, however long
+//! the log gets.
 
 use std::ops::Range;
 
@@ -12,7 +15,7 @@ use quire_protocol::limits;
 
 use crate::manifest::{Manifest, SegmentEntry};
 
-/// Most segments that one merge reads.
+/// The maximum number of segments in one merge.
 const SOURCES_MAX: usize = 1024;
 
 /// When the segments of a log are merged.
@@ -24,7 +27,7 @@ pub struct MergeSettings {
     pub segment_bytes_max: u64,
     /// A merged segment is this many times as large as its largest source, unless it is full.
     pub growth: u64,
-    /// Retention keeps at most one part in so many too much, by time or by size; 0 sets no bound.
+    /// Retention keeps at most `1 / precision` too much, by time or by size; 0 sets no bound.
     pub precision: u64,
 }
 
@@ -40,19 +43,20 @@ impl Default for MergeSettings {
 }
 
 impl MergeSettings {
-    /// For a log that retention shortens: by default it is merged only at half of its limit, because its segments go anyway.
+    /// Adapts the settings to a log with retention. Its segments expire anyway, so by default merging starts
+    /// only at half the segment limit.
     #[must_use]
     pub fn under_retention(self) -> MergeSettings {
         MergeSettings { segments_min: self.segments_min * 32, ..self }
     }
 
-    /// The oldest segments that are worth merging, among the first `settled` ones.
+    /// Returns the oldest run worth merging among the first `settled` segments.
     pub(super) fn choose(&self, manifest: &Manifest, settled: usize, now: Timestamp) -> Option<Range<usize>> {
         let entries = &manifest.segments;
         if entries.len() < self.segments_min {
             return None;
         }
-        // Records before the log start would stay on disk for longer.
+        // Merging records before the log start would keep them on disk longer.
         let first = entries.partition_point(|entry| entry.name.base_offset < manifest.log_start);
         let mut bytes_left: u64 = entries[first..].iter().map(sealed_len).sum();
         (first..settled).find_map(|at| {
@@ -62,7 +66,8 @@ impl MergeSettings {
         })
     }
 
-    /// How many of the first entries become one. The log has `bytes_left` from the first entry on.
+    /// Returns how many of the first entries to merge. `bytes_left` is the log's size from the first entry
+    /// on.
     fn longest_run(&self, entries: &[SegmentEntry], bytes_left: u64, now: Timestamp) -> Option<usize> {
         let first = entries.first()?;
         let bytes_max = self.segment_bytes_max.min(limits::SEGMENT_BYTES_MAX);
@@ -88,7 +93,7 @@ impl MergeSettings {
             {
                 break;
             }
-            // A result that could never grow as much again waits until it is full.
+            // A result too large to grow by `growth` again is put off until it would be full.
             if at > 0
                 && bytes >= largest.saturating_mul(self.growth)
                 && bytes.saturating_mul(self.growth) <= bytes_max

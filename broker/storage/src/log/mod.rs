@@ -1,12 +1,12 @@
-//! The owner's side of a partition's log: appending, and keeping account of what is durable.
+//! The owner's side of a partition's log: appending, and tracking what is durable.
 //!
 //! ```text
 //!   log start        high watermark      durable end        end
 //!   ├──────────────────────┼──────────────────┼──────────────┤
 //!   │ readable             │ synced here      │ written      │
 //! ```
-//! Always log start ≤ high watermark ≤ end and durable end ≤ end. Only a successful sync moves the durable end. What an
-//! append needs of the file system beyond the write itself was done before, ahead of need, by a job.
+//! Always log start ≤ high watermark ≤ end and durable end ≤ end. Only a successful sync moves the durable end. An append only
+//! writes: jobs open files and allocate space ahead of it.
 
 mod compacting;
 mod merging;
@@ -47,23 +47,25 @@ pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
 pub use work::{Completed, Want};
 
-/// A log that was refused space has room again once there is so much (bytes), unless its segments are smaller.
+/// After a full disk, the log counts as writable again once this much is allocated (bytes), or a segment if
+/// that is smaller.
 const ROOM_BYTES_MIN: u64 = 1024 * 1024;
 
-/// How a log is kept. Changes take effect from the next segment on.
+/// The settings of a log. Changes take effect from the next segment on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
     /// A segment is sealed before an append would take it beyond this size (bytes).
     pub segment_bytes: u64,
     /// One index entry for about this many bytes of log.
     pub index_interval_bytes: u64,
-    /// A checkpoint after about this many synced bytes: more is never read by recovery.
+    /// A checkpoint is written after about this many synced bytes, which bounds how much recovery reads.
     pub checkpoint_interval_bytes: u64,
-    /// What of a batch goes into the chain.
+    /// The digest of a batch that goes into the hash chain.
     pub digest: Digest,
     /// Retention seals an active segment whose first frame is older than this (ms).
     pub segment_age_ms: u64,
-    /// Whether nothing is acknowledged before it is synced. If not, an unclean stop makes the replica suspect.
+    /// Whether records are synced before they are acknowledged. If not, an unclean stop makes the replica
+    /// suspect.
     pub is_synced: bool,
 }
 
@@ -80,7 +82,7 @@ impl Default for LogOptions {
     }
 }
 
-/// A checked batch that is to be appended.
+/// A validated batch to append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewBatch {
     /// Parsed from `bytes`.
@@ -89,19 +91,20 @@ pub struct NewBatch {
     pub bytes: BytesMut,
 }
 
-/// What the leader knows when it appends.
+/// The leader's state at the time of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendContext {
-    /// The current leadership, not before that of the last frame.
+    /// The current leader epoch, at least that of the last frame.
     pub leader_epoch: LeaderEpoch,
-    /// The leader's clock. Frames get the last frame's time if this is earlier, unless it may be set back.
+    /// The leader's wall clock. If it is behind the last frame's append time, that time is used, except as
+    /// `may_set_back` allows.
     pub now: Timestamp,
-    /// Whether append times may go back: a last frame that is well ahead of `now` was appended by a clock that was wrong, and
-    /// every replica takes what follows it.
+    /// Whether append times may go back to `now` when the last frame is far ahead of it, because a wrong
+    /// clock stamped that frame. Set only if every replica accepts this.
     pub may_set_back: bool,
     /// The high watermark, which the frames carry as their durable floor.
     pub high_watermark: Offset,
-    /// Whose clock the records' timestamps come from.
+    /// Whether records keep the producer's timestamps or get the append time.
     pub timestamp_type: TimestampType,
 }
 
@@ -110,19 +113,20 @@ pub struct AppendContext {
 pub struct Log {
     shared: Arc<Shared>,
     options: LogOptions,
-    /// As it is on disk, unless recovery found no room for it.
+    /// Equals the manifest on disk, unless the disk was too full for recovery to store it.
     manifest: Manifest,
     /// The last segment, if it is not sealed.
     active: Option<Active>,
     /// The point after the last frame appended.
     tail: Checkpoint,
-    /// Whether the chain there is known: it is not where a log began anew in the middle of its leader's.
+    /// Whether the chain at `tail` is known. It is not after a reset to the middle of the leader's log.
     is_chain_known: bool,
     /// The point after the last frame synced.
     durable: Checkpoint,
-    /// Records before it may have been acknowledged before they were synced.
+    /// Records below this offset may have been acknowledged before they were synced.
     acked_unsynced_to: Offset,
-    /// Frames before it were appended when what their durable floor says was not synced here yet.
+    /// Frames below this offset may carry a durable floor that was not yet synced on this replica when they
+    /// were appended.
     behind_to: Offset,
     epochs: EpochCache,
     flush: Flush,
@@ -132,34 +136,34 @@ pub struct Log {
     corruption: Option<Corruption>,
     /// A reader found damage, now or in an earlier process.
     is_marked_corrupt: bool,
-    /// What is held against the replica.
+    /// Why the replica is suspect, if it is.
     suspicion: Suspicion,
     /// Segments of the log before it was reset, until this log has replaced them.
     aside: Aside,
-    /// What the owner knew of the producers last, for the next checkpoint that covers as much.
+    /// The latest producer snapshot. It waits for a checkpoint that covers its offset.
     producers: Option<ProducerSnapshot>,
-    /// Up to where the owner told what it knows of the producers.
+    /// The offset that the latest producer snapshot covers.
     producers_told_to: Offset,
 }
 
-/// The segment that is written.
+/// The segment that receives appends.
 #[derive(Debug)]
 pub(crate) struct Active {
     pub(crate) segment: Arc<Segment>,
     /// `None` while the log is idle.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
-    /// Bytes of the file that may be written: space was allocated up to here.
+    /// The end of the allocated space in the file (bytes).
     pub(crate) writable: u64,
 }
 
 impl Log {
-    /// Opens the log in `dir`, and recovers it if it was not closed in order. Heavy then: up to a checkpoint interval
-    /// is read, written and synced. Where there is none, a new one is created: when this returns, its directory and an
-    /// empty manifest are durable. An owner that remembers so from then on opens it with [`Log::open_existing`].
+    /// Opens the log in `dir`. After an unclean stop this runs recovery, which reads, rewrites and syncs up
+    /// to one checkpoint interval. If there is no log, it durably creates one; from then on, use
+    /// [`Log::open_existing`].
     ///
     /// # Errors
-    /// If files are missing or damaged in a way that leaves unknown what the log holds, or the disk refuses. A damaged
-    /// record is no error: the log opens, and [`Log::corruption`] tells.
+    /// If missing or damaged files leave the log's contents unknown, or on an I/O error. A damaged record is
+    /// not an error: the log opens, and [`Log::corruption`] reports it.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -170,7 +174,7 @@ impl Log {
         Ok(Log::from_recovered(recovered, options))
     }
 
-    /// As [`Log::open`], for a log that was opened here before: a directory without one has lost it.
+    /// Like [`Log::open`], for a log that must exist: a directory without one has lost its data.
     ///
     /// # Errors
     /// As [`Log::open`], and [`OpenError::Missing`].
@@ -184,9 +188,9 @@ impl Log {
         Ok(Log::from_recovered(recovered, options))
     }
 
-    /// As [`Log::open_existing`], for a log of which a write or a sync failed in this process. Everything that no sync is known
-    /// to cover is written again, to new files. If there is no room for that, the log can be read and takes nothing:
-    /// [`Log::failed_for_lack`] says so.
+    /// Like [`Log::open_existing`], after a write or sync of the log failed in this process. Frames that are
+    /// not known to be synced are copied to new files. If the disk is too full for that, the log opens
+    /// read-only and [`Log::failed_for_lack`] reports why.
     ///
     /// # Errors
     /// As [`Log::open_existing`].
@@ -213,7 +217,7 @@ impl Log {
             directory,
             report,
         } = recovered;
-        // A leadership that had not written yet when the log was closed.
+        // The latest leader epoch may have no frames yet.
         let latest = epochs.latest().map_or(tail.leader_epoch, |latest| latest.epoch);
         let tail = Checkpoint { leader_epoch: tail.leader_epoch.max(latest), ..tail };
         let durable = if failure.is_some() { durable } else { tail };
@@ -244,16 +248,16 @@ impl Log {
         (log, report)
     }
 
-    /// Frames batches and writes them with one call; returns their headers, in order. They are readable once the high
-    /// watermark passed them. All of them are appended or none; together they go into one segment, which exceeds its
-    /// configured size if they do.
+    /// Frames the batches, writes them with one call, and returns their headers in order. They become
+    /// readable when the high watermark passes them. Either all are appended or none. They go into one
+    /// segment, even if that exceeds its configured size.
     ///
     /// # Errors
-    /// Gives the batches back, with the reason.
+    /// Returns the batches with the reason.
     ///
     /// # Panics
-    /// If a header is not its batch's, the epoch is older than the last frame's, the high watermark is beyond the end,
-    /// or the batches together exceed the largest segment.
+    /// If a header does not match its batch, the epoch is older than the last frame's, the high watermark is
+    /// beyond the log end, or the batches exceed the largest segment.
     pub fn append(
         &mut self,
         mut batches: Vec<NewBatch>,
@@ -272,7 +276,7 @@ impl Log {
         }
     }
 
-    /// Assigns a leadership to the log's end, before anything is appended in it. Durable with the next checkpoint.
+    /// Records that `leader_epoch` starts at the log end. The next checkpoint makes this durable.
     pub fn start_epoch(&mut self, leader_epoch: LeaderEpoch) {
         assert!(leader_epoch >= self.tail.leader_epoch, "leader epochs never decrease");
         if self.enter_epoch(leader_epoch, self.tail.next_offset) {
@@ -280,8 +284,8 @@ impl Log {
         }
     }
 
-    /// Has the next job write a checkpoint, unless the last one covers all that is synced. Damage below a checkpoint is
-    /// never taken for a torn tail. It costs the syncs of a few small files.
+    /// Schedules a checkpoint, unless the last one covers everything that is synced. Recovery never mistakes
+    /// damage below a checkpoint for a torn tail. A checkpoint costs the syncs of a few small files.
     pub fn request_checkpoint(&mut self) {
         if self.durable.next_offset > self.maintenance.checkpoint.offset {
             self.maintenance.due.insert(Due::Checkpoint);
@@ -298,15 +302,15 @@ impl Log {
         self.shared.raise_high_watermark(high_watermark);
     }
 
-    /// A handle for reading, from any thread.
+    /// Returns a handle for reading from any thread.
     pub fn reader(&self) -> LogReader {
         LogReader::new(Arc::clone(&self.shared))
     }
 
-    /// Changes how the log is kept from now on.
+    /// Replaces the log's settings.
     pub fn set_options(&mut self, options: LogOptions) {
         if options.is_synced != self.options.is_synced {
-            // The next recovery goes by the checkpoint to tell whether acknowledged records can be missing.
+            // Recovery reads from the checkpoint whether acknowledged records can be missing.
             self.maintenance.due.insert(Due::Checkpoint);
             self.acked_unsynced_to = self.tail.next_offset;
         }
@@ -338,17 +342,18 @@ impl Log {
         self.tail.last_append_time
     }
 
-    /// The latest leadership that the log knows of.
+    /// The latest leader epoch in the log.
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.tail.leader_epoch
     }
 
-    /// The chain up to the log's end.
+    /// The hash chain at the log end.
     pub fn chain(&self) -> Chain {
         self.tail.chain
     }
 
-    /// As [`Log::chain`]; `None` if it is not known: the log began anew in the middle of its leader's, and has no frame yet.
+    /// Like [`Log::chain`], but `None` if the log was reset to the middle of its leader's and has no frame
+    /// yet.
     pub fn known_chain(&self) -> Option<Chain> {
         self.is_chain_known.then_some(self.tail.chain)
     }
@@ -363,12 +368,12 @@ impl Log {
         self.flush.unsynced_bytes
     }
 
-    /// Where each leadership began.
+    /// The start offset of each leader epoch.
     pub fn epochs(&self) -> &EpochCache {
         &self.epochs
     }
 
-    /// Why the log refuses writes, if a write or a sync failed.
+    /// Why the log rejects writes, if a write or a sync failed.
     pub fn poisoned(&self) -> Option<&PoisonReason> {
         self.poison.reason().map(|reason| &**reason)
     }
@@ -378,46 +383,48 @@ impl Log {
         self.poisoned().is_some()
     }
 
-    /// What a write or a sync failed for the lack of: the log is to be opened again, as after a crash.
+    /// The exhausted resource that poisoned the log, if any. Once it is available, the log can be reopened as
+    /// after a crash.
     pub fn failed_for_lack(&self) -> Option<Lack> {
         self.poisoned().and_then(|reason| reason.lack)
     }
 
-    /// Has the readers of an earlier log of this partition, which nobody writes any more, go on with this one.
+    /// Redirects the readers of this partition's previous `Log`, which must not be written any more, to this
+    /// one.
     pub fn serve(&mut self, readers: &LogReader) {
         self.shared = readers.go_on_with(&self.shared);
     }
 
-    /// Whether [`Log::restart_at`] makes good a failed write or sync: not where the log had no file yet, and it is not known
-    /// what is there.
+    /// Whether [`Log::restart_at`] can clear a failed write or sync. It cannot before the first segment,
+    /// because the failure leaves the directory in an unknown state.
     pub fn can_begin_anew(&self) -> bool {
         self.maintenance.directory != DirectoryState::Unwritten
     }
 
-    /// What is damaged, if recovery found records damaged that were on disk.
+    /// The damage to synced records that recovery found, if any.
     pub fn corruption(&self) -> Option<&Corruption> {
         self.corruption.as_ref()
     }
 
-    /// Whether records that were on disk are damaged: recovery found it, or a reader and [`Log::mark_corrupt`] told.
+    /// Whether synced records are damaged, according to recovery or [`Log::mark_corrupt`].
     pub fn is_corrupt(&self) -> bool {
         self.corruption.is_some() || self.is_marked_corrupt
     }
 
-    /// Takes note of damage that a reader found: nothing is appended any more, and the log is not closed as clean. The
-    /// next job notes it on disk, so that the next open knows of damage that recovery would not come across.
+    /// Records damage that a reader found. The log then rejects appends and is not closed as clean. The next
+    /// job stores the mark, because recovery may not scan the damaged frame.
     pub fn mark_corrupt(&mut self) {
         self.is_marked_corrupt = true;
         self.maintenance.due.verdict = Some(Verdict::Suspect(Suspicion::DAMAGED));
     }
 
-    /// What is held against this replica: found by recovery, or noted by an earlier process and not taken back yet.
+    /// Why this replica is suspect: reasons that recovery found, and stored ones that were not cleared yet.
     pub fn suspicion(&self) -> Suspicion {
         self.suspicion
     }
 
-    /// The replica has everything that its leader committed, by the controller's decision: nothing is held against it any
-    /// more, once the next job is done. Damage stays until the log begins anew.
+    /// Schedules a job that clears the suspicion. Call it once the controller has confirmed that the replica
+    /// has every committed record. Only a reset clears damage.
     pub fn trust(&mut self) {
         if self.suspicion.is_any() && !self.is_corrupt() {
             self.maintenance.due.verdict = Some(Verdict::Trusted);
@@ -425,8 +432,9 @@ impl Log {
         }
     }
 
-    /// Whether the next checkpoint is near and the owner knows more of the producers than it told. A snapshot that waits is replaced only
-    /// by one that the checkpoint can store, because each costs time and under load the newest is never durable.
+    /// Whether a checkpoint is near and the producer snapshot is out of date. A pending snapshot is replaced
+    /// only by one that the checkpoint can store, because each costs time and under load the newest is never
+    /// durable.
     pub fn wants_producers(&self) -> bool {
         let is_storable = self.maintenance.due.contains(Due::Checkpoint)
             && self.durable.next_offset == self.tail.next_offset;
@@ -435,19 +443,19 @@ impl Log {
             && (self.producers.is_none() || is_storable)
     }
 
-    /// What the owner knows of the producers at the log's end, for the next checkpoint after all of it is durable, or for
-    /// the end if the log is closed next.
+    /// Sets the producer snapshot for the current log end. The first checkpoint after that offset is durable
+    /// stores it, or the close does.
     ///
     /// # Panics
-    /// If it is longer than the limit.
+    /// If it exceeds the size limit.
     pub fn keep_producers(&mut self, bytes: Bytes) {
         assert!(bytes.len() <= limits::PRODUCER_SNAPSHOT_BYTES_MAX, "no owner knows as much");
         self.producers_told_to = self.tail.next_offset;
         self.producers = Some(ProducerSnapshot { covers: self.tail.next_offset, bytes });
     }
 
-    /// Gives back the descriptor and the maps of a log that is not in use, and asks for a checkpoint of it. The next
-    /// append makes a job open it again. Does nothing while something is unsynced or a job is under way.
+    /// Closes the files and maps of an idle log, and schedules a checkpoint. The next append schedules a job
+    /// that reopens it. Does nothing while data is unsynced or a job runs.
     pub fn rest(&mut self) {
         if self.flush.unsynced_bytes > 0 || self.flush.is_under_way || self.maintenance.running.is_some() {
             return;
@@ -459,12 +467,13 @@ impl Log {
         self.request_checkpoint();
     }
 
-    /// Whether there is room for what an append was refused for last, and for some more.
+    /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve.
     pub fn has_room(&self) -> bool {
         self.space_for(self.room_wanted(), 1).is_ok()
     }
 
-    /// Has the next job make that room, though no append waits for it. What comes of it is [`Completed::space`].
+    /// Schedules a job that allocates that space although no append waits. [`Completed::space`] signals its
+    /// end.
     pub fn look_for_room(&mut self) {
         if let Err(wanted) = self.space_for(self.room_wanted(), 1)
             && !self.maintenance.is_rolling()
@@ -476,7 +485,7 @@ impl Log {
         }
     }
 
-    /// Whether the last attempt to make room failed.
+    /// Whether the last attempt to allocate space failed.
     pub fn is_refused_room(&self) -> bool {
         self.maintenance.allocation.status == AllocationStatus::Failed
     }
@@ -485,11 +494,11 @@ impl Log {
         self.maintenance.allocation.rejected_bytes.max(ROOM_BYTES_MIN.min(self.options.segment_bytes))
     }
 
-    /// Syncs everything, writes a checkpoint and the indexes, and marks the log clean. Blocks on the disk. Readers keep
-    /// what they have.
+    /// Syncs everything, writes a checkpoint and the indexes, and marks the log clean. Blocks on the disk.
+    /// Readers stay usable.
     ///
     /// # Errors
-    /// If the log can not be marked clean: it is recovered at the next open.
+    /// If the log cannot be marked clean. The next open then recovers it.
     pub fn close(mut self) -> Result<(), CloseError> {
         if self.flush.is_under_way || self.maintenance.running.is_some() || self.compacting.is_under_way {
             return Err(CloseError::JobUnderWay);
@@ -508,7 +517,7 @@ impl Log {
         self.finish()
     }
 
-    /// The file to write to, if so many bytes with so many offsets can be written now.
+    /// Returns the file to write to, if `bytes` and `records` can be appended now.
     fn prepare(&mut self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, AppendErrorKind> {
         if let Some(reason) = self.poison.reason() {
             return Err(AppendErrorKind::Poisoned(Arc::clone(reason)));
@@ -526,13 +535,13 @@ impl Log {
         match self.space_for(bytes, records) {
             Ok(file) => Ok(file),
             Err(wanted) => match self.maintenance.allocation.error.take() {
-                // Said once; the next append has another attempt made.
+                // The error is returned once; the next append triggers another attempt.
                 Some(refusal) => {
                     self.maintenance.allocation.rejected_bytes = bytes;
                     Err(refusal)
                 }
                 None => {
-                    // A roll under way makes the space, and another one after it would leave an empty segment.
+                    // A running roll provides the space. A second one would leave an empty segment.
                     self.maintenance.due.space = Some(wanted).filter(|_| !self.maintenance.is_rolling());
                     Err(AppendErrorKind::NoSpaceYet)
                 }
@@ -540,7 +549,7 @@ impl Log {
         }
     }
 
-    /// The file, if it has room for so many bytes and offsets; otherwise what has to be done to get it.
+    /// Returns the active file if `bytes` and `records` fit, or else the job that makes them fit.
     fn space_for(&self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, SpaceWanted> {
         let Some(active) = self.active.as_ref().filter(|_| !self.maintenance.is_rolling()) else {
             return Err(SpaceWanted::Roll { bytes });
@@ -580,13 +589,13 @@ impl Log {
         Ok(frames)
     }
 
-    /// Stamps and seals batches as the frames that follow the log's end.
+    /// Turns the batches into frames that continue the log: assigns offsets, append time and chain.
     fn seal(&self, batches: &mut [NewBatch], at: &AppendContext) -> Vec<FrameHeader> {
         let last = self.tail.last_append_time;
         let lead_ms = last.0.saturating_sub(at.now.0);
         let is_set_back = at.may_set_back && lead_ms > limits::CLOCK_JUMP_MIN.as_millis() as i64;
         let append_time = if is_set_back { at.now } else { at.now.max(last) };
-        // What is committed before it is synced proves nothing about the disk.
+        // Records can be committed before they are synced here, and the floor must only cover synced ones.
         let durable_floor = at.high_watermark.min(self.durable.next_offset);
         let (mut base_offset, mut chain) = (self.tail.next_offset, self.tail.chain);
         let seal = |batch: &mut NewBatch| {
@@ -609,13 +618,15 @@ impl Log {
         batches.iter_mut().map(seal).collect()
     }
 
-    /// Nothing behind the log's end counts, so that a full disk is survived: a later append writes over it.
+    /// Handles a failed write. A full disk does not poison the log: bytes after the log end are ignored, and
+    /// a later append overwrites them.
     fn write_failed(&mut self, file: &dyn DiskFile, position: u64, error: &io::Error) -> AppendErrorKind {
         if error.kind() == io::ErrorKind::StorageFull {
-            // What was refused must not come back after a crash: no frame begins with zeros. If not even this can be
-            // written, the append may turn out to have happened, like one whose answer was lost.
+            // Zero the header, so that recovery does not resurrect the rejected frames. If this fails too,
+            // the append may survive a crash, like one whose response was lost.
             let _ = file.write_at(position, &[IoSlice::new(&[0; frame::HEADER_LEN])]);
-            // The file system allocates without reserving: the next attempt fills the space with zeros, to find out.
+            // The file system allocates without reserving, so the next attempt writes zeros to claim the
+            // space.
             self.active.as_mut().expect("it was written").writable = position;
             self.maintenance.allocation.is_unreserved = true;
             return AppendErrorKind::DiskFull;
@@ -623,10 +634,11 @@ impl Log {
         AppendErrorKind::Poisoned(self.poison("write", error))
     }
 
-    /// Accounts for frames that were written, and shows them to readers.
+    /// Advances the log end past written frames, and publishes them to readers.
     fn appended(&mut self, frames: &[FrameHeader]) {
         if frames[0].append_time < self.tail.last_append_time {
-            // A clock was set right: how old a segment is can be told where the next one begins.
+            // The clock was corrected backwards. Retention can then estimate this segment's age from the next
+            // one.
             self.seal_active();
         }
         let active = self.active.as_mut().expect("it was written");
@@ -653,7 +665,7 @@ impl Log {
         self.shared.published(last.next_offset(), bytes);
     }
 
-    /// Whether the leadership is new.
+    /// Records the start of a leader epoch, and returns whether the epoch is new.
     fn enter_epoch(&mut self, leader_epoch: LeaderEpoch, start_offset: Offset) -> bool {
         let is_new = self.epochs.assign(leader_epoch, start_offset).expect("epochs and offsets increase");
         self.tail.leader_epoch = leader_epoch;

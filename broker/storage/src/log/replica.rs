@@ -1,4 +1,4 @@
-//! What a log does for a follower: it takes frames as its leader made them, and is cut where it is not its leader's.
+//! Follower operations: appending the leader's frames unchanged, truncating, and resetting.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::retention::RetentionReason;
 use crate::suspicion::Suspicion;
 
 impl Log {
-    /// Writes frames of a leader with one call, byte for byte; returns their headers, in order. Each must continue the
-    /// one before it: offset, leader epoch and chain; one that the leader compacted may leave a gap, and its
-    /// chain is taken as it says. All of them are appended or none.
+    /// Appends a leader's frames byte for byte with one write, and returns their headers in order. Each must
+    /// continue the previous frame's offset, leader epoch and chain. A compacted frame may follow a gap, and
+    /// its chain is not checked. Either all are appended or none.
     ///
     /// # Errors
-    /// Gives the frames back, with the reason.
+    /// Returns the frames with the reason.
     ///
     /// # Panics
-    /// If the frames together exceed the largest segment.
+    /// If the frames exceed the largest segment.
     pub fn append_frames(&mut self, frames: Vec<Bytes>) -> Result<Vec<FrameHeader>, AppendFramesError> {
         if frames.is_empty() {
             return Ok(Vec::new());
@@ -46,14 +46,14 @@ impl Log {
         written.map_err(|kind| AppendFramesError { kind, frames })
     }
 
-    /// An earlier version takes the gaps that a leader's compaction left for damage: before the first such frame is written
-    /// the manifest has to say that there are some.
+    /// Holds back the first compacted frame until the manifest has a newer log version, because older
+    /// releases treat compaction gaps as damage.
     fn note_compacted(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let is_noted = self.manifest.compacted.is_some();
         if is_noted || !headers.iter().any(|header| header.is_compacted) {
             return Ok(());
         }
-        // Said once; the next append has another attempt made.
+        // The error is returned once; the next append triggers another attempt.
         if let Some(refusal) = self.maintenance.allocation.error.take() {
             return Err(refusal);
         }
@@ -61,15 +61,16 @@ impl Log {
         Err(AppendErrorKind::NoSpaceYet)
     }
 
-    /// Recovery takes a durable floor above a bad frame for a proof that the frame was on this disk. A follower that has
-    /// not caught up gets frames of which that is not true; before it writes any the checkpoint has to say so.
+    /// Holds back frames whose durable floor is above this replica's durable end until the checkpoint has
+    /// `is_behind` set. Otherwise recovery would treat that floor as proof that a torn frame had been synced
+    /// here.
     fn note_behind(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let durable = self.durable.next_offset;
         let Some(last) = headers.iter().rfind(|header| header.durable_floor > durable) else {
             return Ok(());
         };
         if !self.maintenance.checkpoint.is_behind {
-            // Said once; the next append has another attempt made.
+            // The error is returned once; the next append triggers another attempt.
             if let Some(refusal) = self.maintenance.allocation.error.take() {
                 return Err(refusal);
             }
@@ -114,12 +115,12 @@ impl Log {
         Ok(headers)
     }
 
-    /// Cuts the log, and all that is derived from it, at the last frame's end that is not after `to`. Nothing is appended
-    /// until a completion says that it was cut; what the log shows is unchanged until then. One that says
-    /// [`super::Completed::is_cut_refused`] leaves it to [`Log::restart_at`].
+    /// Schedules truncation of the log and its derived files to the last frame boundary at or before `to`.
+    /// Until a completion reports the cut, appends wait and readers see no change. If it reports
+    /// [`super::Completed::is_cut_refused`], call [`Log::restart_at`] instead.
     ///
     /// # Panics
-    /// If `to` lies before the log start.
+    /// If `to` is before the log start.
     pub fn truncate(&mut self, to: Offset) {
         assert!(to >= self.start_offset(), "a log is cut within itself");
         self.maintenance.due.cut = Some(CutTo::End(to));
@@ -131,15 +132,15 @@ impl Log {
         self.maintenance.due.cut = Some(CutTo::Anew(at));
     }
 
-    /// Records before `to` are no part of the log any more once the next jobs are done; whole segments of them are
-    /// deleted.
+    /// Schedules moving the log start to `to`, and deleting the whole segments below it.
     pub fn advance_log_start(&mut self, to: Offset) {
         if to > self.start_offset() {
             self.retain_from(to, RetentionReason::LogStart);
         }
     }
 
-    /// The same at somebody's request. A log that is copied to others begins with a whole frame: `to` is where one does.
+    /// Like [`Log::advance_log_start`], for a request to delete records. `to` must be a frame boundary,
+    /// because a replicated log starts with a whole frame.
     pub fn delete_before(&mut self, to: Offset) {
         if to > self.start_offset() {
             // A merge may take longer than the request waits, and can start again later.
@@ -150,7 +151,7 @@ impl Log {
         }
     }
 
-    /// Whether the log is about to be cut.
+    /// Whether a truncation or reset is pending.
     pub(super) fn is_cutting(&self) -> bool {
         self.maintenance.due.cut.is_some()
     }
@@ -171,7 +172,7 @@ impl Log {
         }
     }
 
-    /// Goes on with what is left. Gives the log's end.
+    /// Applies a completed truncation or reset, and returns the new log end.
     pub(super) fn was_cut(&mut self, done: CutDone) -> Offset {
         let CutDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
         let end = point.next_offset;

@@ -23,11 +23,12 @@ impl Log {
         self.aside.reaches_beyond(self.end_offset())
     }
 
-    /// Copies every intact frame, of the log and of the segments that were set aside, to new files, and gives up the rest. Offsets do not
-    /// change: lost records leave a gap, as compaction does. Returns the gaps. Blocks on the disk, and no job may be under way.
+    /// Copies every intact frame, from the log and from the segments that were set aside, to new files, and
+    /// drops the rest. Offsets do not change: lost records leave gaps, as after compaction. Returns the gaps.
+    /// Blocks on the disk; no job may be running.
     ///
     /// # Errors
-    /// If the disk refuses. No intact frame is lost by that, nor by a crash.
+    /// On an I/O error. Neither that nor a crash loses an intact frame.
     pub fn salvage(&mut self) -> io::Result<Vec<Range<Offset>>> {
         let shared = Arc::clone(&self.shared);
         let (disk, dir, seed) = (&*shared.disk, shared.dir.as_path(), shared.seed);
@@ -60,7 +61,8 @@ impl Log {
         Ok(gaps)
     }
 
-    /// The frame as it may stand behind one that ends at `next`. Only a frame that is marked as compacted may follow a gap.
+    /// Returns the frame's bytes for appending at `next`. After a gap it is marked as compacted, because only
+    /// such frames may follow one.
     fn following(&self, next: Offset, intact: IntactFrame) -> Bytes {
         if intact.header.follows(next) {
             return intact.bytes;

@@ -1,4 +1,4 @@
-//! Asking the disk for what a reader that goes on in order will want next.
+//! Read-ahead for sequential readers.
 
 use quire_protocol::ids::Offset;
 use quire_protocol::limits;
@@ -7,34 +7,34 @@ use super::source::Source;
 use super::{LogReader, Residency};
 use crate::error::ReadError;
 
-/// How far the disk was asked ahead of a reader.
+/// How far read-ahead was requested for one reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadAhead {
-    /// What lies below was asked for.
+    /// Read-ahead was requested up to this offset.
     until: Offset,
-    /// A reader that has come this far has about half of it behind it, and asks again.
+    /// The next request is due at this offset, about halfway through.
     again_from: Offset,
 }
 
 impl ReadAhead {
-    /// Nothing was asked for yet; a reader that goes on to `next` asks.
+    /// Creates the initial state, in which read-ahead is due at `next`.
     pub fn due_at(next: Offset) -> ReadAhead {
         ReadAhead { until: next, again_from: next }
     }
 
-    /// Whether a reader that goes on from `next` asks now.
+    /// Whether read-ahead is due for a reader at `next`.
     pub fn is_due(&self, next: Offset) -> bool {
         next >= self.again_from
     }
 }
 
 impl LogReader {
-    /// Asks the disk for [`limits::READ_AHEAD_BYTES`] from `next` on, also of segments that follow, but not again for
-    /// what was `asked` for before. Opens files, and so blocks on the disk; it does not wait for the bytes. `None` if
-    /// what comes next was written lately or not at all yet: nothing is to be asked for any more.
+    /// Requests read-ahead of [`limits::READ_AHEAD_BYTES`] from `next` on, across segments, except for the
+    /// range already `asked` for. Blocks to open files, but does not wait for the data. Returns `None` if the
+    /// next data is recent or unwritten, so that read-ahead can stop.
     ///
     /// # Errors
-    /// If `next` is outside the log, or a segment can not be opened: a read says so as well.
+    /// If `next` is outside the log, or a segment cannot be opened. A read reports the same error.
     pub fn read_ahead(&self, next: Offset, asked: ReadAhead) -> Result<Option<ReadAhead>, ReadError> {
         let half = limits::READ_AHEAD_BYTES / 2;
         let Some(again_from) = self.ask_ahead(next, half, asked.until)? else {
@@ -44,12 +44,12 @@ impl LogReader {
         Ok(Some(ReadAhead { until, again_from }))
     }
 
-    /// Asks for about so many bytes from `from` on, except those below `asked`; the offset up to which it did. `None` if
-    /// those at `from` are recent, or none.
+    /// Requests about `bytes` from `from` on, skipping offsets below `asked`. Returns the offset reached, or
+    /// `None` if the data at `from` is recent or unwritten.
     fn ask_ahead(&self, mut from: Offset, bytes: u64, asked: Offset) -> Result<Option<Offset>, ReadError> {
         let mut reached = None;
         let mut left = bytes;
-        // Not across more: files of several would be opened, and closed again before they are read.
+        // At most two segments: more files would be opened and closed again before they are read.
         for _ in 0..2 {
             let Some(segment) = self.find(from, self.end_offset())?.filter(|_| left > 0) else {
                 break;

@@ -1,4 +1,4 @@
-//! Every frame from an offset on, one by one: for whoever makes state from them again.
+//! Iterates over frames from an offset on, for callers that rebuild state from the log.
 
 use std::collections::VecDeque;
 
@@ -11,29 +11,28 @@ use super::{LogReader, Residency};
 use crate::error::ReadError;
 use crate::producers::ProducerSnapshot;
 
-/// Frames in order, each checked, up to the log's end as it is when they are read. Blocks on the disk. Ends after an
-/// error.
+/// An iterator over checked frames, up to the current log end. Blocks on the disk, and ends after an error.
 #[derive(Debug)]
 pub struct Frames {
     reader: LogReader,
     next: Offset,
-    /// Read, and not given out yet.
+    /// Frames that were read and not returned yet.
     ahead: VecDeque<(FrameHeader, Bytes)>,
     has_failed: bool,
 }
 
 impl LogReader {
-    /// The frames from the one that holds `from` on; from the log's first if that is later.
+    /// Iterates from the frame that holds `from`, or from the log start if that is later.
     pub fn frames_since(&self, from: Offset) -> Frames {
         let next = from.max(self.log_start());
         Frames { reader: self.clone(), next, ahead: VecDeque::new(), has_failed: false }
     }
 
-    /// What was known of the producers when it was last stored, if that is still of this log: [`Self::frames_since`] what
-    /// it covers brings it up to date. Blocks on the disk.
+    /// Loads the stored producer snapshot, unless it is ahead of the log. Replay [`Self::frames_since`] its
+    /// offset to bring it up to date. Blocks on the disk.
     ///
     /// # Errors
-    /// If it is there and can not be read.
+    /// If the file exists and cannot be read.
     pub fn producers(&self) -> std::io::Result<Option<ProducerSnapshot>> {
         let stored = ProducerSnapshot::load(&*self.shared.disk, &self.shared.dir)?;
         Ok(stored.filter(|stored| stored.covers <= self.end_offset()))

@@ -1,8 +1,8 @@
-//! Reading a log, from any thread, without the owner.
+//! Reads a log from any thread, without involving the owner.
 //!
-//! Frames are served as slices of the map, without a copy: at once if they are in the page cache, else by a thread that
-//! may wait until they are. Only what can not be mapped is read into the heap. Either way every frame is checked
-//! completely before it is served: damage on the way from the disk is an error, never data.
+//! Frames are served as zero-copy slices of the map: at once if they are in the page cache, otherwise on a
+//! thread that may block. Only files that cannot be mapped are read into the heap. Every frame is fully
+//! checked first, so damage is returned as an error and never as data.
 
 mod ahead;
 mod by_time;
@@ -29,18 +29,18 @@ use source::Source;
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Residency {
-    /// Only what is in memory is read, and only of files that are open; anything else is [`ReadError::NotResident`].
+    /// Read only cached data of open files; anything else returns [`ReadError::NotResident`].
     Resident,
-    /// Whatever is asked for; the calling thread may block on the disk.
+    /// Read any data; the calling thread may block on the disk.
     Any,
 }
 
-/// Frames read.
+/// The frames that one read returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     /// Whole frames, in order, one after another; empty if there was nothing to read yet.
     pub frames: Vec<Bytes>,
-    /// Their length together.
+    /// Their total length.
     pub bytes: usize,
     /// The offset after the last of them; where the next read starts.
     pub next_offset: Offset,
@@ -57,7 +57,8 @@ impl LogReader {
         LogReader { shared }
     }
 
-    /// Reads the log of `other` from here on. Gives what its owner is to write to in the place of `other`.
+    /// Switches this reader's shared state to the contents of `other`, and returns it for the owner to use
+    /// instead of `other`.
     pub(crate) fn go_on_with(&self, other: &Shared) -> Arc<Shared> {
         self.shared.become_like(other);
         Arc::clone(&self.shared)
@@ -93,13 +94,13 @@ impl LogReader {
         self.shared.size_bytes()
     }
 
-    /// Reads whole frames, starting with the one that holds `from`, or the next one where compaction took that away; up to
-    /// `max_bytes` but at least one, all of whose records lie below `below`. May stop early, at the end of a segment. Empty
-    /// if no such frame is there yet; then the next read starts at `from`, or behind the gap if `from` lies in one that
-    /// reaches so far.
+    /// Reads whole frames, starting with the one that holds `from`, or the next one if compaction removed it.
+    /// Returns up to `max_bytes` but at least one frame, and only frames entirely below `below`. May stop
+    /// early at the end of a segment. If no such frame exists yet, the slice is empty, and its next offset is
+    /// `from` or the end of the compaction gap that `from` lies in.
     ///
     /// # Errors
-    /// If `from` is outside the log, the data is damaged, can not be read, or may not be in memory.
+    /// If `from` is outside the log, or the data is damaged, unreadable, or not in memory.
     pub fn read(
         &self,
         from: Offset,
@@ -113,15 +114,15 @@ impl LogReader {
             };
             let read = Source::new(&self.shared, &segment, residency)
                 .and_then(|source| source.read_from(from, max_bytes, below));
-            // What took its place is read then.
+            // If compaction replaced the segment meanwhile, retry with the new one.
             if !self.was_replaced(&segment, &read) {
                 return read;
             }
         }
     }
 
-    /// The chain up to the frame that ends at `end`, and `end`; `None` if no frame in the log ends there: none ever did, or
-    /// compaction took it away.
+    /// Returns `end` and the chain of the frame that ends there. `None` if no frame does, which includes one
+    /// that compaction removed.
     ///
     /// # Errors
     /// As [`LogReader::read`].
@@ -142,14 +143,14 @@ impl LogReader {
         filled.map(|segment| segment.timestamp_bound()).max()
     }
 
-    /// The first record, in offset order and below `below`, whose timestamp is not before `timestamp`: its offset and
-    /// its timestamp. Blocks on the disk.
+    /// Returns the offset and timestamp of the first record below `below` whose timestamp is at least
+    /// `timestamp`. Blocks on the disk.
     ///
-    /// Malformed records in an intact frame are not damage. If their batch's max timestamp is late enough, the result is the first
-    /// offset that cannot be read, with that timestamp.
+    /// Malformed records in an intact frame are not damage. If their batch's max timestamp is late enough,
+    /// the result is the first unreadable offset, with that timestamp.
     ///
     /// # Errors
-    /// If the data is damaged or can not be read.
+    /// If the data is damaged or unreadable.
     pub fn offset_at_time(
         &self,
         timestamp: Timestamp,
@@ -165,7 +166,7 @@ impl LogReader {
         }
     }
 
-    /// As [`LogReader::offset_at_time`], and in which segment the search ended.
+    /// Like [`LogReader::offset_at_time`], and also returns the index of the segment where the search ended.
     fn first_at_time(
         &self,
         segments: &[Arc<Segment>],
@@ -184,7 +185,7 @@ impl LogReader {
             let found = Source::new(&self.shared, segment, Residency::Any)
                 .and_then(|source| source.first_at(timestamp, log_start, below));
             match found {
-                // Deleted since the log start was looked at.
+                // Deleted since the log start was read.
                 Err(ReadError::OutOfRange { .. }) => {}
                 Ok(None) => {}
                 found => return (place, found),
@@ -193,7 +194,7 @@ impl LogReader {
         (segments.len(), Ok(None))
     }
 
-    /// Whether reading failed because the segment's file went after compaction had put another in its place.
+    /// Whether a read failed because compaction replaced the segment and deleted its file.
     fn was_replaced<T>(&self, segment: &Arc<Segment>, read: &Result<T, ReadError>) -> bool {
         let is_listed = || self.shared.segments().iter().any(|other| Arc::ptr_eq(other, segment));
         matches!(read, Err(ReadError::Corrupt { .. } | ReadError::Io { .. })) && !is_listed()
@@ -201,7 +202,7 @@ impl LogReader {
 
     /// The segment that holds `from`; `None` if there is nothing below `below` yet.
     fn find(&self, from: Offset, below: Offset) -> Result<Option<Arc<Segment>>, ReadError> {
-        // The end first: segments listed later reach at least as far.
+        // Load the end first, so that the segment list reaches at least that far.
         let end = self.shared.end();
         let segments = self.shared.segments();
         let log_start = self.shared.log_start();
@@ -214,7 +215,7 @@ impl LogReader {
         let after = segments.partition_point(|segment| segment.base_offset() <= from);
         match after.checked_sub(1) {
             Some(at) => Ok(Some(Arc::clone(&segments[at]))),
-            // Deleted since the log start was looked at.
+            // Deleted since the log start was read.
             None => Err(ReadError::OutOfRange { log_start: self.shared.log_start(), end }),
         }
     }

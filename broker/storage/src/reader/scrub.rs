@@ -1,8 +1,8 @@
-//! Reading what nobody reads: all that is committed again, a bounded piece at a time, so that damage is found while another
-//! replica still has what was damaged.
+//! Scrubbing: rereads all committed frames in bounded steps, to find damage while another replica still has a
+//! good copy.
 //!
-//! Every frame is checked completely, and against the one before it, chain included. How fast it goes is for the caller
-//! to say. Bytes are read from the file and not from a map: a page that the disk does not give is an error then.
+//! Every frame is fully checked, including its link to the previous one. The caller sets the pace. Bytes are
+//! read from the file and not from a map, so that an unreadable page is an error.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::segment::Segment;
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
-/// How far a round of scrubbing has come.
+/// The progress of one scrub pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Scrub {
     /// The offset after the last frame checked.
@@ -31,17 +31,17 @@ pub struct Scrub {
     chain: Option<Chain>,
 }
 
-/// What one step of scrubbing found to be good.
+/// The result of a scrub step that found no damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Bytes of frames checked; at least one frame if there was any.
     pub bytes: u64,
-    /// Where the next step goes on; `None` if all that is committed was gone through.
+    /// Where the next step starts; `None` once all committed frames are checked.
     pub rest: Option<Scrub>,
 }
 
 impl Scrub {
-    /// Before the first frame of the log.
+    /// Starts a pass at the first frame of the log.
     pub fn new() -> Scrub {
         Scrub::default()
     }
@@ -53,23 +53,23 @@ impl Scrub {
 }
 
 impl LogReader {
-    /// Checks about `bytes_max` of what is committed from where `scrub` is, of one segment at most. Blocks on the disk. What
-    /// retention or a cut takes away meanwhile is passed over.
+    /// Checks about `bytes_max` of committed frames from `scrub` on, within one segment. Blocks on the disk.
+    /// Skips data that retention or a cut removes meanwhile.
     ///
     /// # Errors
-    /// The first damage, or that the disk can not be read.
+    /// The first damage or I/O error.
     pub fn scrub(&self, scrub: Scrub, bytes_max: u64) -> Result<Scrubbed, ReadError> {
         let segments = self.shared.segments();
         let next = scrub.next.max(self.log_start());
         let found = segments.partition_point(|segment| segment.end() <= next);
-        // The last one may be written while it is read: what is committed of it is not touched any more.
+        // The last segment may be appended to meanwhile, but its committed part never changes.
         let below = (found + 1 == segments.len()).then(|| self.high_watermark());
         let Some(segment) = segments.get(found).filter(|_| below.is_none_or(|below| next < below)) else {
             return Ok(Scrubbed { bytes: 0, rest: None });
         };
         let checked = self.scrub_segment(segment, scrub, below, bytes_max);
         match checked {
-            // It went while it was read.
+            // The segment left the log during the read.
             Err(_) if !self.shared.segments().iter().any(|other| Arc::ptr_eq(other, segment)) => {
                 Ok(Scrubbed { bytes: 0, rest: Some(Scrub { next, place: None, chain: None }) })
             }
@@ -85,7 +85,7 @@ impl LogReader {
         bytes_max: u64,
     ) -> Result<Scrubbed, ReadError> {
         let (is_last, below) = (below.is_some(), below.unwrap_or(Offset(u64::MAX)));
-        // Looked at after the high watermark: all below that is in it.
+        // Loaded after the high watermark, so it covers everything below that.
         let end = segment.position();
         let source = Source::unmapped(&self.shared, segment, Residency::Any);
         let is_begun = scrub.place.filter(|(name, _)| *name == segment.name());
@@ -97,7 +97,7 @@ impl LogReader {
         let bytes = FileBytes(opened.map_err(|error| source.io(error))?);
         let mut walk = Walk::new(&bytes, start..end, WINDOW_BYTES);
         let mut position = start;
-        // A batch that the high watermark lies in is as committed as its first record.
+        // A batch that straddles the high watermark counts as committed.
         while position - start < bytes_max.max(1) && next < below {
             let (at, header, frame) = match walk.next_frame(self.shared.seed) {
                 Ok(Some(found)) => found,

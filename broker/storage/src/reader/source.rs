@@ -1,4 +1,4 @@
-//! The bytes of one segment as one read sees them, and what can be found in them.
+//! Finds and checks frames in one segment, for one read.
 
 use std::fmt::Display;
 use std::io;
@@ -18,21 +18,22 @@ use crate::recovery;
 use crate::segment::Segment;
 use crate::shared::Shared;
 
-/// Bytes read at once to find a frame: about one index interval. Of a map too, because the kernel walks every page that is asked for.
+/// Bytes read at once to find a frame: about one index interval. This limits map accesses too, because the
+/// kernel walks every requested page.
 const WINDOW_BYTES: u64 = 16 * 1024;
 
 const ENDS_EARLY: &str = "the segment ends before this offset";
 
-/// One segment, as one read sees it.
+/// One read's view of a segment.
 pub(super) struct Source<'a> {
     pub(super) shared: &'a Shared,
     pub(super) segment: &'a Arc<Segment>,
     pub(super) residency: Residency,
-    /// Bytes of whole frames in it when the read began.
+    /// The segment's readable length when the read started.
     pub(super) end: u64,
     /// Bytes from here on were written recently. They are read at once, also if the kernel does not report them in the page cache.
     pub(super) recent_from: u64,
-    /// What serves them and whatever else is in memory, where files are mapped.
+    /// The segment's map, if files can be mapped and this one is open.
     pub(super) map: Option<Mapping>,
 }
 
@@ -68,7 +69,7 @@ impl<'a> Source<'a> {
         if residency == Residency::Any && !is_recent {
             shared.open_old(segment).map_err(|error| source.io(error))?;
         }
-        // An older one is mapped once somebody who may block has opened it.
+        // An old segment is mapped only after a thread that may block has opened it.
         if is_recent || segment.is_open() {
             let map = segment.map(&*shared.disk, &shared.dir, end);
             source.map = map.map_err(|error| source.io(error))?;
@@ -82,7 +83,7 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// For telling what is wrong with bytes that were read from elsewhere.
+    /// Creates a view that only builds errors, for bytes that were read elsewhere.
     pub(super) fn unmapped(
         shared: &'a Shared,
         segment: &'a Arc<Segment>,
@@ -92,22 +93,22 @@ impl<'a> Source<'a> {
         Source { shared, segment, residency, end, recent_from: end, map: None }
     }
 
-    /// Whole frames, starting with the one that holds `from`.
+    /// Reads whole frames, starting with the one that holds `from`.
     pub(super) fn read_from(
         &self,
         from: Offset,
         max_bytes: usize,
         below: Offset,
     ) -> Result<Slice, ReadError> {
-        // Released since it was loaded, rarely: from the front it is found as well.
+        // In the rare case that the index was released since it was loaded, search from the start.
         let start = self.segment.find_offset(from).unwrap_or(0);
         let found = self.find(start, from).and_then(|(place, header)| match header.base_offset <= from {
             true => self.take(place, from, max_bytes, below).map(Some),
-            // Compaction left a gap there, or that is what damage makes it look like.
+            // Either a compaction gap, or damage that looks like one.
             false => Ok(None),
         });
         match found {
-            // A damaged header on the way may have led astray, past an intact frame.
+            // An unchecked, damaged header may have made the search skip an intact frame.
             Ok(None) | Err(ReadError::Corrupt { .. }) => {
                 let place = self.find_checked(start, from)?;
                 self.take(place, from, max_bytes, below)
@@ -117,7 +118,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Where the first frame that reaches to `from` begins, going by headers that are not checked.
+    /// Finds the first frame that reaches `from`, following unchecked headers.
     fn find(&self, start: u64, from: Offset) -> Result<(u64, FrameHeader), ReadError> {
         let mut walk = self.walk(start);
         loop {
@@ -131,8 +132,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Where the frame that holds `from` begins, going from intact frame to intact frame; or the one behind it, where
-    /// compaction left a gap.
+    /// Finds the frame that holds `from`, or the one after a compaction gap, following only intact frames.
     fn find_checked(&self, start: u64, from: Offset) -> Result<u64, ReadError> {
         let mut walk = self.walk(start);
         let mut damage = None;
@@ -140,7 +140,7 @@ impl<'a> Source<'a> {
             match walk.next_frame(self.shared.seed) {
                 Ok(Some((_, header, _))) if header.last_offset() < from => {}
                 Ok(Some((position, header, _))) if header.base_offset <= from => return Ok(position),
-                // With nothing damaged before it nothing is missing but what compaction took.
+                // Without damage before it, the gap can only come from compaction.
                 Ok(Some((position, header, _))) if header.is_compacted && damage.is_none() => {
                     return Ok(position);
                 }
@@ -156,11 +156,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Whole frames from `start` on, where the frame that holds `from` begins.
+    /// Reads whole frames from `start`, the position of the frame that holds `from`.
     fn take(&self, start: u64, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice, ReadError> {
         let want = max_bytes.max(frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
         let mut bytes = self.bytes(start..(start + want).min(self.end))?;
-        // A first frame that is there whole is checked once, with the others.
+        // Read more only if the first frame is incomplete. A complete one is checked once, with the others.
         if FrameHeader::parse(&bytes).is_ok_and(|first| first.frame_len() > bytes.len())
             && let Err(FrameError::Short { need, .. }) = FrameHeader::check(self.shared.seed, &bytes)
             && start + need as u64 <= self.end
@@ -173,8 +173,8 @@ impl<'a> Source<'a> {
         Ok(Slice { frames, bytes: taken, next_offset })
     }
 
-    /// Has the disk begin to read a range, without waiting for it. If both ends are in memory, so is most likely the rest, and the kernel
-    /// would only look up each page.
+    /// Starts reading a range into the page cache, without waiting. Skips it if both ends are cached: the
+    /// rest most likely is too, and the kernel would only walk the pages.
     pub(super) fn will_need(&self, range: Range<u64>) -> Result<(), ReadError> {
         let is_resident = |at: u64| self.map.as_ref().is_some_and(|map| map.is_resident(&(at..at + 1)));
         if is_resident(range.start) && is_resident(range.end.saturating_sub(1)) {
@@ -188,12 +188,12 @@ impl<'a> Source<'a> {
     pub(super) fn io(&self, source: io::Error) -> ReadError {
         let log_start = self.shared.log_start();
         match source.kind() {
-            // Retention was faster.
+            // Retention deleted the segment meanwhile.
             _ if self.segment.end() <= log_start => {
                 ReadError::OutOfRange { log_start, end: self.shared.end() }
             }
             io::ErrorKind::NotFound => self.corrupt(self.segment.base_offset(), 0, "the file is missing"),
-            // Cut shorter while it was read.
+            // The file was truncated during the read.
             io::ErrorKind::UnexpectedEof => {
                 self.corrupt(self.segment.base_offset(), 0, "the file is too short")
             }
@@ -201,7 +201,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// How many of these bytes are whole, intact frames below `below`, and the offset after them.
+    /// Returns the length of the leading whole, intact frames below `below`, and the offset after them.
     fn check(
         &self,
         bytes: &[u8],
@@ -214,10 +214,10 @@ impl<'a> Source<'a> {
             let position = start + taken as u64;
             let header = match FrameHeader::check(self.shared.seed, &bytes[taken..]) {
                 Ok(header) => header,
-                // The rest of it was not asked for.
+                // The frame extends beyond the requested bytes.
                 Err(FrameError::Short { .. }) if taken > 0 => break,
                 Err(error) if taken == 0 => return Err(self.corrupt(next, position, error)),
-                // What is intact is served first; who reads on learns of the damage.
+                // Serve the intact frames first; the next read reports the damage.
                 Err(_) => break,
             };
             let follows = if taken == 0 {
@@ -233,7 +233,7 @@ impl<'a> Source<'a> {
             }
             if header.next_offset() > below {
                 if taken == 0 {
-                    // Of what lies before it compaction left nothing: there is no more to wait for than the frame itself.
+                    // Compaction removed everything before this frame, so the reader can advance to it.
                     next = header.base_offset.min(below).max(from);
                 }
                 break;
@@ -251,7 +251,8 @@ impl<'a> Source<'a> {
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let file = self.shared.open_old(self.segment)?;
         match read_all(&*file, range.clone()) {
-            // The file was cut short behind our back. What it has is served; a frame that it ends in is found damaged.
+            // Another process truncated the file. Serve what is left; the frame that it ends in is reported
+            // as damaged.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 let len = file.len()?;
                 read_all(&*file, range.start..range.end.min(len.max(range.start)))

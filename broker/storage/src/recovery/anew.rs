@@ -1,16 +1,15 @@
-//! Writing the end of a log again, into new files, because a sync or a write of the old ones failed.
+//! Copies the tail of a log to new files, because a sync or a write of the old ones failed.
 //!
-//! The kernel takes pages that it could not write for clean, and a file system without a journal may have lost where in the file
-//! they belong. What is written to such a file later can be lost too, though every sync of it succeeds. So nothing behind the
-//! recovery point stays where it is:
+//! The kernel marks pages clean even if it could not write them, and a file system without a journal may have lost their block
+//! mapping. Later writes to such a file can be lost too, although every sync succeeds. So every frame after the recovery point moves:
 //!
 //! ```text
 //!   old file      ├─ synced ─────────┼─ checked, copied ─┼─ not intact ─┤
 //!                                recovery point
 //!   new files                        ├─ synced ──────────┤ appends go on in the next
 //! ```
-//! Each source gets a segment of its own, so that what its entry says of ages stays true. The manifest lists the new segments in
-//! the place of the old ones with one change; whatever happens before it, the log is as it was.
+//! Each source is copied to a segment of its own, so that its timestamps stay true. One manifest change replaces the old
+//! segments with the new ones; until then the log is unchanged.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,20 +27,20 @@ use crate::jobs::Failure;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX, Sealed, SegmentEntry};
 use crate::output::{OutputOptions, Outputs};
 
-/// The frames behind the recovery point, as far as they were copied.
+/// A copy in progress of the frames after the recovery point.
 pub(super) struct Anew {
     outputs: Outputs,
-    /// What is copied: the segment that the next frame lies in, and those behind it.
+    /// The segments still to copy, starting with the one that holds the next frame.
     sources: VecDeque<SegmentEntry>,
     next_serial: u32,
-    /// What stays of the file that the recovery point lies in.
+    /// The part of the recovery point's segment that stays in place.
     front: Option<(SegmentEntry, SegmentIndex)>,
-    /// Nothing more is copied after it.
+    /// The first failure, which stops the copy.
     failure: Option<Failure>,
 }
 
 impl Anew {
-    /// `pieces` are not scanned yet.
+    /// Prepares the copy. Call it before `pieces` are scanned.
     pub(super) fn new(
         opening: &Opening<'_>,
         manifest: &Manifest,
@@ -62,7 +61,7 @@ impl Anew {
             let sealed = Sealed {
                 end_offset: start.point.next_offset,
                 len: piece.position,
-                // The manifest's time counts: it may have been corrected to a later one.
+                // Retention may have corrected the manifest's time to a later one.
                 last_append_time: listed_time.max(start.point.last_append_time),
                 max_timestamp: piece.index.max_timestamp().unwrap_or(Timestamp(i64::MIN)),
             };
@@ -98,13 +97,13 @@ impl Anew {
         self.outputs.push(frame, [Bytes::copy_from_slice(&frame.encode()), batch])
     }
 
-    /// The frames to come are another source's.
+    /// Finishes the copy of the current source segment.
     fn end_source(&mut self) -> Result<(), Failure> {
         let before = self.outputs.done.len();
         self.outputs.finish()?;
         let listed = self.sources.pop_front().and_then(|source| source.sealed);
         let copy = self.outputs.done.get_mut(before).and_then(|copy| copy.sealed.as_mut());
-        // The manifest's time counts: it may have been corrected.
+        // Prefer the manifest's time, which retention may have corrected.
         if let (Some(copy), Some(listed)) = (copy, listed)
             && copy.end_offset == listed.end_offset
         {
@@ -113,7 +112,8 @@ impl Anew {
         Ok(())
     }
 
-    /// All that was copied is durable, and takes the place of what is listed from `start` on, once the manifest is stored.
+    /// Makes the copies durable, and replaces the entries of `manifest` from `start` on with them. The caller
+    /// stores it.
     pub(super) fn list(
         &mut self,
         opening: &Opening<'_>,
@@ -142,7 +142,7 @@ impl Anew {
         Ok(())
     }
 
-    /// Removes what was copied.
+    /// Deletes the copies.
     pub(super) fn discard(mut self) {
         self.outputs.discard();
     }

@@ -1,4 +1,4 @@
-//! Opening a log that was closed in order: nothing is scanned, nothing is written.
+//! Opens a log that was closed cleanly, without scanning or writing.
 
 use std::sync::Arc;
 
@@ -58,13 +58,13 @@ fn active_extent(name: SegmentName, clean: &Checkpoint) -> Extent {
     Extent {
         position: if is_empty { 0 } else { clean.position },
         end: clean.next_offset,
-        // Learned when the segment is opened for writing.
+        // Determined when the segment is opened for writing.
         max_timestamp: if is_empty { Timestamp(i64::MIN) } else { Segment::TIMESTAMP_UNKNOWN },
         last_append_time: clean.last_append_time,
     }
 }
 
-/// They are rebuilt when a read needs them.
+/// Returns the names of missing index files. They are rebuilt when a read needs them.
 fn missing_indexes(opening: &Opening<'_>, name: SegmentName) -> impl Iterator<Item = String> {
     [SegmentFile::OffsetIndex, SegmentFile::TimeIndex]
         .map(|file| name.file(file))

@@ -33,7 +33,7 @@ pub(crate) fn load_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
             let mut index = SegmentIndex::new(segment.base_offset());
             let bytes = FileBytes(segment.open(disk, dir)?);
             let interval = segment.index_interval();
-            // A file that was cut short is indexed as far as it goes; whoever reads on finds the damage.
+            // A short file is indexed as far as it goes. A read beyond that reports the damage.
             let end = segment.position().min(bytes.0.len()?);
             for_each_intact(&bytes, shared.seed, 0..end, |header, position| {
                 index.note(header, position, interval);
@@ -44,7 +44,7 @@ pub(crate) fn load_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
     Ok(())
 }
 
-/// Loads the index of the active segment so that it can be continued, and learns the segment's largest timestamp.
+/// Loads the active segment's index for further appends, which also yields the segment's largest timestamp.
 pub(crate) fn load_active_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
     if segment.max_timestamp() != Segment::TIMESTAMP_UNKNOWN {
         return Ok(());
@@ -67,11 +67,11 @@ pub(super) struct Covered {
     pub(super) name: SegmentName,
     pub(super) end: Offset,
     pub(super) len: u64,
-    /// One entry for about so many bytes.
+    /// The bytes between index entries.
     pub(super) interval: u64,
 }
 
-/// The index of the front of a segment, ready to be continued; whether its files were good.
+/// Returns the index of the start of a segment, ready for more frames, and whether its files were valid.
 pub(super) fn load_or_rebuild(
     disk: &dyn Disk,
     dir: &Path,
@@ -97,7 +97,7 @@ pub(super) fn load_or_rebuild(
     Ok((index, is_good))
 }
 
-/// Goes through every intact frame in a range. Whoever reads a damaged one learns of it.
+/// Calls `each` for every intact frame in a range. Damaged frames are skipped and left to readers.
 fn for_each_intact(
     bytes: &FileBytes,
     seed: FrameSeed,
@@ -121,7 +121,7 @@ fn for_each_intact(
     }
 }
 
-/// The leadership starts up to the checkpoint.
+/// Loads or rebuilds the leader epochs up to the checkpoint.
 pub(super) fn load_epochs(
     opening: &Opening<'_>,
     manifest: &Manifest,
@@ -143,7 +143,7 @@ pub(super) fn load_epochs(
     }
 }
 
-/// The leadership starts up to the checkpoint, from the frames.
+/// Rebuilds the leader epochs up to the checkpoint from the frames.
 pub(super) fn rebuild_epochs(
     opening: &Opening<'_>,
     manifest: &Manifest,
@@ -163,12 +163,12 @@ pub(super) fn rebuild_epochs(
         };
         let noted = opening.disk.open(&path, OpenMode::Read).and_then(|file| {
             for_each_intact(&FileBytes(file), seed, 0..end, |header, _| {
-                // One that does not fit is damage that its CRC does not show; the scan or a reader finds it.
+                // An epoch out of order is damage that the CRC missed. The scan or a reader reports it.
                 let _ = cache.assign(header.leader_epoch, header.base_offset);
             })
         });
         match noted {
-            // A missing or short file is what recovery is about to report.
+            // Recovery is about to report a missing or short file.
             Err(error) if [NotFound, UnexpectedEof].contains(&error.kind()) => {}
             noted => noted.map_err(OpenError::io("reading", path))?,
         }

@@ -1,13 +1,14 @@
-//! What a start trusts: opening a log, and finding its end after a stop that was not in order.
+//! Opens a log, and finds its end after an unclean stop.
 //!
-//! A clean marker that fits the manifest says where the log ends; nothing is scanned. Otherwise every frame from the
-//! last checkpoint on is checked (`scan.rs`). A bad frame is *corruption* if a later intact frame was appended when the
-//! bad one was already committed, or if the last close noted that it was synced (`synced_end.rs`);
-//! then nothing is changed, so that the next open finds the same. Otherwise it is a
-//! *torn tail*: the log is cut there, by a change of the manifest and not of the file.
+//! A clean marker that matches the manifest gives the log end, and nothing is scanned. Otherwise every frame
+//! from the last checkpoint on is checked (`scan.rs`). A bad frame is *corruption* if a later intact frame
+//! proves that it was committed, or if the last close noted it as synced (`synced_end.rs`). Recovery then
+//! changes nothing, so that the next open finds the same. Otherwise it is a *torn tail*, and the log is
+//! truncated there by changing the manifest, not the file.
 //!
-//! What is kept above the checkpoint is written again and synced before anything trusts it: where it is if the last process
-//! may only have died before a sync, and to new files if a sync failed (`anew.rs`). Every step can be interrupted and repeated.
+//! Frames kept above the checkpoint are rewritten and synced before they are trusted: in place if the last
+//! process may only have died before a sync, and to new files if a sync failed (`rewrite_tail.rs`). Every
+//! step can be interrupted and repeated.
 
 mod anew;
 mod clean;
@@ -41,7 +42,7 @@ use crate::small_file::LoadError;
 use crate::suspicion::{self, Suspicion};
 use crate::unwritten;
 
-/// Directories above a log's that may be new with it: topic, all topics, data.
+/// Parent directories that may be created along with a log: its topic, `topics`, and the data directory.
 const NEW_PARENTS_MAX: usize = 3;
 
 pub(crate) use derived::{load_active_index, load_index};
@@ -50,17 +51,17 @@ pub(crate) use unclean::{remove_garbage, remove_indexes, remove_segment};
 /// What opening a log found and did.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RecoveryReport {
-    /// Whether the log was closed in order, or is new: nothing was scanned.
+    /// Whether the log is new or was closed cleanly, so that nothing was scanned.
     pub was_clean: bool,
-    /// Whether the replica must not lead before it caught up with a leader: anything is held against it, or corrupt.
+    /// Whether the replica must catch up with a leader before it may lead, because it is suspect or corrupt.
     pub is_suspect: bool,
-    /// What is held against it, now or since an earlier open.
+    /// Why it is suspect, including reasons stored earlier.
     pub suspicion: Suspicion,
     /// Frames checked.
     pub frames_scanned: u64,
     /// Bytes of frames checked.
     pub bytes_scanned: u64,
-    /// What was cut off the end.
+    /// The tail that was truncated.
     pub torn_tail: Option<TornTail>,
     /// Damage to records that were committed.
     pub corruption: Option<Corruption>,
@@ -70,23 +71,24 @@ pub struct RecoveryReport {
     pub removed: Vec<String>,
 }
 
-/// An end of a log that is not intact and that nothing proves to have been on disk: an interrupted write leaves it, and so
-/// does damage to the last frames after they were synced and acknowledged. The frames themselves do not tell which.
+/// A damaged log end that is not proven to have been synced. An interrupted write leaves one, but so does
+/// damage to the last frames after they were synced and acknowledged. The frames alone cannot distinguish the
+/// two.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
-    /// The log was cut here: the first offset that is no longer in it.
+    /// The log end offset after the truncation.
     pub offset: Offset,
     /// File name of the segment.
     pub segment: String,
-    /// Where the cut is in it (bytes).
+    /// The position of the cut in that file (bytes).
     pub position: u64,
-    /// Bytes behind the cut up to the last that was written.
+    /// The bytes from the cut to the last written byte.
     pub bytes: u64,
-    /// What is wrong with the first frame that was cut off.
+    /// The defect of the first truncated frame.
     pub why: String,
-    /// The offset up to which all is known to have been synced; what lies above may have been acknowledged.
+    /// Everything below this offset is known to have been synced. Later records may have been acknowledged.
     pub synced_end: Offset,
-    /// What is there that an interrupted write would seldom leave.
+    /// A sign that this is damage and not an interrupted write.
     pub suspicion: Option<&'static str>,
 }
 
@@ -96,28 +98,28 @@ pub struct TornTail {
 pub struct Corruption {
     /// The first offset that is damaged.
     pub offset: Offset,
-    /// The first intact offset behind the damage; the end of all that was on disk if there is none.
+    /// The first intact offset after the damage, or the known log end if there is none.
     pub intact_from: Offset,
-    /// File name of the segment that the damage begins in.
+    /// File name of the segment in which the damage starts.
     pub segment: String,
-    /// Where it begins (bytes).
+    /// Its position in that file (bytes).
     pub position: u64,
-    /// What is wrong with the first bad frame.
+    /// The defect of the first bad frame.
     pub why: String,
 }
 
-/// What a log is opened from.
+/// The result of recovery, from which a `Log` is built.
 pub(crate) struct Recovered {
     pub(crate) shared: Arc<Shared>,
     pub(crate) manifest: Manifest,
     pub(crate) active: Option<Active>,
     pub(crate) tail: Checkpoint,
-    /// Up to where everything is durable.
+    /// The point up to which everything is durable.
     pub(crate) durable: Checkpoint,
-    /// Why nothing can be written yet.
+    /// Why the log is read-only for now.
     pub(crate) failure: Option<PoisonReason>,
     pub(crate) epochs: EpochCache,
-    /// What the checkpoint on disk covers.
+    /// The offset of the checkpoint on disk.
     pub(crate) checkpoint: Offset,
     pub(crate) directory: DirectoryState,
     pub(crate) report: RecoveryReport,
@@ -147,16 +149,16 @@ impl DirectoryState {
     }
 }
 
-/// What is opened where nothing is.
+/// What to do if the directory holds no log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absent {
-    /// A new log.
+    /// Create one.
     Created,
-    /// Nothing: a log is known to have been there.
+    /// Fail, because the log is known to have existed.
     Refused,
 }
 
-/// What every step of an open needs.
+/// The inputs of every step of opening a log.
 struct Opening<'a> {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -206,7 +208,8 @@ impl Opening<'_> {
             };
         };
         if self.is_never_written(&manifest) {
-            // Whoever created it may have been stopped before its name was durable, unless it is known to be.
+            // The process that created it may have stopped before the directory was durable. A log known to
+            // exist is past that.
             if absent == Absent::Created {
                 sync_directories(disk, dir)?;
             }
@@ -221,7 +224,7 @@ impl Opening<'_> {
         }
     }
 
-    /// What was held against the replica before.
+    /// Loads the suspicion that an earlier process stored.
     fn noted_suspicion(&self) -> Result<Suspicion, OpenError> {
         if !self.has(suspicion::FILE_NAME) {
             return Ok(Suspicion::default());
@@ -230,7 +233,7 @@ impl Opening<'_> {
             .map_err(OpenError::io("reading", self.dir.join(suspicion::FILE_NAME)))
     }
 
-    /// What is known of the producers is never newer than the log.
+    /// Removes the producer snapshot if it is newer than the log.
     fn end_producers_at(&self, end: Offset) -> Result<(), OpenError> {
         if !self.has(producers::FILE_NAME) {
             return Ok(());
@@ -266,8 +269,7 @@ impl Opening<'_> {
         }
     }
 
-    /// The directory and the marker of a log that was never written, durably: from now on their absence means that they
-    /// were lost.
+    /// Durably creates the directory and the `unwritten` marker. From then on, their absence means data loss.
     fn create(&self) -> Result<Recovered, OpenError> {
         let marker = || self.dir.join(unwritten::file_name(self.partition));
         self.disk.create_dir_all(&self.dir).map_err(OpenError::io("creating", &self.dir))?;
@@ -277,13 +279,13 @@ impl Opening<'_> {
         self.new_log(Manifest::new(self.partition, Offset::ZERO), Vec::new())
     }
 
-    /// Whether the marker is all that counts, or a manifest without segments is all there is, as earlier versions left it.
+    /// Whether the log has only its marker, or only an empty manifest as older releases wrote it.
     fn is_never_written(&self, manifest: &Manifest) -> bool {
         let is_empty = *manifest == Manifest::new(self.partition, Offset::ZERO);
         is_empty && (!self.has(manifest::FILE_NAME) || self.names == [manifest::FILE_NAME])
     }
 
-    /// Ends what an interrupted first segment began: the manifest is durable, and then the marker goes.
+    /// Completes an interrupted first roll: makes the manifest durable, then removes the marker.
     fn end_unwritten(&self) -> Result<(), OpenError> {
         let marker = unwritten::file_name(self.partition);
         if !self.has(&marker) {
@@ -341,7 +343,8 @@ impl Opening<'_> {
         ends_there && manifest.segments.iter().all(|segment| self.has(&log_file(segment.name)))
     }
 
-    /// Retention seals the active segment by its first frame's, and a log is compacted by that of the first dirty one.
+    /// Loads the first append times that retention needs for the active segment, and compaction for the first
+    /// dirty one.
     fn note_first_append_times(&self, recovered: &Recovered) {
         let compacted = recovered.manifest.segments.iter().take_while(|entry| entry.is_compacted).count();
         let segments = recovered.shared.segments();
@@ -354,7 +357,7 @@ impl Opening<'_> {
         }
     }
 
-    /// A damaged first frame is found by whoever reads it.
+    /// Reads the first frame's append time. Damage is ignored here and left to readers.
     fn first_append_time(&self, segment: &Segment) -> Option<Timestamp> {
         let path = self.dir.join(log_file(segment.name()));
         let file = self.disk.open(&path, OpenMode::Read).ok()?;
@@ -395,13 +398,13 @@ impl FrameBytes for FileBytes {
     }
 }
 
-/// Makes the log's directory durable, and its name in those above that may have been created with it.
+/// Syncs the log's directory, and the parents that may have been created with it.
 fn sync_directories(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     disk.sync_dir(dir).map_err(OpenError::io("syncing", dir))?;
     let parents = dir.ancestors().skip(1).take(NEW_PARENTS_MAX);
     for parent in parents.filter(|parent| !parent.as_os_str().is_empty()) {
         match disk.sync_dir(parent) {
-            // What this user may not read it did not create either.
+            // This user cannot have created a directory that it may not read.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced.map_err(OpenError::io("syncing", parent))?,
         }

@@ -1,4 +1,4 @@
-//! Checking the frames after the recovery point, one by one, each against the one before it.
+//! Checks the frames after the recovery point, each against the previous one.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -18,24 +18,24 @@ use crate::manifest::{Sealed, SegmentEntry};
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// The least that a disk writes at once.
+/// The smallest unit that a disk writes.
 const SECTOR_BYTES: u64 = 512;
 
 const WRITTEN_WHOLE: &str = "every sector of the frame was written, and its contents are wrong";
 const FILE_ENDS_INSIDE: &str =
     "the file ends inside the frame, although space is allocated before it is written";
 
-/// A segment that lies wholly or partly behind the recovery point.
+/// A segment that lies wholly or partly after the recovery point.
 pub(crate) struct Piece<'a> {
     pub(crate) disk: &'a dyn Disk,
     pub(crate) path: PathBuf,
     pub(crate) entry: SegmentEntry,
     pub(crate) is_missing: bool,
-    /// Where the scan begins in it.
+    /// The position at which the scan starts.
     pub(crate) start: u64,
-    /// No frame reaches beyond this: the cut, or the end of the file.
+    /// The end of the frames: the sealed length, or the end of the file.
     pub(crate) limit: u64,
-    /// Up to where it was found good.
+    /// The position after the last good frame.
     pub(crate) position: u64,
     /// The offset after the last good frame.
     pub(crate) end: Offset,
@@ -45,29 +45,29 @@ pub(crate) struct Piece<'a> {
     pub(crate) index: SegmentIndex,
 }
 
-/// What every next frame has to follow.
+/// The state of a scan, which the next frame must continue.
 pub(crate) struct Scan {
     pub(crate) seed: FrameSeed,
     pub(crate) index_interval: u64,
-    /// All below was synced, so that a bad frame there is no torn one.
+    /// Everything below this offset was synced, so a bad frame there is not a torn write.
     pub(crate) synced_end: Offset,
     /// The offset after the last good frame.
     pub(crate) expected: Offset,
-    /// `None` after a gap: the next frame's is taken for granted.
+    /// `None` after a gap: the next frame's chain is then accepted unchecked.
     pub(crate) chain: Option<Chain>,
     pub(crate) last_append_time: Timestamp,
     pub(crate) leader_epoch: LeaderEpoch,
-    /// The largest durable floor seen: all below was committed.
+    /// The largest durable floor seen. Everything below it was committed.
     pub(crate) floor: Offset,
     pub(crate) epoch_starts: Vec<EpochStart>,
     pub(crate) totals: Totals,
-    /// Durable floors say nothing of this disk: see [`crate::checkpoint::Checkpoint::is_behind`].
+    /// Durable floors prove nothing about this disk: see [`crate::checkpoint::Checkpoint::is_behind`].
     pub(crate) is_behind: bool,
-    /// Whether good frames are written again where they are, and synced.
+    /// Whether good frames are rewritten in place and synced.
     pub(crate) is_rewriting: bool,
 }
 
-/// Of all good frames.
+/// Totals over all good frames.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Totals {
     pub(crate) frames: u64,
@@ -77,20 +77,20 @@ pub(crate) struct Totals {
     pub(crate) links: u64,
 }
 
-/// Where a log ends before its last listed byte.
+/// The bad frame at which a log must be truncated.
 pub(crate) struct Cut {
-    /// Which piece ends there; later ones are dropped.
+    /// The index of its segment. Later segments are dropped.
     pub(crate) piece: usize,
-    /// A later frame was appended when what is cut off here was committed, on other disks at least.
+    /// A later frame shows that the truncated records were committed, at least on other replicas.
     pub(crate) is_loss_possible: bool,
     bad: Bad,
 }
 
-/// Takes each good frame: its header and its batch. An error ends the scan.
+/// Receives the header and batch of each good frame. An error ends the scan.
 pub(crate) type Sink<'a> = dyn FnMut(&FrameHeader, Bytes) -> io::Result<()> + 'a;
 
-/// Scans all pieces, and gives every good frame to `sink`. The first damage to what was committed goes into `corruption`. Returns
-/// where the log ends, unless at the end of the last piece.
+/// Scans all segments and passes every good frame to `sink`. Stores the first damage to committed records in
+/// `corruption`. Returns where to truncate, unless the frames reach the end of the last segment.
 pub(crate) fn run(
     scan: &mut Scan,
     pieces: &mut [Piece<'_>],
@@ -131,12 +131,12 @@ pub(crate) fn run(
     Ok(None)
 }
 
-/// A frame that is not good.
+/// A frame that failed a check.
 #[derive(Debug)]
 pub(crate) struct Bad {
     pub(crate) position: u64,
     pub(crate) why: String,
-    /// Whether it was certainly on disk once.
+    /// Whether it is known to have been synced.
     pub(crate) was_synced: bool,
 }
 
@@ -145,14 +145,15 @@ impl Bad {
         Bad { position, why: why.to_string(), was_synced: false }
     }
 
-    /// A file is listed only once it is durable, and a checkpoint covers only what is.
+    /// Reports lost data that was synced: the manifest lists only durable files, and a checkpoint covers only
+    /// durable frames.
     fn lost(position: u64, why: &str) -> Bad {
         Bad { position, why: why.to_owned(), was_synced: true }
     }
 }
 
 impl Scan {
-    /// Checks frames from the piece's position on, until its limit or the first bad one.
+    /// Checks frames from the segment's position up to its limit or the first bad frame.
     fn check(&mut self, piece: &mut Piece<'_>, sink: &mut Sink<'_>) -> io::Result<Option<Bad>> {
         if piece.is_missing {
             return Ok(Some(Bad::lost(piece.position, "the file is missing")));
@@ -192,7 +193,7 @@ impl Scan {
         Ok(is_short.then(|| Bad::at(piece.position, "the segment ends too early")))
     }
 
-    /// What is cut off by ending the log here, if anything is: not if there is only space that was never written.
+    /// Describes the data that `cut` removes; `None` if it is only unwritten space.
     pub(crate) fn torn_tail(&self, pieces: &[Piece<'_>], cut: &Cut) -> io::Result<Option<TornTail>> {
         let (piece, position) = (&pieces[cut.piece], cut.bad.position);
         let content_end = piece.content_end(position)?;
@@ -218,8 +219,8 @@ impl Scan {
         self.find(pieces, position, is_proof).map(|found| found.is_some())
     }
 
-    /// The first intact frame, after the bad one at `position` in the first piece, that holds later offsets than expected: how many
-    /// pieces further on it is, its position and its offset.
+    /// Finds the first intact frame with later offsets, after the bad one at `position` in the first segment.
+    /// Returns its segment's index, its position and its offset.
     fn next_intact(&self, pieces: &[Piece<'_>], position: u64) -> io::Result<Option<(usize, u64, Offset)>> {
         self.find(pieces, position, |header| header.base_offset > self.expected)
     }
@@ -250,7 +251,7 @@ impl Scan {
         Ok(None)
     }
 
-    /// Goes on behind damage, at an intact frame.
+    /// Resumes at an intact frame after damage.
     fn skip_to(&mut self, offset: Offset) {
         self.expected = offset;
         self.chain = None;
@@ -293,10 +294,10 @@ impl Scan {
     }
 }
 
-/// Frames found good, to be written where they were read: the very bytes that were checked, not what a second read
-/// might give.
+/// Good frames that wait to be rewritten in place. These are the bytes that were checked, because a second
+/// read might differ.
 struct Rewrite {
-    /// Where the first of them lies.
+    /// The position of the first frame.
     position: u64,
     frames: Vec<Bytes>,
     len: u64,
@@ -327,7 +328,7 @@ impl Piece<'_> {
         self.disk.open(&self.path, mode).map(FileBytes)
     }
 
-    /// Where what was written behind `position` ends, if anything was.
+    /// Returns the end of the written bytes after `position`, if there are any.
     fn content_end(&self, position: u64) -> io::Result<Option<u64>> {
         if self.is_missing {
             return Ok(None);
@@ -335,8 +336,8 @@ impl Piece<'_> {
         frames::end_of_content(&self.open(OpenMode::Read)?, position..self.limit.max(position))
     }
 
-    /// What speaks against an interrupted write at `position`, where a frame is bad. A disk writes sectors in any order,
-    /// so that one that was never written is the usual sign of an interrupted write.
+    /// Returns evidence that the bad frame at `position` is not a torn write. A disk writes sectors in any
+    /// order, so a torn write usually leaves one unwritten.
     fn suspicion(&self, position: u64) -> io::Result<Option<&'static str>> {
         if self.is_missing || position + frame::HEADER_LEN as u64 > self.limit {
             return Ok(None);
@@ -356,14 +357,14 @@ impl Piece<'_> {
         Ok((!sectors.any(is_unwritten)).then_some(WRITTEN_WHOLE))
     }
 
-    /// The offset that the manifest says it reaches.
+    /// The segment's end offset according to the manifest.
     fn known_end(&self) -> Offset {
         self.entry.sealed.map_or(self.entry.name.base_offset, |sealed| sealed.end_offset)
     }
 
-    /// As it is sealed where the scan ended.
+    /// Returns the segment's entry as if it were sealed where the scan ended.
     pub(crate) fn sealed(&self) -> Sealed {
-        // The manifest's time counts: it may have been corrected.
+        // Prefer the manifest's time, which retention may have corrected.
         let listed = self.entry.sealed.filter(|listed| listed.end_offset == self.end);
         Sealed {
             end_offset: self.end,

@@ -1,4 +1,4 @@
-//! Opening a log that was not closed in order.
+//! Opens a log that was not closed cleanly.
 
 use std::io;
 use std::path::Path;
@@ -28,14 +28,14 @@ use crate::small_file::{self, LoadError, ReplaceError};
 use crate::suspicion::{self, Suspicion};
 use crate::synced_end;
 
-/// Where the scan begins.
+/// Where the scan starts.
 pub(super) struct Start {
-    /// Which of the manifest's segments.
+    /// The segment's index in the manifest.
     segment: usize,
-    /// The point that it continues from; its position is in that segment, or it is at the segment's front.
+    /// The point to continue from: inside that segment, or just before it.
     pub(super) point: Checkpoint,
     position: u64,
-    /// `None` if the frame before is not known.
+    /// `None` if the previous frame is unknown.
     chain: Option<Chain>,
 }
 
@@ -53,10 +53,10 @@ pub(super) fn open(opening: &Opening<'_>, manifest: Manifest) -> Result<Recovere
     report.corruption = missing_segment(opening, &manifest.segments[..start.segment]);
     let mut pieces = pieces(opening, &manifest, &start, &mut report)?;
     if report.suspicion != noted {
-        // Before anything is changed: the next open may find nothing that tells of it.
+        // Stored before anything changes, because the next open may find no evidence left.
         report.suspicion.add_if_possible(disk, dir);
     }
-    // Files are used on only if nothing tells that a write to them was lost.
+    // Files are reused only if there is no sign of a lost write.
     let is_in_place = !report.suspicion.has_lost_writes || keeps_failed_files();
     let mut anew = (!is_in_place).then(|| Anew::new(opening, &manifest, &start, &pieces));
     let mut scan = start.scan(opening, is_in_place);
@@ -86,14 +86,14 @@ pub(super) fn open(opening: &Opening<'_>, manifest: Manifest) -> Result<Recovere
     }
 }
 
-/// Removes a segment's files; they are garbage, so that a failure only costs space.
+/// Removes the files of an unlisted segment. A failure only wastes space.
 pub(crate) fn remove_segment(disk: &dyn Disk, dir: &Path, name: SegmentName) {
     for file in SegmentFile::ALL {
         remove_garbage(disk, dir, &name.file(file));
     }
 }
 
-/// Removes a segment's derived files, as [`remove_segment`].
+/// Removes a segment's index files, ignoring failures.
 pub(crate) fn remove_indexes(disk: &dyn Disk, dir: &Path, name: SegmentName) {
     for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
         remove_garbage(disk, dir, &name.file(file));
@@ -117,7 +117,7 @@ fn load_checkpoint(
 ) -> Result<Option<Checkpoint>, OpenError> {
     match Checkpoint::load(&*opening.disk, &opening.dir) {
         Ok(point) => Ok(Some(point)),
-        // None was due yet.
+        // No checkpoint was due yet.
         Err(LoadError::Missing) => Ok(None),
         Err(LoadError::Io(error)) => {
             Err(OpenError::io("reading", opening.dir.join(checkpoint::FILE_NAME))(error))
@@ -129,7 +129,7 @@ fn load_checkpoint(
     }
 }
 
-/// The checkpoint's place in the manifest; `None` if it has none.
+/// Locates the checkpoint in the manifest; `None` if it does not match.
 fn start_at(manifest: &Manifest, point: Checkpoint) -> Option<Start> {
     let segments = &manifest.segments;
     let reaches = |entry: &SegmentEntry| entry.sealed.is_none_or(|sealed| sealed.len > point.position);
@@ -139,7 +139,7 @@ fn start_at(manifest: &Manifest, point: Checkpoint) -> Option<Start> {
     {
         return start(at, point.position, point.known_chain());
     }
-    // It was the end of a segment: go on with the next, which is there unless none was needed yet.
+    // The point is at the end of a segment. Continue with the next one, if it exists yet.
     let next = segments.partition_point(|entry| entry.name.base_offset < point.next_offset);
     let end = match segments.get(next) {
         Some(entry) => entry.name.base_offset,
@@ -187,7 +187,7 @@ impl Start {
     }
 }
 
-/// Segments before the recovery point are not read, but they have to be there.
+/// Checks that the segments before the recovery point exist. They are not read.
 fn missing_segment(opening: &Opening<'_>, segments: &[SegmentEntry]) -> Option<Corruption> {
     let missing = segments.iter().find(|entry| !opening.has(&log_file(entry.name)))?;
     Some(Corruption {
@@ -230,8 +230,8 @@ fn piece<'a>(
     };
     let len = file.as_ref().map_or(Ok(0), |file| file.0.len())?;
     if let Some(Err(error)) = file.as_ref().map(|file| file.0.sync_data()) {
-        // A write of the last process was lost unseen, and the first to sync is told. What can be read now is checked,
-        // and what is good is written again and synced again.
+        // The previous process lost a write without noticing, and the first sync reports it. The readable
+        // frames are checked, and the good ones are rewritten and synced.
         tracing::warn!(segment = %path.display(), %error, "a write of the previous process was lost");
         report.suspicion.has_lost_writes = true;
     }
@@ -262,7 +262,7 @@ fn piece<'a>(
     })
 }
 
-/// Whether a test wants files used on of which a sync failed.
+/// Whether a test has asked to reuse files whose sync failed.
 fn keeps_failed_files() -> bool {
     #[cfg(feature = "mutants")]
     return crate::mutant::keeps_failed_files();
@@ -286,7 +286,8 @@ impl Ending<'_> {
         self.report.corruption.is_none() && self.scan.expected < self.manifest.log_start
     }
 
-    /// Opens the log as an empty one at its log start. On a disk without room for a manifest it stays closed: it has no record to serve.
+    /// Opens the log empty at its log start. If the disk is too full for a manifest this fails, which is
+    /// harmless: there is no record to serve.
     fn start_empty(self) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         self.report
@@ -322,7 +323,7 @@ impl Ending<'_> {
         })
     }
 
-    /// Makes what was found good durable, and forgets what was not.
+    /// Makes the good frames durable, and truncates the rest.
     fn settle(mut self, cut: Option<Cut>) -> Result<Recovered, OpenError> {
         let on_disk = match cut {
             Some(cut) => self.cut(cut)?,
@@ -331,8 +332,8 @@ impl Ending<'_> {
         self.finish(on_disk)
     }
 
-    /// The same with what was found good in new files. Without room for them the log is opened as one that failed: what is
-    /// committed can be read, and it is opened again once there is room.
+    /// Like `settle`, with the good frames in new files. If the disk is too full for them, the log opens
+    /// poisoned: committed records are readable, and it is reopened once there is space.
     fn settle_anew(mut self, cut: Option<Cut>, mut anew: Anew) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         if let Some(cut) = cut {
@@ -345,7 +346,7 @@ impl Ending<'_> {
                 Err(ReplaceError { error, is_unchanged: true }) => {
                     Err(Failure::of("replacing the manifest")(error))
                 }
-                // A crash leaves either of the two: the files that one of them lists stay.
+                // A crash may leave either manifest, so the files of both are kept.
                 Err(ReplaceError { error, is_unchanged: false }) => Ok(Err(error)),
             }
         });
@@ -362,12 +363,13 @@ impl Ending<'_> {
             (self.start.point.segment_serial, self.start.point.position) = (name.serial, sealed.len);
         }
         self.manifest = manifest;
-        // If there was no room for this before, only a temporary file says so, and those are removed now.
+        // If the disk was full before, only a temporary file records the suspicion, and those are removed
+        // next.
         self.report.suspicion.add_if_possible(disk, dir);
         self.finish(None)
     }
 
-    /// Opens the log as it was found, to be read and not to be written.
+    /// Opens the log unchanged and read-only.
     fn put_off(mut self, failure: Failure) -> Result<Recovered, OpenError> {
         let Failure { operation, error, .. } = failure;
         let Some(lack) = lack_of(&error) else {
@@ -392,7 +394,7 @@ impl Ending<'_> {
 
     fn finish(mut self, on_disk: Option<Manifest>) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
-        // What the last process changed may not have been made durable.
+        // The previous process may not have synced its directory changes.
         sync_directories(disk, dir)?;
         self.report.removed = self.remove_unlisted(on_disk.as_ref().unwrap_or(&self.manifest));
         let tail = self.tail();
@@ -423,8 +425,8 @@ impl Ending<'_> {
         })
     }
 
-    /// Ends the log at a bad frame, unless there was never more than that. Returns the manifest that is still on disk
-    /// if there is no room for the new one.
+    /// Truncates the log at a bad frame, unless only unwritten space follows. Returns the manifest that is
+    /// still on disk if the disk is too full for the new one.
     fn cut(&mut self, cut: Cut) -> Result<Option<Manifest>, OpenError> {
         let on_disk = self.manifest.clone();
         if !self.end_at(cut)? {
@@ -440,7 +442,7 @@ impl Ending<'_> {
         }
     }
 
-    /// The log ends at a bad frame, as far as this process knows; whether there was ever more than that.
+    /// Truncates the log at a bad frame, in memory only. Returns whether anything had been written there.
     fn end_at(&mut self, cut: Cut) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         let torn = self.scan.torn_tail(&self.pieces, &cut).map_err(OpenError::io("reading", dir))?;
@@ -449,7 +451,8 @@ impl Ending<'_> {
         }
         self.report.torn_tail = torn;
         if cut.is_loss_possible {
-            // A write interrupted before the replica had caught up, or damage after: others have what is missing here.
+            // Either a write was torn while the replica was behind, or this is damage. Other replicas have
+            // the missing records.
             self.report.suspicion.is_unclean = true;
             self.report.suspicion.add_if_possible(disk, dir);
         }
@@ -489,7 +492,7 @@ impl Ending<'_> {
         }
     }
 
-    /// The leadership starts: those before the scan, those it saw, and one that had not written yet.
+    /// Collects the leader epochs: those before the scan, those in it, and a last one without frames.
     fn epochs(&mut self, tail: &Checkpoint) -> Result<EpochCache, OpenError> {
         let loaded = derived::load_epochs(self.opening, &self.manifest, tail, &mut self.report)?;
         let mut cache = loaded.clone();
@@ -501,7 +504,7 @@ impl Ending<'_> {
             return derived::rebuild_epochs(self.opening, &self.manifest, tail);
         }
         for start in loaded.entries() {
-            // Those already entered are refused as older.
+            // Entries that are already present are rejected as older.
             let _ = cache.assign(start.epoch, start.start_offset);
         }
         Ok(cache)
@@ -515,7 +518,8 @@ impl Ending<'_> {
         })
     }
 
-    /// So that the next recovery need not do this again. Without room it has to. Whether there was.
+    /// Stores indexes, epochs and a checkpoint, so that the next recovery need not scan again. Returns
+    /// `false` on a full disk.
     fn store_derived(&self, tail: &Checkpoint, epochs: &EpochCache) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         let stored = self
@@ -532,7 +536,7 @@ impl Ending<'_> {
         }
     }
 
-    /// Indexes that are in their files are loaded again when a read needs them.
+    /// Builds the segments. Stored indexes are dropped here, and loaded when a read needs them.
     fn segments(&mut self, is_stored: bool) -> Vec<Arc<Segment>> {
         let mut segments = Vec::with_capacity(self.manifest.segments.len());
         let before = &self.manifest.segments[..self.start.segment.min(self.manifest.segments.len())];

@@ -1,22 +1,22 @@
-//! What can go wrong with a simulated disk.
+//! The faults of a simulated disk.
 
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// How much of what was not synced survives a loss of power.
+/// How much unsynced data survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Survival {
-    /// Nothing: the cruellest disk that keeps its promises.
+    /// Nothing survives: the worst case for a correct disk.
     Nothing,
-    /// Everything: as if all had been written back just before.
+    /// Everything survives, as if it had just been written back.
     Everything,
-    /// Any part of it: sectors in write order up to a point, or each by itself.
+    /// A random part survives: a prefix in write order, or any subset of sectors.
     #[default]
     Random,
 }
 
-/// A loss of power.
+/// The effects of a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CrashOptions {
     /// What survives of files' bytes and lengths.
@@ -25,42 +25,41 @@ pub struct CrashOptions {
     pub names: Survival,
 }
 
-/// Something that goes wrong.
+/// A fault to inject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The n-th file sync from now (1: the next) fails with EIO. Part of what it should have covered is lost. Each other
-    /// handle of the file that is open then gets EIO at its next sync; all later syncs say OK all the same.
+    /// The n-th file sync from now fails with EIO, and part of its data is lost. Every other open handle of
+    /// the file gets EIO at its next sync. Later syncs succeed.
     SyncFails {
-        /// Which.
+        /// 1 is the next sync.
         nth: u64,
     },
-    /// What of this file was not synced is written back now, in the background, and fails: part of it is lost. Each
-    /// handle that is open now, or the first opened later if there is none, gets EIO at its next sync. All later syncs
-    /// say OK all the same.
+    /// A background write-back of this file fails now, and part of its unsynced data is lost. Every open
+    /// handle, or else the next one opened, gets EIO at its next sync. Later syncs succeed.
     WriteBackFails {
         /// The file.
         path: PathBuf,
     },
-    /// The n-th directory sync from now (1: the next) fails with EIO.
+    /// The n-th directory sync from now fails with EIO.
     SyncDirFails {
-        /// Which.
+        /// 1 is the next directory sync.
         nth: u64,
     },
-    /// The n-th write from now (1: the next) fails with EIO after a part of it.
+    /// The n-th write from now fails with EIO after a partial write.
     WriteFails {
-        /// Which.
+        /// 1 is the next write.
         nth: u64,
     },
-    /// The n-th write from now (1: the next) fails with ENOSPC after a part of it, though its space was allocated: a file system
-    /// that copies what it changes.
+    /// The n-th write from now fails with ENOSPC after a partial write, although its space was allocated, as
+    /// on a copy-on-write file system.
     WriteFindsNoSpace {
-        /// Which.
+        /// 1 is the next write.
         nth: u64,
     },
-    /// From now on so many files can be open at a time; to list and to sync a directory takes one more. Whatever
-    /// exceeds that fails with EMFILE, until [`SimDisk::heal`](super::SimDisk::heal).
+    /// Limits the number of open files. Listing or syncing a directory needs one descriptor too. Operations
+    /// over the limit fail with EMFILE, until [`SimDisk::heal`](super::SimDisk::heal).
     FewDescriptors {
-        /// How many.
+        /// The limit.
         count: u64,
     },
     /// Reads of these bytes of the file that now has this name fail with EIO.
@@ -70,15 +69,17 @@ pub enum Fault {
         /// The bytes.
         range: Range<u64>,
     },
-    /// After this many more operations the process stops: the next one is done in part or not at all, and it and all
-    /// that follow answer [`Stopped`], until [`SimDisk::crash`](super::SimDisk::crash) or [`SimDisk::kill`](super::SimDisk::kill).
+    /// The process stops after this many more operations. The next one is done partly or not at all. It and
+    /// all later ones return [`Stopped`], until [`SimDisk::crash`](super::SimDisk::crash) or
+    /// [`SimDisk::kill`](super::SimDisk::kill).
     StopsAfter {
         /// How many succeed.
         operations: u64,
     },
 }
 
-/// The process that asked is dead, by [`Fault::StopsAfter`], [`SimDisk::kill`](super::SimDisk::kill) or [`SimDisk::crash`](super::SimDisk::crash).
+/// The calling process is dead, by [`Fault::StopsAfter`], [`SimDisk::kill`](super::SimDisk::kill) or
+/// [`SimDisk::crash`](super::SimDisk::crash).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the simulated process has stopped")]
 pub struct Stopped;

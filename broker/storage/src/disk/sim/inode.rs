@@ -13,26 +13,26 @@ use super::sectors::{SECTOR_LEN, Sector, Sectors};
 pub(super) struct Inode {
     /// Length that reads see (bytes).
     len: u64,
-    /// What reads see: the page cache.
+    /// The page cache, which reads see.
     cached: Sectors,
-    /// Length that the device knows (bytes).
+    /// The length on the device (bytes).
     stored_len: u64,
-    /// What the device holds.
+    /// The sectors on the device.
     stored: Sectors,
     /// Every content a sector had since it was last clean, in write order: the device may hold any of them.
     dirty: Vec<Version>,
     /// Every length the file had since its length was last clean.
     dirty_lens: Vec<(WriteOrder, u64)>,
-    /// Sectors that have no place on the device since a write-back failed. The file system takes them for written: whatever is
-    /// written there later is lost too, and every sync says OK.
+    /// Sectors whose block mapping was lost in a failed write-back. Later writes to them are lost too,
+    /// although every sync succeeds.
     misplaced: BTreeSet<u64>,
     /// Whether a sync failed, so that the cache may show what the device does not hold.
     is_diverged: bool,
     /// Counts failed write-backs.
     failures: u64,
-    /// Whether someone was told of the last failed write-back.
+    /// Whether the last failed write-back was reported to any handle.
     is_failure_told: bool,
-    /// Bytes that the device can not read.
+    /// Unreadable byte ranges.
     unreadable: Vec<Range<u64>>,
 }
 
@@ -60,7 +60,7 @@ impl Inode {
         self.len
     }
 
-    /// Copies at most `buf.len()` bytes from `position` on; `None` if the device can not read them.
+    /// Copies at most `buf.len()` bytes from `position` on; `None` if they are unreadable.
     pub(super) fn read(&self, position: u64, buf: &mut [u8]) -> Option<usize> {
         let len = self.len.saturating_sub(position).min(buf.len() as u64);
         let range = position..position + len;
@@ -100,7 +100,7 @@ impl Inode {
         }
     }
 
-    /// A successful sync.
+    /// Applies a successful sync.
     pub(super) fn sync(&mut self) {
         for version in self.dirty.drain(..) {
             *self.stored.entry(version.number) = version.sector;
@@ -109,9 +109,9 @@ impl Inode {
         self.stored_len = self.len;
     }
 
-    /// A write-back that fails, as on Linux: some sectors arrive, the others count as clean though the device does not
-    /// hold them, so that no later sync writes them. On a file system without a journal those that the device never held are
-    /// lost for as long as the file is: where they were to go was not written either.
+    /// Fails a write-back as Linux does: some sectors reach the device, and the rest are marked clean, so
+    /// that no later sync writes them. As on a file system without a journal, sectors that never reached the
+    /// device also lose their block mapping for the life of the file.
     pub(super) fn fail_write_back(&mut self, rng: &mut SplitMix64) {
         self.is_diverged = true;
         self.failures += 1;
@@ -122,13 +122,14 @@ impl Inode {
             .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect());
     }
 
-    /// What a handle opened now has been told of: all, but for a last failure that nobody was told of yet.
+    /// The failure count that a new handle starts with: all failures, except a last one that no handle has
+    /// received.
     pub(super) fn failures_told_at_open(&self) -> u64 {
         if self.is_failure_told { self.failures } else { self.failures.saturating_sub(1) }
     }
 
-    /// Tells a handle of failed write-backs, of which it was `told` so far; whether that is news. Each handle hears of
-    /// a failure once, and then never again.
+    /// Returns whether a write-back failed since the handle's count `told`, and updates that count. Each
+    /// handle receives a failure once.
     pub(super) fn tell_failures(&mut self, told: &mut u64) -> bool {
         let is_news = *told < self.failures;
         *told = self.failures;
@@ -136,7 +137,7 @@ impl Inode {
         is_news
     }
 
-    /// Clean sectors leave the page cache: reads see what the device holds.
+    /// Evicts clean sectors from the page cache, so that reads see the device.
     pub(super) fn evict(&mut self) {
         let cached = std::mem::replace(&mut self.cached, self.stored.clone());
         for Version { number, .. } in &self.dirty {
@@ -154,7 +155,7 @@ impl Inode {
         !self.is_dirty() && !self.is_diverged
     }
 
-    /// Power is lost: what was not synced survives in part, or not at all.
+    /// Simulates a power loss, which keeps unsynced writes according to `survival`.
     pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix64) {
         match survival {
             Survival::Nothing => self.dirty.clear(),
@@ -164,7 +165,7 @@ impl Inode {
         }
         self.dirty_lens.clear();
         self.len = self.stored_len;
-        // What lies behind the end reads as zeros when the file grows again.
+        // Bytes past the end must read as zeros when the file grows again.
         self.stored.truncate(self.stored_len);
         self.cached = self.stored.clone();
         self.misplaced.clear();
@@ -190,7 +191,7 @@ impl Inode {
         self.unreadable.clear();
     }
 
-    /// The device went through the writes in order, and got this far.
+    /// Keeps a random prefix of the writes, in write order.
     fn keep_prefix(&mut self, rng: &mut SplitMix64) {
         let orders = self.dirty.iter().map(|version| version.order);
         let orders: Vec<_> = orders.chain(self.dirty_lens.iter().map(|(order, _)| *order)).collect();
@@ -204,7 +205,7 @@ impl Inode {
         }
     }
 
-    /// The device wrote sectors in any order, each with any content it had.
+    /// Keeps a random subset of the sectors, each in any version it had.
     fn keep_subset(&mut self, rng: &mut SplitMix64) {
         let odds = rng.below(9);
         self.store_dirty(|versions| {
@@ -217,7 +218,7 @@ impl Inode {
         }
     }
 
-    /// Moves of each dirty sector the version that `choose` gives to the device.
+    /// Stores, for each dirty sector, the version that `choose` returns.
     fn store_dirty(&mut self, mut choose: impl FnMut(&[Version]) -> Option<Version>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_by_key(|version| version.number);

@@ -1,12 +1,12 @@
-//! A disk in memory that loses, tears and refuses what a real one loses, tears and refuses.
+//! An in-memory disk that simulates lost writes, torn writes and I/O errors.
 //!
 //! ```text
 //!   write ──► page cache ──sync_data──► device          a file's bytes and length
 //!   rename ─► live names ──sync_dir───► stored names    directory entries
 //! ```
 //! [`SimDisk::crash`] is a loss of power: of what was not synced, any sectors and any directory changes survive, in any
-//! order. [`SimDisk::kill`] is the end of the process alone: the page cache survives. Either way the locks fall, and
-//! what the dead process had open answers [`Stopped`]. Everything random comes from one seed; a run that uses one
+//! order. [`SimDisk::kill`] is the end of the process alone: the page cache survives. Either way locks are released, and
+//! the handles of the dead process return [`Stopped`]. Everything random comes from one seed; a run that uses one
 //! thread can be repeated exactly. Files are never mapped.
 
 mod fault;
@@ -52,16 +52,16 @@ struct State {
     rng: SplitMix64,
     names: Names,
     inodes: BTreeMap<InodeId, Arc<Inode>>,
-    /// How many handles of the living process have the file open.
+    /// The number of open handles per file in the current process.
     open: BTreeMap<InodeId, u64>,
     next_inode: u64,
-    /// From how many files on it is worth looking for those that nobody can reach any more.
+    /// The inode count at which unreachable inodes are next collected.
     inodes_looked_at_from: usize,
     order: WriteOrder,
     locks: BTreeSet<PathBuf>,
     capacity: Option<u64>,
     is_full_when_synced: bool,
-    /// Counts the processes that used the disk: handles of an earlier one are dead.
+    /// The number of the current process. Handles of an earlier process are dead.
     process: u64,
     failing: Failing,
     is_stopped: bool,
@@ -69,7 +69,7 @@ struct State {
     trace: Vec<Event>,
 }
 
-/// Which operation of each kind is to fail, as a value of its counter.
+/// The counter values at which operations of each kind fail.
 #[derive(Debug, Clone, Default)]
 struct Failing {
     syncs: BTreeSet<u64>,
@@ -81,7 +81,7 @@ struct Failing {
 }
 
 impl SimDisk {
-    /// An empty disk without a limit.
+    /// Creates an empty disk of unlimited capacity.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk::from_state(State {
             rng: SplitMix64::new(seed),
@@ -102,8 +102,8 @@ impl SimDisk {
         })
     }
 
-    /// A second disk in the same state, page cache included, that nobody uses: for looking at many ways in which this
-    /// one could go on. Its chances are its own.
+    /// Returns an independent copy, page cache included, with no open handles and its own seed. Tests use it
+    /// to explore many outcomes of one state.
     pub fn fork(&self, seed: u64) -> SimDisk {
         let mut state = self.state().clone();
         state.rng = SplitMix64::new(seed);
@@ -112,21 +112,21 @@ impl SimDisk {
         SimDisk::from_state(state)
     }
 
-    /// Sets how many bytes fit; `None`: any number. Files may already hold more.
+    /// Sets the capacity in bytes; `None` is unlimited. Files may already exceed it.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity = bytes;
     }
 
-    /// From now on the disk takes whatever is written, and finds no space for it when it is synced, as NFS does; or not any
-    /// more. Such a sync fails with ENOSPC, and as [`Fault::SyncFails`] else.
+    /// Sets whether the disk accepts writes but is full at sync time, as NFS can be. Such a sync fails with
+    /// ENOSPC, and otherwise acts like [`Fault::SyncFails`].
     pub fn set_full_when_synced(&self, is_full: bool) {
         self.state().is_full_when_synced = is_full;
     }
 
-    /// Makes something go wrong.
+    /// Injects a fault.
     ///
     /// # Panics
-    /// If the fault names no file.
+    /// If the fault names a file that does not exist.
     pub fn inject(&self, fault: Fault) {
         let mut state = self.state();
         let state = &mut *state;
@@ -153,7 +153,7 @@ impl SimDisk {
         }
     }
 
-    /// Takes back every fault that has not happened yet, and makes all bytes readable.
+    /// Cancels all pending faults, and makes all bytes readable.
     pub fn heal(&self) {
         let mut state = self.state();
         state.failing = Failing::default();
@@ -162,7 +162,7 @@ impl SimDisk {
         }
     }
 
-    /// Loses power. Only what was synced is certain to be there afterwards.
+    /// Simulates a power loss. Only synced data is certain to survive.
     pub fn crash(&self, options: &CrashOptions) {
         let mut state = self.state();
         let state = &mut *state;
@@ -174,13 +174,12 @@ impl SimDisk {
         state.end_process();
     }
 
-    /// Ends the process. What it wrote stays, and stays unsynced.
+    /// Kills the process. Its writes stay in the page cache, unsynced.
     pub fn kill(&self) {
         self.state().end_process();
     }
 
-    /// Empties the page cache of what needs no write-back: reads see what the device holds, which is less than what
-    /// was written if a sync failed.
+    /// Evicts clean pages, so that reads see the device. After a failed sync, that is less than was written.
     pub fn drop_caches(&self) {
         for inode in self.state().inodes.values_mut() {
             Arc::make_mut(inode).evict();
@@ -200,7 +199,7 @@ impl SimDisk {
         inode.flip(position, bit);
     }
 
-    /// What the disk did so far.
+    /// Returns the operation counts so far.
     pub fn counters(&self) -> Counters {
         self.state().counters
     }
@@ -223,7 +222,7 @@ impl SimDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs an operation that changes names. One that the stop interrupts is done or not.
+    /// Runs a directory operation. If the process stops during it, it takes effect fully or not at all.
     fn change(
         &self,
         operation: Operation,
@@ -317,7 +316,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// What is left to be done of an operation.
+/// Whether an operation runs to completion.
 enum Step {
     Whole,
     /// The process stops in the middle of it.
@@ -374,7 +373,7 @@ impl State {
         Arc::make_mut(self.inodes.get_mut(&inode).expect("a file that is open or has a name is kept"))
     }
 
-    /// The file of this name, which a test says is there.
+    /// Returns the inode at `path`, and panics if there is none.
     fn linked(&self, path: &Path) -> InodeId {
         self.names.file(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
@@ -393,7 +392,7 @@ impl State {
         capacity.saturating_sub(self.names.linked().map(|inode| self.inode(inode).len()).sum())
     }
 
-    /// How far the file may reach: its length, and what is free behind it.
+    /// The largest possible length of the file: its current length plus the free space.
     fn end_max(&self, inode: InodeId) -> u64 {
         self.inode(inode).len().saturating_add(self.free())
     }
@@ -410,7 +409,7 @@ impl State {
         self.order = order;
     }
 
-    /// Frees files that are gone, once there may be as many of them as of others.
+    /// Collects unreachable inodes whenever the inode count has doubled.
     fn forget_many_unreachable(&mut self) {
         if self.inodes.len() >= self.inodes_looked_at_from {
             self.forget_unreachable();
@@ -430,7 +429,7 @@ struct SimFile {
     inode: InodeId,
     path: PathBuf,
     is_writable: bool,
-    /// Of how many failed write-backs of the file this handle was told.
+    /// The number of failed write-backs that were reported to this handle.
     failures_told: AtomicU64,
     process: u64,
 }
@@ -504,7 +503,7 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state()?;
         let state = &mut *state;
-        // A sync that the stop interrupts has covered nothing for certain: the same as none.
+        // An interrupted sync guarantees nothing, so it has no effect.
         let step = state.begin()?;
         state.counters.syncs += 1;
         let ran = match step {
@@ -529,7 +528,7 @@ impl DiskFile for SimFile {
         state.record(Operation::Sync(self.path.clone()), ran)
     }
 
-    /// Uses up the report of a failure, as the kernel does, and makes nothing durable.
+    /// Consumes a pending error report, as the kernel does, and makes nothing durable.
     fn write_back(&self, _range: std::ops::Range<u64>) -> io::Result<()> {
         let mut state = self.state()?;
         let mut told = self.failures_told.load(Ordering::Relaxed);
@@ -561,7 +560,7 @@ impl Drop for SimFile {
     }
 }
 
-/// A lock of the living process.
+/// A file lock of the current process.
 struct SimLock {
     disk: SimDisk,
     path: PathBuf,

@@ -1,4 +1,4 @@
-//! The simulated disk's directories: what is seen, and what a loss of power leaves.
+//! The simulated disk's directory entries, both visible and durable.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -8,18 +8,18 @@ use quire_protocol::rng::SplitMix64;
 
 use super::Survival;
 
-/// A file's number, its own for ever.
+/// An inode number, never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InodeId(pub(super) u64);
 
 /// Every name on the disk. The root, `/` and the empty path, is always there. No result depends on the order of the maps.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
-    /// What everyone sees.
+    /// The visible entries.
     live: HashMap<PathBuf, Entry>,
-    /// What survives a loss of power for certain.
+    /// The entries that are certain to survive a power loss.
     stored: HashMap<PathBuf, Entry>,
-    /// What was done since, in order.
+    /// Unsynced changes, in order.
     pending: Vec<Pending>,
 }
 
@@ -120,7 +120,7 @@ impl Names {
                 self.pending.push(Pending { change, dirs });
                 continue;
             }
-            // A directory that is gone for good is never synced again, and was empty.
+            // A durably removed directory is never synced again, so store the removal of its entries too.
             if let Change::Remove { path, entry: Entry::Dir } = &change {
                 self.store(path);
             }
@@ -128,7 +128,7 @@ impl Names {
         }
     }
 
-    /// Power is lost: changes that were not synced survive up to some point, or any of them that still make sense.
+    /// Simulates a power loss. A prefix of the unsynced changes survives, or any subset that still applies.
     pub(super) fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix64) {
         let pending = std::mem::take(&mut self.pending);
         let count = pending.len() as u64;
@@ -144,7 +144,7 @@ impl Names {
                 apply(&mut self.stored, &change);
             }
         }
-        // A directory that is lost takes along what is in it, however synced. Parents sort before children.
+        // A lost directory loses its contents, even synced ones. Parents sort before children.
         for (path, entry) in BTreeMap::from_iter(std::mem::take(&mut self.stored)) {
             let dir = parent(&path);
             if is_root(dir) || self.stored.get(dir) == Some(&Entry::Dir) {
@@ -209,7 +209,7 @@ impl Change {
     }
 }
 
-/// Makes a change, unless what it builds on is not there: then it is lost with that.
+/// Applies a change, unless the entry that it depends on is missing.
 fn apply(names: &mut HashMap<PathBuf, Entry>, change: &Change) {
     match change {
         Change::Add { path, entry } => {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a device writes whole or not at all (bytes).
+/// The unit that a device writes atomically (bytes).
 pub(super) const SECTOR_LEN: usize = 512;
 
 static ZEROS: [u8; SECTOR_LEN] = [0; SECTOR_LEN];
@@ -38,7 +38,7 @@ impl Sectors {
         self.0.get(number as usize)?.as_ref()
     }
 
-    /// The sector counts as written from here on.
+    /// Returns the sector for writing, which marks it as written.
     pub(super) fn entry(&mut self, number: u64) -> &mut Sector {
         let number = number as usize;
         if self.0.len() <= number {
@@ -47,7 +47,7 @@ impl Sectors {
         self.0[number].get_or_insert_default()
     }
 
-    /// Forgets all bytes from `len` on.
+    /// Discards all bytes from `len` on.
     pub(super) fn truncate(&mut self, len: u64) {
         let (last, within) = (len as usize / SECTOR_LEN, len as usize % SECTOR_LEN);
         self.0.truncate(last + 1);

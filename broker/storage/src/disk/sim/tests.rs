@@ -1,4 +1,4 @@
-//! The simulated disk against the promises it simulates.
+//! Tests that the simulated disk behaves like a real one.
 
 use proptest::prelude::*;
 
@@ -27,7 +27,7 @@ fn sync_root(disk: &SimDisk) {
     disk.sync_dir(Path::new("/")).expect("there");
 }
 
-/// How many of `count` ways to lose power leave what `holds` looks for.
+/// Counts how many of `count` random power losses leave a state that satisfies `holds`.
 fn outcomes(disk: &SimDisk, count: u64, holds: impl Fn(&SimDisk) -> bool) -> u64 {
     let after = (0..count).map(|seed| {
         let fork = disk.fork(seed);
@@ -198,8 +198,8 @@ fn a_failed_sync_loses_data_and_the_next_one_says_ok() {
     assert_eq!(content(&disk, "/f"), Some(found));
 }
 
-/// The kernel tells each handle once. A handle that is opened too late to be told says OK: so a log's own handle must
-/// be the one that syncs it.
+/// The kernel reports a failure once per handle, and not to a handle that is opened later. So a log must sync
+/// with the handle that it writes with.
 #[test]
 fn a_failed_write_back_is_told_once_to_each_handle() {
     let disk = SimDisk::new(7);

@@ -1,9 +1,9 @@
-//! What a simulated disk tells of what it was asked.
+//! The operation trace and counters of a simulated disk.
 
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// What was asked of the disk. Reads are not told of.
+/// An operation on the disk. Reads are not traced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// A directory was created.
@@ -31,20 +31,20 @@ pub enum Operation {
 /// An operation and how it ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What was asked.
+    /// The operation.
     pub operation: Operation,
     /// Whether it succeeded.
     pub succeeded: bool,
 }
 
-/// What a disk did so far.
+/// The operation counts of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
-    /// All that [`Operation`] lists.
+    /// Operations of every kind in [`Operation`].
     pub operations: u64,
     /// Writes.
     pub writes: u64,
-    /// Bytes asked to be written.
+    /// Bytes passed to writes, including failed ones.
     pub bytes_written: u64,
     /// File syncs.
     pub syncs: u64,

@@ -1,7 +1,7 @@
-//! The last offset of each key, in memory that is bounded.
+//! The offset map: the last offset of each key, in bounded memory.
 //!
-//! A key is told by a hash of 128 bits that nobody can choose keys for ([`KeyHasher`]), not by its bytes: an entry takes the
-//! same room whatever the key.
+//! Keys are identified by a seeded 128-bit hash ([`KeyHasher`]), so producers cannot craft collisions and
+//! every entry has the same size.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
@@ -26,7 +26,7 @@ impl Hash for KeyHash {
     }
 }
 
-/// The hash of what is a hash already.
+/// A hasher for values that are already hashes.
 #[derive(Debug, Default)]
 struct AsItIs(u64);
 
@@ -50,17 +50,17 @@ impl Keys {
         Keys { hasher: KeyHasher::new(seed()), last: HashMap::default(), keys_max }
     }
 
-    /// Whether the keys of so many more records may not fit. A first batch always does.
+    /// Whether the keys of `records` more records might not fit. The first batch always fits.
     pub(super) fn is_full(&self, records: u32) -> bool {
         !self.last.is_empty() && self.last.len() + records as usize > self.keys_max
     }
 
-    /// Takes note of a batch's keys.
+    /// Adds a batch's keys.
     pub(super) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         if header.is_control || header.is_transactional {
             return;
         }
-        // What is not what its header says is kept as it is, and replaces nothing.
+        // A batch with malformed records is kept unchanged, and replaces nothing.
         let Ok(opened) = Compactable::open(header, batch) else { return };
         opened.each_key(|record| {
             let offset = Offset(header.base_offset.0 + u64::from(record.offset_delta));
@@ -70,13 +70,13 @@ impl Keys {
         });
     }
 
-    /// Whether a record of this key is known that comes after `offset`.
+    /// Whether the map has a record with this key after `offset`.
     pub(super) fn has_later(&self, key: &[u8], offset: Offset) -> bool {
         self.last.get(&KeyHash(self.hasher.hash(key))).is_some_and(|last| *last > offset)
     }
 }
 
-/// Drawn from what the standard library draws for its own maps.
+/// Returns a random seed from the standard library's hash map keys.
 fn seed() -> [u8; 32] {
     let mut seed = [0; 32];
     for (number, word) in seed.chunks_exact_mut(8).enumerate() {

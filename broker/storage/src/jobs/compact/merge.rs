@@ -6,7 +6,7 @@ use quire_protocol::frame::FrameHeader;
 use super::{Compaction, Failure, Place};
 
 impl Compaction {
-    /// Skips the noting of keys.
+    /// Skips building the offset map.
     pub(super) fn begin_merge(&mut self) {
         let first = &self.plan.sources[0];
         self.covered = Some(self.plan.sources.len());
@@ -14,7 +14,7 @@ impl Compaction {
         self.outputs.begin_at(first.segment.base_offset());
     }
 
-    /// Writes a frame unchanged; `false` if that needs a serial that is not there.
+    /// Writes a frame unchanged. Returns `false` if a new segment serial is needed first.
     pub(super) fn copy(&mut self, header: &FrameHeader, frame: Bytes) -> Result<bool, Failure> {
         if !self.outputs.has_place(header, self.plan.compacted > 0)? {
             return Ok(false);

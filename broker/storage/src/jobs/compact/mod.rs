@@ -1,22 +1,22 @@
-//! Compacting a log: its sealed segments are written anew without the records that a later one of the same key replaces.
+//! Log compaction: rewrites sealed segments without the records that a later one with the same key replaces.
 //!
 //! ```text
-//!   sealed, below the checkpoint and its high watermark          not looked at
-//!   ├─ compacted before ─┬─ keys are noted here ─┬──────────────┬───────────►
+//!   sealed, below the checkpoint and its high watermark          not read
+//!   ├─ compacted before ─┬─ in the offset map   ─┬──────────────┬───────────►
 //!   │                    │ dirty                 │ too many keys│ active
-//!   └─────── written anew, in as few segments ───┘
+//!   └─────── rewritten, into few segments ───────┘
 //! ```
-//! First the dirty segments are read and the last offset of each key is noted, as far as keys fit into memory. Then all
-//! segments up to there are copied to new files, which the manifest does not list: whatever happens, they are garbage, and
-//! the log is as it was. One change of the manifest puts them in the place of the old ones.
+//! The first pass maps each key in the dirty segments to its last offset, as far as memory allows. The second pass copies all
+//! segments up to there to new files. The log is unchanged until one manifest change swaps them in.
 //!
-//! What is left of a frame keeps its place, its epoch and its chain. Some frames stay though no record in them does: the last
-//! one, so that the segments end where they ended; the first of each leadership, so that it is known where it began; and
-//! those that tell what a producer sent last, of which behind the last key noted nothing is known. A frame that comes behind a gap, or lost records, says so in its flags.
+//! A frame keeps its offsets, epoch and chain. It is flagged if it follows a gap or lost records. These stay even without records:
+//! - the last frame, so that the segments end where they did;
+//! - the first frame of each leader epoch, which marks its start;
+//! - each producer's last frames, and all frames beyond the offset map, where producers are unknown.
 //!
-//! A tombstone stays until its batch's delete horizon, which is written into the batch when compaction first comes past it.
+//! A tombstone stays until its batch's delete horizon, which compaction writes into the batch when it first passes it.
 //!
-//! It is done in steps, so that it can be given up between two, and so that its owner says how fast it goes.
+//! The work is done in steps, so that the owner can throttle or cancel it.
 
 mod keys;
 mod merge;
@@ -49,82 +49,83 @@ const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// What is compacted, and how.
+/// The inputs and settings of one compaction or merge.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) shared: Arc<Shared>,
     /// Whether the sources are only merged.
     pub(crate) is_merge: bool,
-    /// The first segments of the log, of which the last is not empty; or any neighbours that are merged.
+    /// For a compaction, the log's first segments, the last of them not empty. For a merge, any adjacent
+    /// segments.
     pub(crate) sources: Vec<Source>,
     /// How many of them were compacted before.
     pub(crate) compacted: usize,
     pub(crate) log_start: Offset,
-    /// Tombstones below may go.
+    /// Tombstones below this offset may be removed.
     pub(crate) tombstones_to: Offset,
     pub(crate) now: Timestamp,
-    /// How long tombstones stay (ms).
+    /// How long tombstones are kept (ms).
     pub(crate) delete_retention_ms: i64,
-    /// Keys noted at once.
+    /// The capacity of the offset map.
     pub(crate) keys_max: usize,
     /// New segments are filled up to this size (bytes).
     pub(crate) segment_bytes: u64,
-    /// And with frames that were appended within so long (ms).
+    /// The longest span of append times in one new segment (ms).
     pub(crate) span_ms_max: Option<u64>,
     pub(crate) index_interval: u64,
 }
 
-/// A segment that is compacted.
+/// An input segment.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) segment: Arc<Segment>,
     pub(crate) sealed: Sealed,
 }
 
-/// A compaction under way, between two steps or in one.
+/// A compaction in progress.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     plan: Plan,
     keys: Keys,
     producers: Producers,
-    /// Where reading goes on.
+    /// The read position.
     place: Place,
-    /// Keys of all below are noted, in what was not compacted before.
+    /// The offset map covers the dirty records below this offset.
     noted_to: Offset,
-    /// `None` while keys are noted; then how many sources are written anew.
+    /// `None` while the offset map is built; then the number of sources to rewrite.
     covered: Option<usize>,
     outputs: Outputs,
-    /// When the first of the tombstones that stay may go.
+    /// The earliest delete horizon of the tombstones that are kept.
     next_horizon: Option<Timestamp>,
-    /// The end of the last batch that lost a tombstone because it was its time.
+    /// The end of the last batch whose expired tombstones were removed.
     tombstones_gone_to: Offset,
 }
 
-/// Between two frames.
+/// A position between two frames of the sources.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     source: usize,
     position: u64,
-    /// The offset after the frame before.
+    /// The offset after the previous frame.
     next: Offset,
     /// The chain there, if it is known.
     chain: Option<Chain>,
-    /// The leadership of the frame before, of those that are part of the log.
+    /// The leader epoch of the previous frame, unless it is before the log start.
     leader_epoch: Option<LeaderEpoch>,
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Debug)]
 pub(crate) enum Stepped {
-    /// There is more to be done.
+    /// More steps are needed.
     Again(Box<Compaction>),
-    /// New files are written, durably, and wait to be listed.
+    /// The output is durable, and waits for the manifest change.
     Written(Box<Written>),
-    /// It is over, and left nothing.
+    /// The compaction ended and left no files.
     GivenUp,
 }
 
-/// Segments that are to take the place of others.
+/// Output segments, and the sources that they replace.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) is_merge: bool,
@@ -134,27 +135,27 @@ pub(crate) struct Written {
     pub(crate) tombstones_gone_to: Offset,
 }
 
-/// Why a step was not done; what was written is removed.
+/// Why a step failed. Its output has been removed.
 #[derive(Debug)]
 pub(crate) enum StepError {
-    /// What is in the log can not be read.
+    /// A source cannot be read.
     Unreadable(ReadError),
-    /// New files can not be written.
+    /// The output cannot be written.
     Failed(Failure),
 }
 
-/// What becomes of a frame.
+/// What compaction does with a frame.
 enum Fate {
     Gone,
     Stays,
-    /// With this batch.
+    /// The frame is kept with this new batch.
     Changed(Vec<u8>),
 }
 
 impl Compaction {
     pub(crate) fn new(plan: Plan) -> Compaction {
         let producers = Producers::new(plan.now);
-        // Producers are remembered for so long; who wrote before that leaves no trace.
+        // Compacted segments that hold only expired producers need not be read.
         let is_old = |source: &Source| producers.is_forgotten(source.sealed.last_append_time);
         let old = plan.sources.iter().take_while(|source| is_old(source)).count();
         let first = old.min(plan.compacted).min(plan.sources.len() - 1);
@@ -182,22 +183,22 @@ impl Compaction {
         compaction
     }
 
-    /// Whether it can not go on without the serial of a new segment.
+    /// Whether the next step needs the serial of a new segment.
     pub(crate) fn wants_serial(&self) -> bool {
         self.outputs.spare_serial.is_none()
     }
 
-    /// A serial that no other segment of the log ever gets.
+    /// Provides a serial that no other segment of the log will get.
     pub(crate) fn give_serial(&mut self, serial: u32) {
         self.outputs.spare_serial = Some(serial);
     }
 
-    /// Bytes that the next step reads, about.
+    /// The approximate bytes that one step reads.
     pub(crate) fn step_bytes() -> u64 {
         STEP_BYTES
     }
 
-    /// Does a part of it. Blocks on the disk.
+    /// Runs one step. Blocks on the disk.
     pub(crate) fn step(mut self: Box<Self>) -> Result<Stepped, StepError> {
         let done = match self.covered {
             None => self.note_keys().map(|()| false),
@@ -216,7 +217,7 @@ impl Compaction {
         }
     }
 
-    /// Removes what was written.
+    /// Deletes the output.
     pub(crate) fn discard(mut self) {
         self.outputs.discard();
     }
@@ -236,7 +237,8 @@ impl Compaction {
         }
     }
 
-    /// Whatever is left of the sources from `first` on has room on the disk, beside what appends need meanwhile.
+    /// Checks that the disk has space for a full copy of the sources from `first` on, plus a reserve for
+    /// appends.
     fn check_room(&self, first: usize) -> Result<(), StepError> {
         let shared = &self.plan.shared;
         let free = shared.disk.free_bytes(&shared.dir).map_err(Failure::of("looking for free space"));
@@ -281,12 +283,12 @@ impl Compaction {
         Ok(())
     }
 
-    /// All keys are noted, or as many as fit: those of the frame at `full_at` do not.
+    /// Ends the first pass. `full_at` is the first frame whose keys did not fit into the offset map.
     fn end_noting(&mut self, full_at: Option<Offset>) {
         let sources = &self.plan.sources;
         let (mut covered, noted_to) = match full_at {
             None => (sources.len(), sources[sources.len() - 1].sealed.end_offset),
-            // The first dirty one is gone through piece by piece if it must be.
+            // If even the first dirty segment does not fit, it is compacted in several rounds.
             Some(offset) if self.place.source == self.plan.compacted => (self.place.source + 1, offset),
             Some(_) => (self.place.source, sources[self.place.source].segment.base_offset()),
         };
@@ -299,7 +301,7 @@ impl Compaction {
         self.outputs.begin_at(sources[0].segment.base_offset());
     }
 
-    /// Whether all is written.
+    /// Runs one step of the second pass, and returns whether the output is complete.
     fn write(&mut self, covered: usize) -> Result<bool, StepError> {
         let mut left = STEP_BYTES;
         while left > 0 {
@@ -324,7 +326,7 @@ impl Compaction {
         Ok(false)
     }
 
-    /// Writes what stays of a frame; `false` if that needs a serial that is not there.
+    /// Writes the retained part of a frame. Returns `false` if a new segment serial is needed first.
     fn put(&mut self, header: &FrameHeader, frame: Bytes, is_last: bool) -> Result<bool, Failure> {
         if self.plan.is_merge {
             return self.copy(header, frame);
@@ -333,7 +335,8 @@ impl Compaction {
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
         let is_noted = header.base_offset < self.noted_to;
         let end = header.next_offset();
-        // Not before every replica has them: one that missed them would keep what they took away.
+        // Tombstones stay until every replica has them, because a replica that missed one would keep the
+        // deleted value.
         let are_tombstones_due = is_noted
             && end <= self.plan.tombstones_to
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
@@ -344,7 +347,7 @@ impl Compaction {
         let fate = match end <= self.plan.log_start && !is_last {
             true => Fate::Gone,
             false => {
-                // Of what was not noted the producers are not known either.
+                // Beyond the offset map, the producers are unknown too.
                 let must_stay = is_last
                     || !is_noted
                     || self.place.leader_epoch != Some(header.leader_epoch)
@@ -374,7 +377,8 @@ impl Compaction {
         Ok(true)
     }
 
-    /// What becomes of a batch. `horizon` is set to when its tombstones may go, if any stays.
+    /// Decides what to do with a batch. Sets `horizon` to the delete horizon of the tombstones that it keeps,
+    /// if any.
     fn fate(
         &self,
         header: &BatchHeader,
@@ -385,7 +389,7 @@ impl Compaction {
         if header.is_control || header.is_transactional {
             return Fate::Stays;
         }
-        // Records that are not what their header says are nobody's to judge.
+        // A batch with malformed records is kept unchanged.
         let Ok(opened) = Compactable::open(header, batch) else { return Fate::Stays };
         let (mut kept, mut tombstones) = (Vec::with_capacity(header.record_count as usize), 0);
         opened.each_key(|record| {
@@ -416,7 +420,7 @@ impl Compaction {
         opened.retain(is_new.then_some(new_horizon), is_kept).map_or(Fate::Stays, Fate::Changed)
     }
 
-    /// The file of a source; `None` behind the last that is asked for.
+    /// Opens source `at`; `None` if it is not among the first `sources`.
     fn open(&self, at: usize, sources: usize) -> Result<Option<FileBytes>, StepError> {
         let Some(source) = self.plan.sources[..sources].get(at) else { return Ok(None) };
         let path = self.plan.shared.dir.join(source.segment.file_name());
@@ -424,7 +428,8 @@ impl Compaction {
         file.map(|file| Some(FileBytes(file))).map_err(|error| self.unreadable(error))
     }
 
-    /// The next frame, and the place behind it; none at the end of a source, which is passed.
+    /// Returns the next frame and the position after it. At the end of a source, moves to the next source and
+    /// returns `None`.
     fn next_frame(
         &mut self,
         walk: &mut Walk<'_, FileBytes>,
@@ -488,16 +493,16 @@ impl Place {
     }
 }
 
-/// Segments that are listed in the place of others.
+/// The inputs of the manifest change that replaces segments with their copies.
 #[derive(Debug)]
 pub(crate) struct SwapWork {
     pub(crate) shared: Arc<Shared>,
-    /// With the new segments.
+    /// The manifest with the new segments.
     pub(crate) manifest: crate::manifest::Manifest,
     pub(crate) segments: Vec<Arc<Segment>>,
-    /// How many segments of the log lie before them.
+    /// The index of the first replaced segment.
     pub(crate) first: usize,
-    /// What they take the place of; the files go with another job, which appends do not wait for.
+    /// The replaced segments. A separate job deletes their files, so that appends do not wait for it.
     pub(crate) replaced: Vec<SegmentName>,
 }
 
@@ -512,7 +517,7 @@ impl super::Place {
             }
             return Err(failure);
         }
-        // Before any file goes, so that a reader that misses one finds what took its place.
+        // Before any file is deleted, so that a reader that misses one finds its replacement.
         shared.swap(first..first + replaced.len(), segments);
         Ok(super::UpkeepDone::Compacted { manifest, replaced })
     }

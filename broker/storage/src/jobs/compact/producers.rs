@@ -1,5 +1,5 @@
-//! Which frames tell what a producer sent last: they stay, so that a replica that makes its producers' state from the log
-//! again knows of each the number that comes next, and what it may send again.
+//! Tracks the last frames of each producer. Compaction keeps them, so that a replica that rebuilds producer
+//! state from the log finds each producer's next sequence number and can detect its retries.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -10,13 +10,13 @@ use quire_protocol::limits;
 
 const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
-/// The producers of a log, as far as they are remembered.
+/// The producers of a log that have not expired.
 #[derive(Debug)]
 pub(super) struct Producers {
     now: Timestamp,
-    /// Base offsets of each one's last frames, oldest first.
+    /// The base offsets of each producer's last frames, oldest first.
     frames: HashMap<ProducerId, VecDeque<Offset>>,
-    /// Who wrote the last frame of a producer, oldest first.
+    /// The producers by the offset of their last frame.
     by_last: BTreeMap<Offset, ProducerId>,
 }
 
@@ -25,12 +25,12 @@ impl Producers {
         Producers { now, frames: HashMap::new(), by_last: BTreeMap::new() }
     }
 
-    /// Whether a producer that wrote at this time last is forgotten by now.
+    /// Whether a producer that last wrote at this time has expired.
     pub(super) fn is_forgotten(&self, append_time: Timestamp) -> bool {
         self.age_ms(append_time) >= limits::PRODUCER_EXPIRY.as_millis() as i64
     }
 
-    /// Takes note of the next frame.
+    /// Records the next frame.
     pub(super) fn note(&mut self, frame: &FrameHeader, batch: &BatchHeader) {
         let Ok(Some(numbering)) = batch.numbering() else { return };
         if self.is_forgotten(frame.append_time) {
@@ -46,7 +46,7 @@ impl Producers {
         }
         frames.push_back(frame.base_offset);
         self.by_last.insert(frame.base_offset, id);
-        // A partition remembers no more, those that wrote last.
+        // A partition tracks only this many producers, the most recent ones.
         if self.by_last.len() > limits::PRODUCERS_PER_PARTITION
             && let Some((_, oldest)) = self.by_last.pop_first()
         {
@@ -54,7 +54,7 @@ impl Producers {
         }
     }
 
-    /// Whether the frame tells what its producer sent last, or sent so lately that it may send it again.
+    /// Whether the frame is its producer's last, or recent enough to be retried.
     pub(super) fn remembers(&self, frame: &FrameHeader, batch: &BatchHeader) -> bool {
         let Ok(Some(numbering)) = batch.numbering() else { return false };
         let Some(frames) = self.frames.get(&numbering.producer.id) else { return false };

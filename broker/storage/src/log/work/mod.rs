@@ -1,7 +1,7 @@
-//! Which file job is due, and what its result means for the log.
+//! Schedules a log's jobs and applies their results.
 //!
-//! Two kinds run beside each other: one sync, and one piece of upkeep (space, segments, retention, checkpoints). While
-//! a sync is out, appends go on; the next sync covers all of them. That is group commit without a timer.
+//! One sync and one maintenance job (allocation, rolling, retention, checkpoints) can run at the same time.
+//! Appends continue during a sync, and the next sync covers all of them: group commit without a timer.
 
 mod pieces;
 pub(super) mod state;
@@ -29,25 +29,26 @@ use crate::segment::Segment;
 use crate::suspicion::Suspicion;
 use crate::{small_file, synced_end};
 
-/// The first allocation for a segment (bytes): what a log with a few records takes on disk.
+/// The first allocation for a segment, and so the disk usage of a log with a few records (bytes).
 const FIRST_STEP_BYTES: u64 = 64 * 1024;
-/// Most that is allocated ahead at once while the disk keeps up (bytes).
+/// The largest preallocation step while the disk keeps up (bytes).
 const STEP_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Most that is filled with zeros ahead at once (bytes).
+/// The largest preallocation step that is filled with zeros (bytes).
 const ZERO_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Below this many bytes a sync, on average, space is filled with zeros ahead: over blocks already written a sync
-/// needs no journal commit. Measured against bare writes, each synced: batches of 64 KiB 1.1 with zeros and 0.8
-/// without, of 256 KiB the same, of 1 MiB 0.6 and 0.9, since everything is written twice.
+/// If the average sync is smaller than this (bytes), preallocated space is filled with zeros: syncing blocks
+/// that were written before needs no journal commit. Throughput relative to bare synced writes, with and
+/// without zeros: 1.1 and 0.8 for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since everything
+/// is written twice.
 const SMALL_SYNC_BYTES: u64 = 128 * 1024;
 
-/// What the owner asks [`Log::next_job`] for.
+/// The caller's options for [`Log::next_job`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Want {
-    /// Whether everything appended so far is to be synced.
+    /// Whether to sync everything appended so far.
     pub sync: bool,
 }
 
-/// What changed with a job's result.
+/// The effects of a completed job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Completed {
     /// The durable end, if it moved.
@@ -56,34 +57,34 @@ pub struct Completed {
     pub log_start: Option<Offset>,
     /// The records that were deleted, if any were.
     pub retained: Option<Retained>,
-    /// Why the log takes nothing more, if this job failed for good.
+    /// Why the log accepts no more records, if this job failed fatally.
     pub poisoned: Option<PoisonReason>,
-    /// Whether an attempt to make space has ended: an append refused with `NoSpaceYet` is to be tried again, and
-    /// succeeds or says why not.
+    /// Whether an attempt to allocate space has ended. Retry appends that got `NoSpaceYet`: they now succeed
+    /// or get the real error.
     pub space: bool,
-    /// The log's end, if it was cut there.
+    /// The new log end, if the log was truncated or reset.
     pub cut: Option<Offset>,
-    /// Whether it was cut to begin anew: nothing is left of what was in it.
+    /// Whether the cut was a reset, which leaves the log empty.
     pub begins_anew: bool,
-    /// Whether the log could not be cut where it was to be, and is as it was: compaction took records for what lies beyond,
-    /// or the log start is not where a frame begins. It is to begin anew.
+    /// Whether truncation was impossible and the log is unchanged: compaction has removed records in favour
+    /// of ones beyond the cut, or the log start is not a frame boundary. The log must be reset instead.
     pub is_cut_refused: bool,
 }
 
-/// Account of syncs.
+/// The sync state of a log.
 #[derive(Debug, Default)]
 pub(super) struct Flush {
     pub(super) is_under_way: bool,
     pub(super) unsynced_bytes: u64,
-    /// Bytes that one sync covers, on average over the last few; 0 before the first.
+    /// Moving average of the bytes that a sync covers; 0 before the first.
     average_bytes: u64,
-    /// Files of sealed segments with frames that no sync covered yet, in order.
+    /// Sealed segments with unsynced frames, in order.
     pub(super) sealed: Vec<Unsynced>,
-    /// While a sync is done in pieces: how much was written back after the durable end (bytes).
+    /// During a sync in pieces, the bytes written back after the durable end.
     pub(super) written_back: Option<u64>,
 }
 
-/// A sealed segment's file that is to be synced.
+/// The file of a sealed segment that still needs a sync.
 #[derive(Debug)]
 pub(super) struct Unsynced {
     pub(super) file: Arc<dyn DiskFile>,
@@ -92,21 +93,22 @@ pub(super) struct Unsynced {
 }
 
 impl Log {
-    /// The next job that is due, if any; run it on a thread that may block, and bring its result to
-    /// [`Log::complete`]. Ask again until there is none, after appends and after completions. At most one sync and
-    /// one other job of a log are out at a time.
+    /// Returns the next due job. Run it on a thread that may block, and pass its result to [`Log::complete`].
+    /// After appends and completions, call this until it returns `None`. At most one sync, one maintenance
+    /// job and one compaction step are outstanding at a time.
     pub fn next_job(&mut self, want: Want) -> Option<Job> {
-        // A log that begins anew leaves its damage behind, and files that could not be written or synced.
+        // A reset replaces damaged files and those whose write or sync failed, so it runs on a poisoned log
+        // too.
         let begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
         if self.is_poisoned() && !begins_anew {
-            // What was being compacted holds memory, and others wait for it to be over.
+            // A compaction holds memory, and other logs wait for it to end.
             self.cancel_compaction();
             return self.next_compaction();
         }
         if self.is_cutting() || self.is_corrupt() {
             self.cancel_compaction();
         }
-        // Somebody waits for a cut that was asked for: it is made, or fails, whatever is damaged.
+        // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_cutting() {
             return self.next_verdict().or_else(|| self.next_compaction());
         }
@@ -116,7 +118,8 @@ impl Log {
         {
             return Some(job);
         }
-        // A cut waits for the sync that is out, and syncs what is left itself; and for a compaction to be given up.
+        // A cut waits for the running sync and for a compaction to be cancelled. It syncs the remaining
+        // frames itself.
         let is_waiting = self.is_cutting() && (self.flush.is_under_way || self.compacting.is_busy());
         if self.maintenance.running.is_none()
             && !is_waiting
@@ -127,7 +130,7 @@ impl Log {
         self.next_compaction()
     }
 
-    /// All that is done to a damaged log: the next open is to know of it.
+    /// Returns the only maintenance job that a corrupt log runs: storing the suspicion for the next open.
     fn next_verdict(&mut self) -> Option<Job> {
         if self.maintenance.running.is_some() {
             return None;
@@ -150,7 +153,7 @@ impl Log {
         }
     }
 
-    /// Takes back the result of a job.
+    /// Applies the result of a job.
     pub fn complete(&mut self, done: JobDone) -> Completed {
         match done.outcome {
             Outcome::Synced { point, bytes, result } => self.synced(point, bytes, result),
@@ -160,7 +163,7 @@ impl Log {
         }
     }
 
-    /// Runs every job that is due, on this thread; with everything synced if asked for. For owners that may block.
+    /// Runs every due job on this thread, for owners that may block.
     pub fn run_jobs(&mut self, want: Want) -> Completed {
         let mut all = Completed::default();
         while let Some(job) = self.next_job(want) {
@@ -190,9 +193,9 @@ impl Log {
         self.active.as_ref()?.segment.first_append_time()
     }
 
-    /// Segments before `offset` are to be deleted by the next job.
+    /// Schedules the deletion of the segments before `offset`.
     pub(crate) fn retain_from(&mut self, offset: Offset, reason: RetentionReason) {
-        // Recovery starts at the checkpoint, and needs its segment or the one right behind it.
+        // Recovery starts at the checkpoint, and needs its segment or the next one.
         if offset > self.maintenance.checkpoint.offset {
             self.maintenance.due.insert(Due::Checkpoint);
         }
@@ -200,7 +203,8 @@ impl Log {
         self.maintenance.retention_reason = Some(reason);
     }
 
-    /// The same, of an offset where a segment ends: if there is none any more by then, nothing is deleted.
+    /// Like [`Log::retain_from`], for a segment boundary. Nothing is deleted if compaction removes that
+    /// boundary first.
     pub(crate) fn retain_from_segment(&mut self, offset: Offset, reason: RetentionReason) {
         // A requested log start that deletes more is not replaced, because the request may not come again.
         if self.maintenance.due.deletion.is_some_and(|due| !due.is_segment_end && due.before >= offset) {
@@ -210,17 +214,17 @@ impl Log {
         self.maintenance.due.deletion = Some(Deletion { before: offset, is_segment_end: true });
     }
 
-    /// The owner looks at how old records are; when it did before (ms of its uptime).
+    /// Records a check of record ages, and returns the uptime (ms) of the previous check.
     pub(crate) fn looks_at_ages(&mut self, uptime_ms: u64) -> Option<u64> {
         self.maintenance.ages_checked_at_ms.replace(uptime_ms)
     }
 
-    /// The active segment is to be sealed by the next job.
+    /// Schedules sealing the active segment.
     pub(crate) fn seal_active(&mut self) {
         self.maintenance.due.insert(Due::Seal);
     }
 
-    /// The next open recovers the log, also if nothing was written since the last close.
+    /// Forces the next open to run recovery, even if nothing was written since the last close.
     pub(super) fn remove_clean_marker(&self) -> Result<(), CloseError> {
         if self.maintenance.directory != DirectoryState::MarkedClean {
             return Ok(());
@@ -249,7 +253,7 @@ impl Log {
         let stored = self.store_end();
         let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
         let checkpoint = stored.inspect_err(|_| synced_end::note(disk, dir, self.durable.next_offset))?;
-        // A clean start removes nothing, and an earlier version would keep the note when it cuts the log.
+        // A clean open removes nothing, and an older release would keep the note when it truncates the log.
         synced_end::remove(disk, dir)
             .map_err(|source| CloseError::Io { operation: "removing the note of the synced end", source })?;
         checkpoint
@@ -314,7 +318,7 @@ impl Log {
             let compacted = self.manifest.compacted.or(Some(Compacted::default()));
             return Some(UpkeepWork::Mark(Manifest { compacted, ..self.manifest.clone() }));
         }
-        // Tried once for each append that waits for it: what makes room has its turn in between.
+        // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
             && self.maintenance.due.remove(Due::MarkBehind)
         {
@@ -330,8 +334,8 @@ impl Log {
         if let Some(work) = self.swap_work() {
             return Some(UpkeepWork::Swap(work));
         }
-        // Without room for a checkpoint recovery reads more, and deletion is what makes room. What is being compacted stays
-        // until that is over.
+        // Deletion frees space, so it does not wait for a checkpoint that failed; recovery then just reads
+        // more. It does wait for a running compaction.
         if let Some(Deletion { before, .. }) = self.maintenance.due.deletion
             && (before <= self.maintenance.checkpoint.offset
                 || self.maintenance.checkpoint.is_overdue && self.survives_to(before))
@@ -357,14 +361,14 @@ impl Log {
         offset <= self.durable.next_offset || self.manifest.segments.iter().any(is_boundary)
     }
 
-    /// Whether a cut there would only seal a segment: one for every change of leader would be many for a log that is
-    /// written little. A leadership that began at the end and wrote nothing is cut off too.
+    /// Whether truncating at `to` would only seal a segment. Doing that at every leader change would give a
+    /// quiet log many segments. An empty leader epoch at the log end does need truncating.
     fn is_nothing_beyond(&self, to: Offset) -> bool {
         let end = self.tail.next_offset;
         to >= end && self.epochs.latest().is_none_or(|latest| latest.start_offset < end)
     }
 
-    /// Whether there is anything to seal: an empty segment is of no use to anyone.
+    /// Whether the active segment has frames. An empty one is never sealed.
     fn has_active_frames(&self) -> bool {
         self.active.as_ref().is_some_and(|active| !active.segment.is_empty())
     }
@@ -377,7 +381,7 @@ impl Log {
         }))
     }
 
-    /// Whether less than half of the last step is left.
+    /// Whether less than half of the last preallocation step is left.
     fn is_growth_due(&self) -> bool {
         let Some(active) = self.active.as_ref().filter(|active| active.file.is_some()) else {
             return false;
@@ -387,7 +391,7 @@ impl Log {
         !self.is_refused_room() && active.writable < active.segment.size_limit() && left < last_step / 2
     }
 
-    /// The next step of the active segment, at least up to `needed` (bytes).
+    /// Returns the job that extends the active segment by one step, and at least to `needed` (bytes).
     fn grow_work(&self, needed: u64) -> Option<UpkeepWork> {
         let active = self.active.as_ref().filter(|active| active.writable < needed || needed == 0)?;
         let step = self.step(active.writable);
@@ -435,7 +439,7 @@ impl Log {
             || self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes / 2
     }
 
-    /// `is_behind` if it is to say so for what is about to be appended.
+    /// Builds a checkpoint job. `is_behind` forces that flag, for frames that wait to be appended.
     fn checkpoint_work(&mut self, is_behind: bool) -> CheckpointWork {
         let checkpoint = Checkpoint {
             high_watermark: self.high_watermark(),
@@ -443,7 +447,8 @@ impl Log {
             is_behind: is_behind || self.durable.next_offset < self.behind_to,
             ..self.durable
         };
-        // From here on: what is appended while it is being written would be taken for caught up by a checkpoint before it.
+        // Cleared now and not on completion: this checkpoint must not cover frames from behind that are
+        // appended while it is written.
         self.maintenance.checkpoint.is_behind &= checkpoint.is_behind;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
@@ -455,7 +460,7 @@ impl Log {
         }
     }
 
-    /// The indexes, up to the durable end, that are not in their files.
+    /// Returns the indexes, up to the durable end, that are newer than their files.
     fn unstored_indexes(&self) -> Vec<IndexToStore> {
         let mut indexes = Vec::new();
         for segment in self.shared.segments().iter() {
@@ -474,7 +479,7 @@ impl Log {
         indexes
     }
 
-    /// Poisons the log if a sync or a piece of one failed, and returns that.
+    /// Ends a sync or a piece of one. On failure, poisons the log and returns that completion.
     fn sync_ended(&mut self, result: io::Result<()>) -> Option<Completed> {
         self.flush.is_under_way = false;
         let reason = self.poison("sync", &result.err()?);
@@ -487,7 +492,7 @@ impl Log {
         }
         assert!(point.next_offset > self.durable.next_offset, "a sync covers what was unsynced");
         if self.durable.next_offset < self.acked_unsynced_to && self.acked_unsynced_to <= point.next_offset {
-            // What the checkpoint on disk says of the log is over.
+            // Every acknowledged record is synced now, so the checkpoint can set `is_synced` again.
             self.maintenance.due.insert(Due::Checkpoint);
         }
         self.durable = point;
@@ -523,7 +528,7 @@ impl Log {
             UpkeepDone::Opened { file, writable } => {
                 let active = self.active.as_mut().expect("the job opened it");
                 active.segment.set_file(&file);
-                // The file's length says nothing of space that a write did not find.
+                // The file's length proves nothing once a write within it has hit a full disk.
                 active.writable = if self.maintenance.allocation.is_unreserved {
                     active.segment.position()
                 } else {
@@ -540,7 +545,7 @@ impl Log {
             }
             UpkeepDone::Rolled { manifest, name, file, writable } => {
                 self.manifest_stored(manifest);
-                // A log that acknowledges before it syncs says so on disk from its first record on.
+                // If a log acknowledges before it syncs, its checkpoint must say so from the first record on.
                 if self.maintenance.directory.leave(DirectoryState::Unwritten) && !self.options.is_synced {
                     self.maintenance.due.insert(Due::Checkpoint);
                 }
@@ -609,18 +614,19 @@ impl Log {
     }
 
     fn has_space(&mut self) {
-        // What was asked for meanwhile is asked for again, in view of what there is now.
+        // Waiting appends request space again if the new space is not enough.
         self.maintenance.due.space = None;
         let allocation = &mut self.maintenance.allocation;
         allocation.error = None;
         allocation.is_unreserved = false;
-        // The little that an append needs may still fit when the disk is all but full.
+        // A single append may still fit on a nearly full disk, so only successful preallocation ends the
+        // shortage.
         let is_recovering = allocation.is_for_append && allocation.status != AllocationStatus::Healthy;
         allocation.status =
             if is_recovering { AllocationStatus::Recovering } else { AllocationStatus::Healthy };
     }
 
-    /// Appends go on in a new segment.
+    /// Switches appends to a new segment.
     fn rolled(&mut self, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64) {
         if let Some(Active { segment, file: Some(file), .. }) = self.active.take()
             && segment.end() > self.durable.next_offset
@@ -641,7 +647,7 @@ impl Log {
         let Failure { operation, error, kind } = failure;
         let refusal = match kind {
             FailureKind::DiskFull => {
-                // It needs room before it makes any.
+                // Compaction needs space before it frees any.
                 self.put_off_compaction();
                 AppendErrorKind::DiskFull
             }
@@ -649,31 +655,31 @@ impl Log {
             FailureKind::Exhausted => AppendErrorKind::Exhausted(format!("{operation}: {error}")),
             FailureKind::Fatal => {
                 let reason = self.poison(operation, &error);
-                // What a cut that failed left is not known, and it is not tried again.
+                // A failed cut leaves the files in an unknown state, so it is not retried.
                 self.maintenance.due.cut = None;
                 return Completed { poisoned: Some((*reason).clone()), space: true, ..Completed::default() };
             }
         };
-        // Said once, however often it is tried again until there is space.
+        // Logged once per shortage, however often jobs are retried.
         if self.maintenance.allocation.status == AllocationStatus::Healthy {
             tracing::warn!(log = %self.shared.dir.display(), operation, %error, "work on the log's files is postponed");
         }
-        // An append is told of the attempt that was made for it, and has one made if that was none.
+        // An append receives the error only if the job ran for it. Otherwise it triggers its own attempt.
         self.maintenance.allocation.error = self.maintenance.allocation.is_for_append.then_some(refusal);
         self.maintenance.allocation.status = AllocationStatus::Failed;
-        // Not at once again: the next interval is soon enough.
+        // Retry the checkpoint only after another interval.
         self.maintenance.checkpoint.bytes_synced_since = 0;
         Completed { space: true, ..Completed::default() }
     }
 
     fn is_syncing_little(&self) -> bool {
-        // What waits for a sync counts too: a log that is not synced, or rarely, gains nothing from zeros.
+        // Unsynced bytes count too: a log that is rarely synced gains nothing from zeros.
         self.flush.average_bytes.max(self.flush.unsynced_bytes) < SMALL_SYNC_BYTES
     }
 
-    /// How much is allocated at once (bytes).
+    /// Returns the size of the next preallocation step (bytes).
     fn step(&self, wanted: u64) -> u64 {
-        // Such a log is written faster than the disk answers, and its space must last through a checkpoint.
+        // This log is written faster than the disk syncs, and its space must last through a checkpoint.
         if !self.options.is_synced && self.flush.unsynced_bytes > STEP_BYTES_MAX {
             return self.flush.unsynced_bytes.min(limits::SEGMENT_BYTES_DEFAULT);
         }

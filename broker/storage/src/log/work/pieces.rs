@@ -1,17 +1,18 @@
-//! Does a large sync in pieces, if no acknowledgement waits for it.
+//! Splits a large sync into pieces if no acknowledgement waits for it.
 //!
-//! One `fdatasync` queues everything that is dirty, and every other sync on the disk waits behind it. That stops the acknowledgements of
-//! other topics, and the appends of the same log when it needs a new segment. Each piece is a job, so that a busy disk is not taken for
-//! one that hangs.
+//! One `fdatasync` queues all dirty pages, and every other sync on the disk waits behind it. That stalls the
+//! acknowledgements of other topics, and this log's appends when it needs a new segment. Each piece is a job,
+//! so that a busy disk is not mistaken for a hung one.
 //!
-//! The pieces go on, whatever the owner wants meanwhile, until an ordinary sync covers the end of the log.
+//! Once started, the pieces continue, whether or not the owner asks for a sync, until an ordinary sync covers
+//! the log end.
 
 use std::sync::Arc;
 
 use crate::jobs::{Job, SyncWork};
 use crate::log::Log;
 
-/// How much of one log another sync waits behind while the disk keeps up (bytes).
+/// The smallest piece, and so the most that another sync waits behind while the disk keeps up (bytes).
 const PIECE_BYTES: u64 = 4 * 1024 * 1024;
 /// Each piece costs a flush. Pieces grow with the backlog, so that a disk with slow flushes still reaches its full bandwidth.
 const PIECES_MAX: u64 = 64;
