@@ -1,4 +1,4 @@
-//! What a log that is compacted owes to its readers and its files, and how far it can be cut.
+//! How compaction interacts with readers, files and truncation.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use quire_protocol::ids::Offset;
 use quire_storage::disk::{Disk, DiskFile, OpenMode, SimDisk};
 use quire_storage::{AppendErrorKind, Job, JobKind, Log, inspect};
 
-/// A disk on which, before a file is opened the next time, a compaction is listed and the file removed.
+/// A disk that runs a compaction's swap, and removes the file `first`, just before that file is opened.
 #[derive(Debug)]
 struct SwapsBeforeOpening {
     disk: SimDisk,
@@ -63,7 +63,7 @@ impl Disk for SwapsBeforeOpening {
     }
 }
 
-/// The job that lists what was compacted.
+/// Runs a compaction up to its swap job, and returns that.
 fn until_swap(log: &mut Log) -> Job {
     loop {
         let job = log.next_job(NO_SYNC).expect("a part of it");
@@ -79,7 +79,7 @@ fn a_reader_of_what_is_replaced_goes_on_in_what_took_its_place() {
     let mut log = filled(1, 3);
     let reader = log.log.reader();
     log.log.compact(log.now, &compaction());
-    // Up to the swap, whose job is run and not brought back.
+    // Run the swap job, but do not complete it yet.
     let done = until_swap(&mut log.log).run();
     assert_eq!(log.read_with(&reader).expect("intact").len(), 7);
     let last = log.records.iter().rev().find(|record| record.key == Some(7)).expect("written").timestamp;
@@ -89,7 +89,7 @@ fn a_reader_of_what_is_replaced_goes_on_in_what_took_its_place() {
     log.check();
 }
 
-/// Between a reader's look at the list of segments and its opening one of them.
+/// The swap happens after a reader has loaded the segment list and before it opens a segment.
 #[test]
 fn a_reader_that_finds_a_file_replaced_looks_again() {
     for is_by_time in [false, true] {
@@ -116,7 +116,7 @@ fn a_reader_that_finds_a_file_replaced_looks_again() {
     }
 }
 
-/// The rest of the log's work need not wait for it.
+/// Other jobs of the log do not wait for the removal.
 #[test]
 fn the_files_of_what_was_replaced_are_removed_beside_other_work() {
     for is_close in [false, true] {
@@ -143,7 +143,7 @@ fn the_files_of_what_was_replaced_are_removed_beside_other_work() {
     }
 }
 
-/// A log that was closed in order is opened without looking for files that its manifest does not list.
+/// A clean open does not look for files that the manifest does not list.
 #[test]
 fn what_is_stopped_after_a_clean_open_leaves_nothing() {
     for steps in 1..20 {
@@ -165,7 +165,7 @@ fn what_is_stopped_after_a_clean_open_leaves_nothing() {
     panic!("it makes no progress");
 }
 
-/// An earlier version is to refuse the log, and not to take it for damaged.
+/// An older release must reject the log instead of treating it as damaged.
 #[test]
 fn the_manifest_says_that_frames_are_compacted_before_the_first_is_written() {
     let mut log = filled(1, 3);
@@ -197,8 +197,8 @@ fn following(frames: &[Bytes]) -> Keyed {
     follower
 }
 
-/// A record that was compacted away for a later one is missing if only the later one is cut off. With a log start beyond
-/// the frames left, or without a frame left, the cut had the process abort.
+/// Truncating only the later record of a key loses the key, if compaction has removed the earlier one. With a
+/// log start beyond the remaining frames, or with none remaining, the cut used to abort the process.
 #[test]
 fn nothing_is_cut_off_that_other_records_went_for() {
     for log_start in [0, 3, 40] {
@@ -245,7 +245,7 @@ fn nothing_is_cut_off_that_the_leader_had_compacted() {
         let completed = follower.log.run_jobs(NO_SYNC);
         assert_eq!(completed.is_cut_refused, to < flagged_end.0, "at {to}");
         assert_eq!(completed.cut.is_some(), to >= flagged_end.0, "at {to}");
-        // A leader has compacted nothing that was not committed.
+        // A leader compacts only committed records.
         let mut follower = following(&frames);
         follower.log.set_high_watermark(log.log.end_offset());
         follower.log.truncate(Offset(to));
@@ -253,7 +253,7 @@ fn nothing_is_cut_off_that_the_leader_had_compacted() {
     }
 }
 
-/// Where nothing is compacted too: the log start may lie within a frame.
+/// Even without compaction, the log start may lie inside a frame.
 #[test]
 fn nothing_is_cut_off_that_the_log_start_lies_in() {
     for to in 4..12 {

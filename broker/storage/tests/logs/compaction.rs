@@ -1,5 +1,5 @@
-//! A compacted log gives the latest value of every key, never another at an offset than was written there, and never one of
-//! a key that was deleted; whatever it was stopped in.
+//! After any interruption, a compacted log has the latest value of every key, unchanged offsets, and no value
+//! of a deleted key.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +26,7 @@ enum Step {
         lag_ms_min: u64,
         span_ms_max: Option<u64>,
     },
-    /// A job is handed out; other things happen before it runs.
+    /// A job is taken, and other steps happen before it runs.
     HandOut {
         sync: bool,
     },
@@ -81,7 +81,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// Takes one step; whether the log goes on. It does not if the disk stopped.
+/// Runs one step. Returns `false` if the disk has stopped.
 fn take(log: &mut Keyed, step: &Step) -> bool {
     match step {
         Step::Append(batches) => batches.iter().for_each(|sent| log.append(sent)),
@@ -131,7 +131,7 @@ proptest! {
         log.check_follower();
     }
 
-    /// Any number of operations into whatever was going on, and again while that is recovered.
+    /// Stops after any number of operations, and crashes again after recovery.
     #[test]
     fn a_stop_at_any_operation_leaves_what_was_there_or_what_is_left_of_it(
         seed in any::<u64>(),
@@ -155,7 +155,7 @@ proptest! {
     }
 }
 
-/// Among these seeds, the write that the stop interrupts gets all of its bytes out.
+/// With some of these seeds, the interrupted write stores all of its bytes.
 #[test]
 fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {
     let is_found = |seed| {
@@ -211,8 +211,8 @@ fn what_is_not_committed_or_too_young_is_left_alone() {
     log.check();
 }
 
-/// The checkpoint covered the records before they were committed. Found again behind it, the high watermark lay in the gap
-/// that compaction had left, and whoever read up to there asked for the same for ever.
+/// The checkpoint covered the records before they were committed. Recovery then restored a high watermark
+/// inside a compaction gap, and readers that reached it repeated the same read forever.
 #[test]
 fn no_stop_finds_the_high_watermark_before_the_end_of_what_was_compacted() {
     let mut log = filled(1, 1);
@@ -244,7 +244,7 @@ fn a_read_below_an_offset_in_a_gap_goes_on_behind_it() {
         let (before, behind) = (pair[0].0.next_offset(), pair[1].0.base_offset);
         for below in before.0 + 1..pair[1].0.next_offset().0 {
             let slice = reader.read(before, 1000, Offset(below), Residency::Any).expect("intact");
-            // No further than the frame behind the gap, of which not all lies below.
+            // The read stops at the frame after the gap, which is not entirely below the limit.
             assert_eq!((slice.bytes, slice.next_offset), (0, behind.min(Offset(below))));
             gaps += 1;
         }
@@ -273,7 +273,8 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
     log.check();
 }
 
-/// It went by when the segment in front ended, which was long ago in an idle log, or by the end of the dirty one.
+/// The lag was measured from the end of the previous segment, long ago in an idle log, or from the end of the
+/// dirty one.
 #[test]
 fn dirty_is_what_was_appended_since_the_first_dirty_record() {
     let settings =
@@ -322,13 +323,13 @@ fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
     log.commit();
     log.log.compact(log.now, &compaction());
     log.settle(NO_SYNC);
-    // Half a segment, and more than all else: sealed, and compacted with what was sealed before.
+    // Half a segment, and larger than the rest: it is sealed, and compacted with the earlier segment.
     assert_eq!((log.segments(), log.frames().len()), (2, 2));
     assert_eq!(log.read().expect("intact").len(), 1);
     log.check();
 }
 
-/// Of the first of three keys, sealed.
+/// A sealed log of three keys, with a tombstone for the first.
 fn with_a_tombstone() -> Keyed {
     let mut log = Keyed::new(1);
     log.append(&plain(vec![value(1, 10), value(2, 10)]));
@@ -346,7 +347,7 @@ fn keys(log: &Keyed) -> Vec<Option<u8>> {
 fn a_tombstone_goes_a_time_after_compaction_came_past_it() {
     let mut log = with_a_tombstone();
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
-    // However long ago it was appended.
+    // The delay counts from the compaction, not from the append.
     log.now.0 += 10_000;
     log.log.compact(log.now, &settings);
     log.settle(NO_SYNC);
@@ -361,7 +362,7 @@ fn a_tombstone_goes_a_time_after_compaction_came_past_it() {
     log.settle(NO_SYNC);
     assert_eq!(keys(&log), [Some(2), Some(3)]);
     log.check();
-    // Found in the batch, not in memory.
+    // The delete horizon is stored in the batch, so it survives a restart.
     log.append(&plain(vec![tombstone(2), value(4, 10)]));
     log.commit();
     log.roll();
@@ -378,8 +379,8 @@ fn a_tombstone_goes_a_time_after_compaction_came_past_it() {
     log.check();
 }
 
-/// When tombstones may go was known to the process alone, and taken from what was not listed in the end: a log that nobody
-/// writes to kept them for ever.
+/// The next delete horizon was kept only in memory, and taken from output that never reached the manifest. An
+/// idle log kept its tombstones forever.
 #[test]
 fn that_tombstones_are_to_go_is_not_forgotten() {
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
@@ -407,7 +408,7 @@ fn that_tombstones_are_to_go_is_not_forgotten() {
             log.finish();
             log.hand_out(NO_SYNC);
         }
-        // What was written is not listed.
+        // The manifest change fails.
         log.disk.set_capacity(Some(0));
         log.finish();
         log.disk.set_capacity(None);
@@ -422,7 +423,7 @@ fn that_tombstones_are_to_go_is_not_forgotten() {
     }
 }
 
-/// What was sealed became one segment with each compaction, which was always as young as its newest record.
+/// Each compaction merged all sealed segments into one, which was always as young as its newest record.
 #[test]
 fn retention_by_time_deletes_what_is_old_of_a_compacted_log() {
     for (span_ms_max, left) in [(Some(1000), 5), (None, 10)] {
@@ -453,7 +454,7 @@ fn retention_by_time_deletes_what_is_old_of_a_compacted_log() {
 fn a_tombstone_stays_until_every_replica_has_it() {
     let mut log = with_a_tombstone();
     let settings = CompactionSettings { delete_retention_ms: 0, ..compaction() };
-    // One has a record less.
+    // One replica lacks the last record.
     log.log.tombstones_may_go_to(Offset(3));
     log.log.compact(log.now, &settings);
     log.settle(NO_SYNC);
@@ -467,7 +468,7 @@ fn a_tombstone_stays_until_every_replica_has_it() {
     log.settle(NO_SYNC);
     assert_eq!(keys(&log), [Some(2), Some(1), Some(3), Some(4)], "in its time, and not everywhere");
 
-    // All have it, and one begins anew at some step: what was written without it is given up.
+    // All replicas have it, but one resets at some step: output without the tombstone is then discarded.
     for steps in 1.. {
         log.log.tombstones_may_go_to(Offset(5));
         log.log.compact(log.now, &settings);
@@ -526,13 +527,13 @@ fn what_producers_sent_last_is_known_from_the_frames() {
     assert_eq!(log.read().expect("intact").len(), 2);
     assert_eq!(log.frames().len(), 7, "what may be sent again is remembered, each batch of it");
     log.check();
-    // After ten minutes the last of each; after a day none.
+    // After ten minutes only each producer's last frame stays, and after a day none.
     log.now.0 += 600_000;
     log.append(&plain(vec![value(1, 10)]));
     log.commit();
     log.roll();
     log.compact_all();
-    // The first frame of the leadership stays whatever it holds.
+    // The first frame of the leader epoch always stays.
     let frames = log.frames();
     let producers: Vec<_> = frames[1..].iter().filter_map(|(_, batch)| batch.numbering().ok()?).collect();
     let identity = |id| ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(0) };
@@ -594,7 +595,7 @@ fn what_is_given_up_or_closed_leaves_nothing() {
             for _ in 0..steps {
                 log.hand_out(NO_SYNC);
                 if log.out.iter().any(|job| job.kind() == JobKind::Swap) {
-                    // From here on it is not given up.
+                    // From here on it cannot be cancelled.
                     break 'cases;
                 }
                 log.finish();
@@ -637,7 +638,7 @@ fn a_full_disk_puts_it_off() {
     log.check();
 }
 
-/// It took the last of the disk, gave that back, and took it again, and appends were refused in between.
+/// Compaction repeatedly filled the disk and freed it again, and appends were rejected in between.
 #[test]
 fn what_appends_need_is_not_taken() {
     let most = 30_000 + limits::COMPACTION_DISK_RESERVE_BYTES;
@@ -661,7 +662,7 @@ fn what_appends_need_is_not_taken() {
     }
 }
 
-/// Every operation of a compaction, with power lost at it; whatever survives.
+/// Loses power at every operation of a compaction, with several random outcomes each.
 #[test]
 fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
     for operations in 0.. {
@@ -700,11 +701,11 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
     log.compact_all();
     let good = log.read().expect("intact");
     let (path, len) = log.first_segment();
-    // Outside the gate every seventeenth.
+    // Only every 17th bit outside a full run.
     for bit in (0..len * 8).step_by(if is_full_run() { 1 } else { 17 }) {
         let mut damaged = log.fork();
         damaged.flip(&path, bit);
-        // From wherever one reads: what is there, or an error; never another record in its place, nor silence.
+        // A read from any offset returns the right records or an error, never wrong or silently missing ones.
         for from in 0..damaged.log.end_offset().0 {
             let expected: Vec<_> = good.iter().filter(|record| record.offset.0 >= from).collect();
             let found = damaged.read_some(Offset(from));

@@ -1,5 +1,5 @@
-//! Whatever was told to be durable is there after any stop, at any operation, with the same bytes at the same offset;
-//! nothing is invented; and recovery itself may be stopped anywhere.
+//! Everything reported as durable survives a stop at any operation, with the same bytes at the same offsets.
+//! No record is invented, and recovery itself may be interrupted anywhere.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ enum Step {
     },
     Commit,
     Upkeep,
-    /// A job is handed out; other things happen before it runs.
+    /// A job is taken, and other steps happen before it runs.
     HandOut {
         sync: bool,
     },
@@ -28,7 +28,7 @@ enum Step {
         retention_ms: Option<u64>,
         bytes: Option<u64>,
     },
-    /// Nothing has a key: everything is copied to other files, and nothing goes.
+    /// No record has a key, so compaction copies everything and removes nothing.
     Compact,
     Merge,
     Tick {
@@ -73,7 +73,7 @@ fn crash(survival: Survival) -> CrashOptions {
     CrashOptions { data: survival, names: survival }
 }
 
-/// Takes one step; whether the log goes on. It does not if the disk stopped.
+/// Runs one step. Returns `false` if the disk has stopped.
 fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
     match step {
         Step::Append { batches } => {
@@ -197,7 +197,7 @@ fn recover_with_stops(harness: &mut Harness, seed: u64, is_kill: bool) {
     assert_eq!(read_all(&reader, harness.log_start, harness.end()).expect("intact"), first);
 }
 
-/// Fills segments, seals by age, deletes, rests, closes, goes on.
+/// A script that fills segments, seals by age, deletes, closes idle files, and reopens.
 fn script() -> Vec<Step> {
     let append = |records, len| Step::Append { batches: vec![(records, len), (1, 40)] };
     let mut steps = Vec::new();

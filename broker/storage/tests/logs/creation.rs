@@ -1,4 +1,4 @@
-//! A log comes to be once, durably; whoever remembers it is told if it is gone, and never given an empty one.
+//! A log is created once and durably. If it disappears, opening it fails instead of yielding an empty log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::harness::{self, DIR, Harness, new_batch, open, options, partition, re
 
 const MANIFEST: &str = "manifest";
 
-/// Name of the file that says that the log was never written.
+/// The name of the `unwritten` marker.
 fn marker() -> String {
     format!("unwritten-{}", partition())
 }
@@ -78,7 +78,7 @@ fn a_new_log_is_durable_before_anything_is_appended_to_it() {
     assert!(marker.is_empty().expect("open"), "and takes no block");
 }
 
-/// A process that dies while it creates a log leaves names that the next one sees, and a power loss does not.
+/// A process that dies while creating a log leaves directory entries that are visible but not durable.
 #[test]
 fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
     for operations in 0.. {
@@ -102,7 +102,7 @@ fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
     }
 }
 
-/// Whoever put the log there, a restore for one, may not have synced the directories above it.
+/// The program that placed the log, such as a restore, may not have synced the parent directories.
 #[test]
 fn recovery_makes_the_names_above_the_log_durable() {
     let mut harness = Harness::new(SimDisk::new(3), options());
@@ -117,8 +117,8 @@ fn recovery_makes_the_names_above_the_log_durable() {
     }
 }
 
-/// The first append's job is stopped at each of its operations, and what was not synced survives in many ways: the log is
-/// there, with all that was acknowledged, and from the first record on never again without its manifest.
+/// Stops the first append's job at each operation, and loses power in many ways. The log must open with every
+/// acknowledged record, and never without its manifest once it has a record.
 #[test]
 fn a_stop_within_the_first_segments_making_leaves_a_log_that_opens() {
     for operations in 0.. {
@@ -161,7 +161,7 @@ fn a_stop_within_the_first_segments_making_leaves_a_log_that_opens() {
     }
 }
 
-/// A log's first segment is made once the process before it was killed anywhere in making it.
+/// The previous process was killed at any point while creating the first segment.
 #[test]
 fn a_first_segment_that_was_interrupted_is_made_by_the_next_process() {
     for operations in 0..20 {
@@ -198,7 +198,7 @@ fn a_marker_beside_records_is_not_believed() {
     assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
     assert!(matches!(open(&disk, &options()), Err(OpenError::ManifestMissing { .. })));
     assert_eq!(inspect::inspect(&disk, Path::new(DIR)).expect("readable").manifest, FileState::Missing);
-    // Also without the segment: the log had a recovery point.
+    // The same without the segment: the checkpoint shows that the log was written.
     let disk = written(5);
     open(&disk, &options()).expect("recovered").0.close().expect("healthy");
     for name in names(&disk).iter().filter(|name| *name != "checkpoint") {
@@ -208,7 +208,7 @@ fn a_marker_beside_records_is_not_believed() {
     assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
 }
 
-/// What a file server or a person left says nothing of a log's past.
+/// Files from a file server or an operator say nothing about a log's history.
 #[test]
 fn a_stray_file_beside_the_marker_is_left_alone() {
     let disk = SimDisk::new(12);
@@ -260,7 +260,7 @@ fn a_log_that_was_never_written_is_opened_without_touching_the_disk() {
     assert_eq!(disk.take_trace(), [], "neither to open it nor to close it");
 }
 
-/// Earlier versions wrote a manifest without segments at once.
+/// Older releases created a log with an empty manifest.
 #[test]
 fn a_log_that_an_earlier_version_created_opens_and_takes_records() {
     let disk = SimDisk::new(9);

@@ -1,5 +1,5 @@
-//! A log of which a sync failed goes on in new files: on some file systems the old ones lose what is written to them later,
-//! though every sync of them succeeds.
+//! After a failed sync, a log continues in new files. Some file systems lose later writes to the old ones,
+//! although every sync succeeds.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, part
 
 const NOTHING: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
 
-/// With segments so large that space is allocated in them step by step.
+/// Options with segments large enough to be allocated in several steps.
 fn large_segments() -> LogOptions {
     LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 200_000, ..options() }
 }
 
-/// A log with committed records, and some behind them whose sync found no space.
+/// A log with committed records, followed by some whose sync hit a full disk.
 fn failed(seed: u64) -> Harness {
     let mut harness = Harness::new(SimDisk::new(seed), large_segments());
     for tag in 0..6 {
@@ -38,7 +38,7 @@ fn logs(disk: &SimDisk) -> Vec<String> {
     names.into_iter().filter(|name| name.ends_with(".log")).collect()
 }
 
-/// Appends, and loses power: what was synced is there.
+/// Appends, loses power, and checks that the synced records survive.
 fn goes_on(harness: &mut Harness) {
     for tag in 0..4 {
         harness.append(vec![new_batch(3, 9_000, 0x80 | tag, Timestamp(9))]).expect("room");
@@ -81,7 +81,7 @@ fn what_left_memory_after_a_failed_sync_is_cut_and_what_was_synced_stays() {
     }
 }
 
-/// There was no room to note that a sync had failed either.
+/// The disk was too full to store the suspicion, too.
 #[test]
 fn the_next_process_knows_that_a_sync_failed() {
     for seed in 0..20 {
@@ -103,7 +103,7 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
         stop(&harness.disk);
         let (mut log, report) = open(&harness.disk, &harness.options).expect("it can be read");
         if !report.suspicion.has_lost_writes {
-            // After a loss of power everybody sees what the device has.
+            // After a power loss, reads show only what the device has.
             continue;
         }
         assert_eq!(log.failed_for_lack(), Some(Lack::Space));
@@ -118,7 +118,7 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
     goes_on(&mut harness);
 }
 
-/// Opening it again may be stopped anywhere, by the end of the process or a loss of power.
+/// Reopening may be interrupted anywhere, by a kill or a power loss.
 #[test]
 fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable() {
     for operations in 0.. {
@@ -144,7 +144,7 @@ fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable(
     }
 }
 
-/// Chances of a run.
+/// A seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -154,7 +154,7 @@ impl Dice {
     }
 }
 
-/// A log whose disk is full from time to time, and says so when it is to sync; whose process ends, and loses power.
+/// Runs a log through random kills, power losses, and syncs that hit a full disk.
 fn live(seed: u64) {
     let mut dice = Dice(seed);
     let mut harness = Harness::new(SimDisk::new(seed), large_segments());

@@ -1,4 +1,4 @@
-//! Disks that fail, that are full, and that hold something else than what was written.
+//! Failing, full and corrupted disks.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -218,7 +218,7 @@ fn bytes_of(frames: &[ModelFrame]) -> Vec<u8> {
     frames.iter().flat_map(|frame| frame.bytes.iter().copied()).collect()
 }
 
-/// Every timestamp is found where a plain search finds it.
+/// Checks lookups by time against a linear search.
 fn check_times(log: &Log) {
     let (reader, end) = (log.reader(), log.end_offset());
     let bytes = read_all(&reader, log.start_offset(), end).expect("intact");
@@ -267,7 +267,7 @@ fn damage_to_committed_records_is_told_from_a_torn_tail() {
         (finding.kind, finding.offset, finding.position),
         (FindingKind::Corruption, Offset(2), frame_len * 2)
     );
-    // The last frame: nothing tells that it was ever on disk.
+    // The last frame: nothing proves that it was ever synced.
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, frame_len * 5 + 150, 0);
     let report = inspect::verify(&disk, Path::new(DIR), None).expect("readable");
@@ -413,7 +413,7 @@ fn a_replica_whose_sync_failed_is_suspect_until_it_is_trusted() {
     assert!(!report.is_suspect, "{report:?}");
 }
 
-/// The system says of files whose write-back failed that all is well: nothing of them is used again.
+/// After a failed write-back, later syncs of the file succeed falsely, so it is never reused.
 #[test]
 fn a_log_whose_sync_failed_goes_on_in_other_files_alone() {
     let mut harness = filled(20);
@@ -449,14 +449,14 @@ fn a_log_whose_sync_failed_goes_on_in_other_files_alone() {
     assert!(report.is_suspect && report.corruption.is_none(), "{report:?}");
     assert_eq!(log.end_offset(), Offset(9));
 
-    // One that fails in it is not known to be either.
+    // A reset whose own sync fails poisons the log again.
     log.restart_at(Offset(3));
     harness.disk.inject(Fault::SyncFails { nth: 2 });
     let completed = log.run_jobs(NO_SYNC);
     assert!(completed.cut.is_none() && completed.poisoned.is_some() && log.is_poisoned());
 }
 
-/// Recovery starts at the checkpoint: damage before it that a reader came across was forgotten with the process.
+/// Recovery starts at the checkpoint, so damage that a reader had found before it was forgotten at a restart.
 #[test]
 fn damage_that_a_reader_found_is_known_to_the_next_open() {
     for is_closed in [true, false] {
@@ -508,13 +508,13 @@ fn a_scrubber_goes_through_all_that_is_committed_and_finds_any_flipped_bit() {
     let listed = inspect::inspect(&harness.disk, Path::new(DIR)).expect("a log");
     let mut lens: Vec<u64> = listed.segments.iter().map(|segment| segment.log_bytes.unwrap_or(0)).collect();
     let all = harness.log.size_bytes();
-    // The file of the last one is longer than what is in it.
+    // The last segment's file is longer than its frames.
     lens.pop();
     lens.push(all - lens.iter().sum::<u64>());
     for step in [0, 700, 1 << 20] {
         assert_eq!(scrub(&harness.log.reader(), step).expect("intact"), all);
     }
-    // What is not committed is not looked at.
+    // Uncommitted frames are not scrubbed.
     harness.append(vec![new_batch(1, 90, 1, harness.now)]).expect("room");
     assert_eq!(scrub(&harness.log.reader(), 700).expect("intact"), all);
     for (at, path) in files.iter().enumerate() {
@@ -551,7 +551,7 @@ fn a_leadership_that_wrote_nothing_survives_a_stop() {
     assert_eq!(starts, [(2, 0), (7, 1)], "epoch 5 wrote nothing before 7 began at the same offset");
 }
 
-/// They saw those of the log that had failed, until the next leader epoch started.
+/// Readers saw the failed log's epochs until the next leader epoch started.
 #[test]
 fn readers_of_a_reopened_log_see_its_leader_epochs() {
     let mut harness = Harness::new(SimDisk::new(13), options());
@@ -591,7 +591,7 @@ fn the_brokers_clock_stamps_records_and_never_goes_back() {
     assert_eq!(found, Some((Offset(4), Timestamp(110))));
 }
 
-/// Its last frame, of which nothing tells that it was ever on disk, is damaged.
+/// A log whose last frame is damaged, with no proof that it was ever synced.
 fn torn(segments: usize) -> (Harness, Vec<u8>) {
     let mut harness = Harness::new(SimDisk::new(16), options());
     for tag in 0..segments as u8 {
@@ -653,8 +653,8 @@ fn a_log_cut_without_room_is_closed_in_order_once_there_is_room() {
     log.close().expect("healthy");
 }
 
-/// Acknowledged records may be missing after a power loss for as long as any was acknowledged before its sync, whatever
-/// the settings say by then.
+/// A power loss can lose acknowledged records while any of them is unsynced, even if the settings have
+/// changed since.
 #[test]
 fn a_log_is_suspect_until_all_that_was_acknowledged_unsynced_is_synced() {
     let interval = LogOptions { is_synced: false, ..options() };
@@ -754,13 +754,13 @@ fn what_lies_beyond_the_end_of_a_log_that_was_closed_is_harmless() {
 fn a_segment_that_was_lost_before_a_record_was_in_it_damages_none() {
     let disk = SimDisk::new(42);
     let mut harness = Harness::new(disk, options());
-    // Until the last segment is an empty one, made ahead.
+    // Append until a roll leaves an empty last segment.
     let is_empty_last = |harness: &Harness| {
         let report = inspect::inspect(&harness.disk, Path::new(DIR)).expect("readable");
         report.segments.last().is_some_and(|last| !last.is_sealed && last.base_offset == harness.end())
     };
     for tag in 0..200 {
-        // Refused until there is room, which may take a new segment; what was refused never comes again.
+        // An append that has to wait for a new segment is not retried, which leaves that segment empty.
         if harness.try_append(vec![new_batch(1, 300, tag, Timestamp(5))]).is_err() {
             harness.log.run_jobs(NO_SYNC);
             if !harness.frames.is_empty() && is_empty_last(&harness) {
@@ -796,8 +796,8 @@ fn closed_without_room() -> (SimDisk, PathBuf, u64) {
     (harness.disk, active, position)
 }
 
-/// A broker stopped in order on a full disk, and a bit of its last frame flipped. Recovery cut the frame as a torn tail, and the
-/// replica stayed eligible to lead without records that it had acknowledged.
+/// A broker stopped cleanly on a full disk, and a bit of its last frame flipped. Recovery truncated the frame
+/// as a torn tail, and the replica stayed eligible to lead without records that it had acknowledged.
 #[test]
 fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
     let (disk, active, position) = closed_without_room();

@@ -9,7 +9,8 @@ use quire_storage::{LogOptions, OpenError};
 
 use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options};
 
-/// A log without syncs of 1 + 5 records in one segment, all committed. `between` gets it after the first.
+/// A log that acknowledges before it syncs, with one synced and five unsynced records, all committed.
+/// `between` runs after the first.
 fn with_unsynced_records(between: impl FnOnce(&mut Harness)) -> Harness {
     let mut harness = Harness::new(SimDisk::new(23), LogOptions { is_synced: false, ..options() });
     harness.append(vec![new_batch(1, 100, 0, Timestamp(5))]).expect("room");
@@ -22,13 +23,13 @@ fn with_unsynced_records(between: impl FnOnce(&mut Harness)) -> Harness {
     harness
 }
 
-/// After a checkpoint had found no room, a follower moved its log start past its synced records. A power loss left a log that
-/// ended before its start, and each start of the broker panicked.
+/// After a checkpoint hit a full disk, a follower moved its log start past its synced records. A power loss
+/// left a log that ended before its start, and the broker panicked at every start.
 #[test]
 fn the_log_start_does_not_pass_the_synced_end_when_a_checkpoint_found_no_room() {
     let mut harness = with_unsynced_records(|harness| {
         harness.disk.set_capacity(Some(0));
-        // A new leadership asks for a checkpoint.
+        // A new leader epoch schedules a checkpoint.
         harness.epoch = LeaderEpoch(2);
         harness.log.start_epoch(harness.epoch);
         let _ = harness.log.run_jobs(NO_SYNC);

@@ -1,4 +1,4 @@
-//! Logs on simulated and real disks: what they keep, whatever happens to them.
+//! Durability and fault tests of logs on simulated and real disks.
 
 mod compacting;
 mod compaction;

@@ -25,7 +25,7 @@ fn filled(seed: u64, segments: u8) -> Harness {
     harness
 }
 
-/// Merges until nothing is due; how many segments are left.
+/// Merges until nothing is due, and returns the number of segments left.
 fn merge(harness: &mut Harness, settings: &MergeSettings) -> usize {
     for _ in 0..100 {
         harness.log.merge(harness.now, settings);
@@ -64,7 +64,7 @@ fn readers_and_appends_continue_between_the_steps_of_a_merge() {
         harness.check_read(offset, 1, harness.end());
         assert_eq!(reader.offset_at_time(time, harness.end()).expect("intact"), Some((offset, time)));
     }
-    // A log that counted as compacted would refuse this cut.
+    // A log that counted as compacted would reject this truncation.
     harness.log.truncate(Offset(6));
     assert_eq!(harness.log.run_jobs(NO_SYNC).cut, Some(Offset(6)));
     harness.frames.truncate(6);

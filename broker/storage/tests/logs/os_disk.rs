@@ -1,4 +1,4 @@
-//! The log on real files: maps, readers beside the writer, and space on disk.
+//! Logs on real files: maps, concurrent readers, and disk usage.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ fn what_was_just_written_is_read_without_a_copy_and_what_is_old_only_by_who_may_
     let refused = reader.read(Offset(5), 300_000, end, Residency::Resident).expect_err("may be anywhere");
     assert!(matches!(refused, ReadError::NotResident));
     assert_eq!(read_all(&reader, Offset::ZERO, end).expect("intact"), all);
-    // Once who may block has opened it, its pages are seen to be there still.
+    // Once a blocking read has opened the file, its pages are found in the page cache.
     reader.read(Offset(5), 300_000, end, Residency::Any).expect("intact");
     let slice = reader.read(Offset(5), 300_000, end, Residency::Resident).expect("in the page cache");
     let again = reader.read(Offset(5), 300_000, end, Residency::Resident).expect("in the page cache");
@@ -109,7 +109,7 @@ fn readers_follow_the_writer_through_rolls_and_never_see_a_mixed_frame() {
     }
 }
 
-/// Reads until the writer is done and everything was read; where that was.
+/// Reads until the writer is done and the log is exhausted, and returns the end offset.
 fn follow(reader: &LogReader, is_done: &AtomicBool) -> Offset {
     let seed = FrameSeed::new(partition());
     let (mut next, mut chain) = (Offset::ZERO, None);
@@ -192,7 +192,7 @@ fn a_log_at_rest_holds_no_descriptor_and_no_map() {
     drop(log);
 }
 
-/// Descriptors and maps of this process below a directory.
+/// Counts this process's descriptors and maps of files under `dir`.
 fn mentions(dir: &Path) -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux");
     let open = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
@@ -297,7 +297,7 @@ impl Cold {
     const SEGMENT_BYTES: u64 = 4 << 20;
 
     fn new() -> Cold {
-        // Beside the build: what lies in /tmp may have no disk below it.
+        // Use the target directory, because /tmp may not be backed by a disk.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let (mut log, _) = open(dir.path(), Cold::SEGMENT_BYTES);
         let frame_len = append(&mut log, vec![new_batch(1, 50_000, 1, Timestamp(5))])[0].frame_len() as u64;
@@ -315,7 +315,7 @@ impl Cold {
         cold
     }
 
-    /// Takes out of the page cache what nobody has mapped.
+    /// Evicts the unmapped pages of all segments from the page cache.
     fn drop_pages(&self) {
         for path in segments(self.dir.path()) {
             let file = std::fs::File::open(path).expect("there");
@@ -325,12 +325,13 @@ impl Cold {
         }
     }
 
-    /// A log with its first segment opened, and offsets in its middle, at its end and in the next that are on the disk only.
-    /// The kernel may keep pages for a moment, and what was found in memory stays mapped there: then another log is made.
+    /// Returns a log with its first segment open, and three uncached offsets: in its middle, at its end, and
+    /// in the next segment. The kernel may keep pages briefly, and they then stay mapped, so this retries
+    /// with a new log.
     fn with_first_segment_opened() -> (Cold, [Offset; 3]) {
         for _ in 0..20 {
             let cold = Cold::new();
-            // May bring in more of it than was asked for.
+            // This may cache more than it reads.
             cold.read(Offset(0), Residency::Any).expect("intact");
             cold.drop_pages();
             let offsets = [Offset(cold.second.0 / 2), Offset(cold.second.0 - 1), cold.second];
@@ -352,7 +353,7 @@ impl Cold {
         Ok(())
     }
 
-    /// Waits until the disk has brought what is at `from`.
+    /// Waits until the frame at `from` is in the page cache.
     fn await_resident(&self, from: Offset) {
         let start = Instant::now();
         while let Err(error) = self.read(from, Residency::Resident) {

@@ -1,4 +1,4 @@
-//! A follower's log beside its leader's: frames byte for byte, and cuts that survive a stop at any operation.
+//! A follower's log: byte-for-byte replication, and cuts that survive a stop at any operation.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ fn follower(seed: u64) -> Harness {
     Harness::new(SimDisk::new(seed), options())
 }
 
-/// Appends frames as they are, making space as needed.
+/// Appends frames unchanged, allocating space as needed.
 pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendFramesErrorKind> {
     let mut frames: Vec<Bytes> = frames.iter().map(|frame| frame.bytes.clone().into()).collect();
     for _ in 0..6 {
@@ -40,7 +40,7 @@ pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendF
     panic!("the log makes no progress towards space");
 }
 
-/// The follower has these frames of the leader, and all of them are committed.
+/// Appends the leader's frames to the follower and to its model.
 fn take(follower: &mut Harness, frames: &[ModelFrame]) {
     for frame in frames {
         append_frames(&mut follower.log, std::slice::from_ref(frame)).expect("they continue the log");
@@ -48,7 +48,7 @@ fn take(follower: &mut Harness, frames: &[ModelFrame]) {
     }
 }
 
-/// Runs the cut that was asked for; the end it gives.
+/// Runs the requested cut, and returns the new log end.
 fn cut(follower: &mut Harness) -> Option<Offset> {
     let completed = follower.log.run_jobs(NO_SYNC);
     completed.cut
@@ -110,7 +110,8 @@ fn what_does_not_continue_the_log_is_refused() {
     take(&mut follower, &leader.frames[1..]);
 }
 
-/// What a follower has to note before it catches up finds no room either: that is said, and retention has its turn.
+/// The checkpoint that a lagging follower needs before it appends also hits the full disk. The append must
+/// fail, and retention must get to run.
 #[test]
 fn a_follower_behind_on_a_full_disk_is_refused_and_retention_makes_room() {
     let mut leader = leader(&[3000, 3000, 3000, 3000, 40]);
@@ -139,8 +140,8 @@ fn a_follower_behind_on_a_full_disk_is_refused_and_retention_makes_room() {
     assert_eq!(follower.log.end_offset(), leader.log.end_offset());
 }
 
-/// A checkpoint that says the log has caught up was being written when frames came of which that is not true: a power
-/// loss would have had recovery take what was left of them for corruption.
+/// Frames from behind arrived while a checkpoint without `is_behind` was being written. After a power loss,
+/// recovery would have treated their torn remains as corruption.
 #[test]
 fn a_checkpoint_under_way_does_not_speak_for_what_is_appended_meanwhile() {
     let mut leader = leader(&[40]);
@@ -152,7 +153,8 @@ fn a_checkpoint_under_way_does_not_speak_for_what_is_appended_meanwhile() {
     let mut follower = follower(2);
     take(&mut follower, &leader.frames[..1]);
     follower.commit();
-    // It is behind, which is noted once, and catches up, by so much that another checkpoint is due.
+    // The follower falls behind, records that once, and catches up far enough for another checkpoint to be
+    // due.
     take(&mut follower, pairs[0]);
     take(&mut follower, pairs[1]);
     let sync = follower.log.next_job(SYNC).expect("there is something to sync");
@@ -177,8 +179,8 @@ fn a_checkpoint_under_way_does_not_speak_for_what_is_appended_meanwhile() {
 proptest! {
     #![proptest_config(config(200))]
 
-    /// Wherever a log is cut, it then ends with the last whole frame before the cut, goes on with the frames of another
-    /// leader, and is the same after a power loss.
+    /// A truncated log ends with the last whole frame before the cut, accepts further frames, and survives a
+    /// power loss.
     #[test]
     fn a_truncated_log_is_the_front_of_what_it_was(
         lens in prop::collection::vec(prop_oneof![3 => 0usize..400, 1 => 1000usize..3900], 1..14),
@@ -304,13 +306,13 @@ fn a_stop_at_any_operation_of_a_new_beginning_leaves_the_log_whole_or_empty_ther
     }
 }
 
-/// As a broker does before a checkpoint; what it knows is the chain.
+/// Sets a producer snapshot, as a broker does before a checkpoint. Its content is the chain.
 fn tell_of_producers(follower: &mut Harness) {
     let chain = follower.log.chain();
     follower.log.keep_producers(Bytes::copy_from_slice(&chain.0));
 }
 
-/// What is derived from the frames says what they say, and nothing of what is not in the log.
+/// Checks that the leader epochs and the producer snapshot match the frames in the log.
 fn check_derived(follower: &Harness, leader: &Harness) {
     let mut epochs = EpochCache::new();
     for frame in &follower.frames {
@@ -344,7 +346,7 @@ fn a_log_that_begins_anew_takes_frames_from_there() {
         follower.frames.clear();
         (follower.durable_end, follower.log_start) = (at, at);
         follower.check();
-        // With nothing in it, and with something.
+        // Once empty, and once with frames.
         for _ in 0..2 {
             follower.restart(|disk| disk.crash(&CrashOptions::default()));
             assert_eq!((follower.log.start_offset(), follower.log.high_watermark()), (at, at));
@@ -359,25 +361,25 @@ fn a_log_that_begins_anew_takes_frames_from_there() {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// The leader appends, in a new leadership or not; of so many bytes.
+    /// The leader appends a batch, possibly in a new leader epoch.
     Lead {
         bytes: usize,
         is_new_epoch: bool,
     },
-    /// The follower takes at most so many frames.
+    /// The follower replicates at most this many frames.
     Follow {
         frames: usize,
     },
-    /// The follower leads for a moment, cut off from the others, and appends what nobody else gets.
+    /// The follower briefly leads in isolation, and appends a record that is never replicated.
     Diverge {
         bytes: usize,
     },
-    /// The follower syncs, and tells of its producers.
+    /// The follower takes a producer snapshot and syncs.
     Commit,
     Checkpoint,
     Crash,
     Close,
-    /// The leader deletes what is before so many percent of its log, and the follower after it.
+    /// The leader deletes this percentage of its log, and the follower does the same.
     Trim {
         percent: u64,
     },
@@ -398,7 +400,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// Cuts the follower where its log is no longer its leader's, or begins it anew where it ends before the leader's log.
+/// Truncates the follower where it diverges from the leader, or resets it if it has nothing in common with
+/// the leader's log.
 fn reconcile(follower: &mut Harness, leader: &Harness) {
     let same = follower.frames.iter().zip(leader.frames.iter().skip_while(|frame| {
         follower.frames.first().is_some_and(|first| frame.header.base_offset < first.header.base_offset)
@@ -435,7 +438,7 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
             take(follower, &missing);
         }
         Step::Diverge { bytes } => {
-            // Nobody leads twice in one epoch: whoever comes next has a later one.
+            // An epoch has only one leader, so the next leader gets a later one.
             leader.epoch.0 += 2;
             follower.epoch = LeaderEpoch(leader.epoch.0 - 1);
             follower.append(vec![new_batch(1, *bytes, !tag, Timestamp(6))]).expect("room");
@@ -479,8 +482,8 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
 proptest! {
     #![proptest_config(config(300))]
 
-    /// However a follower diverges, is cut, stops and goes on: once it has caught up its log is its leader's, byte for
-    /// byte, with the same chain and the same leaderships, and nothing derived from it is of another history.
+    /// After any divergence, cuts and stops, a follower that has caught up has its leader's bytes, chain and
+    /// leader epochs, and no derived state of another history.
     #[test]
     fn a_follower_that_has_caught_up_is_its_leader(seed: u64, steps in steps()) {
         let (mut leader, mut follower) = (leader(&[100]), follower(seed));
@@ -541,8 +544,8 @@ fn a_log_start_moves_without_a_segment_to_delete() {
     assert_eq!(log.start_offset(), start);
 }
 
-/// Damage was found while a cut waited for the sync that was out: nothing more was done to the log, and whoever waited for
-/// the cut did so until its broker was started again.
+/// Damage was found while a cut waited for a running sync. The log ran no more jobs, and the follower waited
+/// for the cut until the broker restarted.
 #[test]
 fn a_cut_that_waits_for_a_sync_comes_although_damage_is_found_meanwhile() {
     let leader = leader(&[100, 200, 300]);

@@ -1,4 +1,4 @@
-//! Which records retention deletes, and what it says of them.
+//! Which records retention deletes, and how it reports them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::upkeep::segments;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const WEEK: Duration = Duration::from_millis(7 * DAY_MS);
 
-/// A record in a segment of its own.
+/// Appends a record that fills a segment.
 fn append(harness: &mut Harness) {
     harness.append(vec![new_batch(1, 3000, 1, Timestamp(5))]).expect("room");
     harness.commit();
@@ -59,7 +59,7 @@ fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
     assert_eq!((harness.log.start_offset(), harness.log.size_bytes()), (Offset(3), 0));
 }
 
-/// A clock was ten years ahead for one record, and nobody writes after it.
+/// The clock was ten years ahead for one record, and nothing is written after it.
 #[test]
 fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found() {
     let mut harness = Harness::new(SimDisk::new(1), options());
@@ -79,7 +79,8 @@ fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found
     assert_eq!(retain(&mut harness, 9, None), deleted(1, 2));
 }
 
-/// A broker started with a clock ten years behind, took records, and deleted them as soon as the clock was set.
+/// A broker started with a clock ten years behind, accepted records, and deleted them as soon as the clock
+/// was corrected.
 #[test]
 fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
     let mut harness = Harness::new(SimDisk::new(1), options());
@@ -88,7 +89,7 @@ fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
     harness.now.0 += 3650 * DAY_MS as i64;
     assert_eq!(retain(&mut harness, 1, None), None);
 
-    // Nor after a restart.
+    // The correction survives a restart.
     harness.restart(SimDisk::kill);
     harness.commit();
     harness.now.0 += 6 * DAY_MS as i64;

@@ -27,7 +27,7 @@ fn false_gzip(first: i64) -> NewBatch {
 }
 
 fn last_record_malformed(first: i64) -> NewBatch {
-    // Its count of headers.
+    // Corrupt the last record's header count.
     forged(first, |bytes| bytes[bytes.len() - 1] = 2)
 }
 
@@ -133,7 +133,7 @@ fn batches_without_a_max_timestamp_are_found_by_their_records() {
     let mut harness = log_of((0..60).map(batch));
     assert!(harness.log.reader().segment_count() > 2);
     for _ in 0..2 {
-        // Backwards too, because a search leaves a note for the next one.
+        // Backwards too, because a search caches its progress for the next one.
         for number in (0..60).chain((0..60).rev()) {
             let (offset, time) = (3 * number as u64, 10 * number);
             assert_eq!(at_time(&harness, time + 1), Some((offset + 1, time + 1)));

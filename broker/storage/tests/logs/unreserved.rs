@@ -1,4 +1,4 @@
-//! File systems that allocate without reserving: those that copy what they change, and a `tmpfs` that had plenty of room.
+//! File systems that allocate without reserving: copy-on-write ones, and a `tmpfs` that had plenty of space.
 
 use quire_protocol::ids::Timestamp;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk};
@@ -6,7 +6,7 @@ use quire_storage::{AppendErrorKind, LogOptions};
 
 use crate::harness::{Harness, NO_SYNC, new_batch, options};
 
-/// A log whose last append found no space where some was allocated.
+/// A log whose last append hit a full disk inside allocated space.
 fn refused() -> Harness {
     let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..options() });
     harness.append(vec![new_batch(1, 500, 1, Timestamp(5))]).expect("room");
@@ -26,7 +26,8 @@ fn finds_room(harness: &mut Harness) -> bool {
     harness.log.has_room()
 }
 
-/// It had room as soon as a write had been refused, or its file was opened again; and its broker led again.
+/// The log reported space right after a failed write, or after reopening its file, and its broker became
+/// leader again.
 #[test]
 fn a_log_whose_allocated_space_was_refused_has_room_only_once_that_could_be_filled() {
     for rests in [false, true] {

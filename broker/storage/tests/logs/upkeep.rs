@@ -1,4 +1,4 @@
-//! What a log has done to its files besides appending and syncing, with other things happening while a job is out.
+//! Maintenance jobs, and what may happen while one is outstanding.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -18,14 +18,14 @@ fn filled() -> Harness {
     harness
 }
 
-/// An append that lacks space, and the job that makes it.
+/// Makes an append wait for space, and returns the job that allocates it.
 fn want_space(harness: &mut Harness, len: usize) -> Job {
     let refused = harness.try_append(vec![new_batch(1, len, 2, Timestamp(5))]).expect_err("no space");
     assert_eq!(refused.kind, AppendErrorKind::NoSpaceYet);
     harness.log.next_job(NO_SYNC).expect("something makes space")
 }
 
-/// The first job of this kind; those due before it are run.
+/// Returns the first job of this kind, after running those due before it.
 fn next_job(harness: &mut Harness, kind: JobKind) -> Job {
     loop {
         match harness.log.next_job(NO_SYNC).expect("such a job is due") {
@@ -45,7 +45,7 @@ fn segment_files(disk: &SimDisk) -> Vec<PathBuf> {
     names.map(|name| Path::new(DIR).join(name)).collect()
 }
 
-/// A shard that hears of a sync while a roll is out tries its append again.
+/// A shard retries its append when a sync completes during a roll.
 #[test]
 fn appends_tried_again_during_a_roll_do_not_ask_for_another() {
     let mut harness = filled();
@@ -71,7 +71,7 @@ fn an_empty_segment_is_not_sealed() {
     harness.now.0 += 2000;
     harness.log.retain(harness.now, None, None);
     let seal = harness.log.next_job(NO_SYNC).expect("the segment is old");
-    // Still old, as far as the log knows.
+    // The segment is still old, because the roll has not completed.
     harness.log.retain(harness.now, None, None);
     let _ = harness.log.complete(seal.run());
     harness.settle(SYNC);
@@ -95,7 +95,7 @@ fn a_reader_of_what_is_being_deleted_learns_that_it_is_gone() {
     assert_eq!(harness.log.complete(done).log_start, Some(Offset(3)));
 }
 
-/// Lists an empty sealed segment before all others, as logs may have them that were kept by earlier versions.
+/// Adds an empty sealed segment at the start of the manifest, as older releases could leave one.
 fn list_empty_segment(disk: &SimDisk) {
     let format = Format { magic: *b"QMAN", version: 1, body_len_max: 1 << 20 };
     let mut manifest = small_file::load(disk, Path::new(DIR), "manifest", format).expect("intact");
@@ -128,7 +128,7 @@ fn an_empty_segment_is_in_nobodys_way() {
     harness.check();
 }
 
-/// Of the last frame nothing but a checkpoint tells that it was ever on disk.
+/// Only a checkpoint proves that the last frame was synced.
 #[test]
 fn what_a_requested_checkpoint_covers_is_not_cut_off() {
     for is_resting in [false, true] {

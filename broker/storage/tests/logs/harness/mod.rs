@@ -1,4 +1,4 @@
-//! A log on a simulated disk beside a model of it: a plain list of frames.
+//! A log on a simulated disk, checked against a model: a plain list of frames.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub fn is_full_run() -> bool {
     std::env::var_os("QUIRE_CHAOS").is_some()
 }
 
-/// All rounds of a sweep, or a tenth of them.
+/// Returns all rounds in a full run, and a tenth otherwise.
 pub fn rounds(all: u32) -> u32 {
     if is_full_run() { all } else { all.div_ceil(10) }
 }
@@ -85,7 +85,7 @@ impl ModelFrame {
     }
 }
 
-/// The log, what was appended to it, and what it said is durable.
+/// A log, with a model of its appended frames and its reported durable end.
 pub struct Harness {
     pub disk: SimDisk,
     pub options: LogOptions,
@@ -94,7 +94,7 @@ pub struct Harness {
     pub out: Vec<Job>,
     /// Every frame appended and not known to be lost, from the log start on.
     pub frames: Vec<ModelFrame>,
-    /// Batches, stamped, whose write a stop interrupted: they may turn out to be in the log, in order.
+    /// Stamped batches whose write was interrupted. A prefix of them may turn out to be in the log.
     pub in_doubt: Vec<Vec<u8>>,
     pub durable_end: Offset,
     pub log_start: Offset,
@@ -182,12 +182,12 @@ impl Harness {
         panic!("the log makes no progress towards space");
     }
 
-    /// Hands out the next job, which runs later.
+    /// Takes the next job, to run it later.
     pub fn hand_out(&mut self, want: Want) {
         self.out.extend(self.log.next_job(want));
     }
 
-    /// Runs the jobs that are out.
+    /// Runs the outstanding jobs.
     pub fn finish(&mut self) {
         for job in std::mem::take(&mut self.out) {
             let completed = self.log.complete(job.run());
@@ -195,7 +195,7 @@ impl Harness {
         }
     }
 
-    /// Runs every job that is out or due.
+    /// Runs every outstanding or due job.
     pub fn settle(&mut self, want: Want) -> Completed {
         self.finish();
         let completed = self.log.run_jobs(want);
@@ -222,7 +222,7 @@ impl Harness {
         assert_eq!(self.log.durable_end(), self.durable_end);
     }
 
-    /// The process ends or the power goes, and the log is opened again.
+    /// Stops the process with `stop`, and reopens the log.
     pub fn restart(&mut self, stop: impl FnOnce(&SimDisk)) -> RecoveryReport {
         stop(&self.disk);
         let (log, report) = open(&self.disk, &self.options).expect("nothing is damaged");
@@ -230,7 +230,7 @@ impl Harness {
         report
     }
 
-    /// The log, of which a sync failed, is opened again by the same process.
+    /// Reopens the log in the same process, after a failed sync.
     pub fn open_failed(&mut self) -> RecoveryReport {
         let (disk, dir) = (Arc::new(self.disk.clone()), Path::new(DIR));
         let opened = Log::open_failed(disk, dir, partition(), self.options.clone());
@@ -239,7 +239,7 @@ impl Harness {
         report
     }
 
-    /// Checks a log opened after a stop against the model, and lets the model go on from it.
+    /// Checks a reopened log against the model, and updates the model to it.
     pub fn reopened(&mut self, log: Log, report: &RecoveryReport) {
         assert_eq!(report.corruption, None, "nothing is damaged: {report:?}");
         self.log = log;
@@ -262,7 +262,7 @@ impl Harness {
         self.check();
     }
 
-    /// Takes into the model what an interrupted write left in the log, if it is what was to be written.
+    /// Adds the frames that an interrupted write left in the log to the model, after checking their contents.
     fn resolve_doubt(&mut self, end: Offset) {
         let in_doubt = std::mem::take(&mut self.in_doubt);
         if end <= self.end() {
@@ -277,7 +277,7 @@ impl Harness {
         }
     }
 
-    /// Everything in the log reads as it was written, from wherever one starts.
+    /// Checks that the whole log reads back as it was written.
     pub fn check(&self) {
         assert!(self.log.start_offset() <= self.log.high_watermark());
         assert!(self.log.high_watermark() <= self.log.end_offset());
@@ -291,7 +291,7 @@ impl Harness {
         assert!(size == expected || self.is_trimmed && size > expected, "{size} bytes, expected {expected}");
     }
 
-    /// Reads with these arguments give what the model says.
+    /// Checks one read against the model.
     pub fn check_read(&self, from: Offset, max_bytes: usize, below: Offset) {
         let end = self.log.end_offset();
         match self.log.reader().read(from, max_bytes, below, Residency::Any) {
@@ -342,7 +342,7 @@ pub fn read_all(reader: &LogReader, mut from: Offset, end: Offset) -> Result<Vec
     Ok(bytes)
 }
 
-/// The frames that follow one another in `bytes`.
+/// Splits `bytes` into frames.
 pub fn frames(mut bytes: &[u8]) -> Vec<ModelFrame> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {

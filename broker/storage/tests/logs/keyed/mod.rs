@@ -1,4 +1,5 @@
-//! A log of keyed records on a simulated disk, beside a model of it: every record ever appended, by offset.
+//! A log of keyed records on a simulated disk, checked against a model: every record ever appended, by
+//! offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use quire_storage::{
 
 use crate::harness::{DIR, NO_SYNC, SYNC, open, options, partition};
 
-/// Everything that may be compacted is.
+/// Settings that compact at any dirty ratio.
 pub fn compaction() -> CompactionSettings {
     CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() }
 }
@@ -45,23 +46,23 @@ pub struct Known {
     pub offset: Offset,
     pub timestamp: Timestamp,
     pub key: Option<u8>,
-    /// No two are alike.
+    /// Values are unique.
     pub value: Option<Bytes>,
 }
 
 pub struct Keyed {
     pub disk: SimDisk,
     pub log: Log,
-    /// Handed out, and not run yet.
+    /// Jobs that were taken and not run yet.
     pub out: Vec<Job>,
-    /// Whatever was appended and may be in the log, at its offset.
+    /// Every appended record that may be in the log, indexed by offset.
     pub records: Vec<Known>,
     /// Base offset and numbering of each batch of a producer.
     sent: Vec<(Offset, ProducerIdentity, Numbering)>,
     sequences: BTreeMap<u64, u32>,
     starts: EpochCache,
     durable_end: Offset,
-    /// What was ever committed.
+    /// The highest offset that was ever committed.
     committed: Offset,
     pub epoch: LeaderEpoch,
     pub now: Timestamp,
@@ -99,14 +100,15 @@ impl Keyed {
         }
     }
 
-    /// The same log on another disk, opened again.
+    /// Opens the log on a copy of the disk.
     pub fn fork(&mut self) -> Keyed {
         let disk = self.disk.fork(1);
         let (log, _) = open(&disk, &keyed_options()).expect("intact");
         Keyed::with(disk, log)
     }
 
-    /// Does nothing once the disk has stopped: the batch before may be found at the next offset.
+    /// Appends a batch. Does nothing once the disk has stopped, because the previous batch may be in the log
+    /// after all.
     pub fn append(&mut self, sent: &Sent) {
         if self.disk.is_stopped() {
             return;
@@ -127,7 +129,7 @@ impl Keyed {
             };
             match error.kind {
                 AppendErrorKind::NoSpaceYet => {}
-                // It may have been written all the same.
+                // The batch may have been written anyway.
                 kind => return assert!(self.disk.is_stopped(), "{kind}"),
             }
             batches = error.batches;
@@ -215,12 +217,12 @@ impl Keyed {
         self.settle(NO_SYNC);
     }
 
-    /// Commits and seals all there is, and compacts it until nothing is left to be done.
+    /// Commits and seals everything, and compacts it fully.
     pub fn compact_all(&mut self) {
         self.compact_by_keys(compaction().keys_max);
     }
 
-    /// As [`Keyed::compact_all`], three times so many keys at most.
+    /// Like [`Keyed::compact_all`], in three rounds of at most `keys_max` keys.
     pub fn compact_by_keys(&mut self, keys_max: usize) {
         self.commit();
         self.roll();
@@ -273,12 +275,12 @@ impl Keyed {
         }
     }
 
-    /// As a follower whose leader does not have what was not committed.
+    /// Truncates like a follower whose leader lacks the uncommitted records.
     pub fn cut_uncommitted(&mut self) {
         self.finish();
-        // What a log that was stopped knows to be committed may be less than what was: no leader lacks that.
+        // A restarted log's high watermark may be behind, but every leader has all committed records.
         let committed = self.committed.max(self.log.high_watermark());
-        // Once it is asked for, what is beyond may be there or not.
+        // Once the truncation is requested, later records may or may not survive.
         self.durable_end = self.durable_end.min(committed);
         self.log.truncate(committed);
         self.settle(NO_SYNC);
@@ -303,7 +305,7 @@ impl Keyed {
         (Path::new(DIR).join(&first.file_name), first.log_bytes.expect("it is sealed"))
     }
 
-    /// What the manifest says of the format of the frames.
+    /// The log version in the manifest.
     pub fn log_version(&self) -> u16 {
         let manifest = self.disk.open(&Path::new(DIR).join("manifest"), OpenMode::Read).expect("there");
         let mut head = [0; 14];
@@ -337,7 +339,7 @@ impl Keyed {
         Ok(found)
     }
 
-    /// Records from there on, as far as nothing is damaged; whether that is all of them.
+    /// Reads records from `from` up to the first damage, and returns whether that reached the end.
     pub fn read_some(&self, mut from: Offset) -> (Vec<Known>, bool) {
         let (reader, start, mut found) = (self.log.reader(), from, Vec::new());
         while from < reader.end_offset() {
@@ -350,8 +352,8 @@ impl Keyed {
         (found, from == reader.end_offset())
     }
 
-    /// What is read is what was written there; the last record of each key is among it, and none of a key that was
-    /// deleted since.
+    /// Checks that every record is the one written at its offset, that each key's last record is present, and
+    /// that no deleted key is back.
     pub fn check(&self) {
         if self.disk.is_stopped() {
             return;
@@ -377,7 +379,7 @@ impl Keyed {
             let is_left = |other: &Known| other.key == Some(key) && other.offset < record.offset;
             assert!(is_there || !found.iter().any(is_left), "key {key} is back");
         }
-        // From wherever one begins the next record is found.
+        // A read from any offset finds the next record.
         for from in start.0..end.0 {
             let mut next = Vec::new();
             let then = read_slice(&self.log.reader(), Offset(from), 1, &mut next).expect("intact");
@@ -389,7 +391,7 @@ impl Keyed {
         self.check_frames(start);
     }
 
-    /// What the log's epochs and producers are made from again is in its frames.
+    /// Checks that the frames still hold everything needed to rebuild leader epochs and producer state.
     fn check_frames(&self, start: Offset) {
         let frames = self.frames();
         for (producer, (base, numbering)) in self.last_sent(start) {
@@ -406,7 +408,7 @@ impl Keyed {
         assert_eq!(next.max(start), self.log.end_offset());
     }
 
-    /// Of each producer that is not forgotten yet; those it wrote a day ago are not looked for.
+    /// The last batch of each producer that has not expired, which takes a day.
     fn last_sent(&self, start: Offset) -> BTreeMap<ProducerIdentity, (Offset, Numbering)> {
         let is_there = |base: &Offset| {
             let record = &self.records[base.0 as usize];
@@ -416,7 +418,7 @@ impl Keyed {
         sent.map(|(base, producer, numbering)| (*producer, (*base, *numbering))).collect()
     }
 
-    /// Without checkpoint, epochs and indexes the log is the same.
+    /// Checks that the log is the same after its checkpoint, epochs and indexes are deleted.
     pub fn check_small_files_are_rebuilt(&mut self) {
         self.commit();
         let epochs = self.log.epochs().clone();
@@ -432,7 +434,7 @@ impl Keyed {
         }
         self.restart(SimDisk::kill);
         assert_eq!(self.read().expect("intact"), found);
-        // Before the log start nothing is known any more.
+        // Epochs before the log start cannot be rebuilt.
         if self.log.start_offset() == Offset::ZERO {
             assert_eq!(self.log.epochs().entries(), epochs.entries());
         }
@@ -440,7 +442,7 @@ impl Keyed {
         assert!(report.finding.is_none(), "{:?}", report.finding);
     }
 
-    /// A follower that gets all of it has the same, whatever it compacts itself; and so does one of that one.
+    /// Checks that a follower, and that follower's follower, stay correct however they compact their copies.
     pub fn check_follower(&mut self) {
         for keys_max in [1, 3, compaction().keys_max] {
             self.check_follower_by_keys(keys_max);
@@ -477,7 +479,7 @@ impl Keyed {
         let first = reader.read(start, 1, reader.end_offset(), Residency::Any).expect("intact");
         let first = first.frames.first().and_then(|bytes| FrameHeader::parse(bytes).ok());
         if first.is_some_and(|first| first.base_offset < start) {
-            // The log start lies within a frame: nothing that a leader would send from.
+            // The log start is inside a frame, and a leader sends only whole frames.
             follower.log.restart_at(first.expect("looked at").base_offset);
             follower.settle(NO_SYNC);
         }
@@ -529,7 +531,7 @@ pub fn filled(seed: u64, segments: usize) -> Keyed {
     log
 }
 
-/// Adds the records of the frames that one read gives; where the next begins.
+/// Adds the records of one read to `found`, and returns the next offset.
 fn read_slice(
     reader: &LogReader,
     from: Offset,
