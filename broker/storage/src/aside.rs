@@ -12,7 +12,7 @@ use quire_protocol::ids::Offset;
 
 use crate::disk::Disk;
 use crate::manifest::{self, Manifest, SegmentFile, SegmentName};
-use crate::retention::or_gone;
+use crate::retention::ignore_not_found;
 use crate::suspicion::{self, Suspicion};
 
 /// The end offset used for a segment whose end no manifest records.
@@ -132,7 +132,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path, segments: &[FrameFile]) -> 
     let generation = before.files.iter().map(|aside| aside.generation.saturating_add(1)).max().unwrap_or(0);
     for segment in segments {
         let aside = AsideFile::new(&segment.name, generation, segment.offsets.clone());
-        or_gone(disk.rename(&dir.join(&segment.name), &dir.join(aside.file.name)))?;
+        ignore_not_found(disk.rename(&dir.join(&segment.name), &dir.join(aside.file.name)))?;
     }
     disk.sync_dir(dir)?;
     Ok(Aside::among(&disk.list(dir)?))
@@ -162,7 +162,7 @@ pub(crate) fn undo_interrupted_reset(disk: &dyn Disk, dir: &Path, names: &mut Ve
 /// # Errors
 /// On an I/O error.
 pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let names = or_gone(disk.list(dir))?;
+    let names = ignore_not_found(disk.list(dir))?;
     if names.is_empty() {
         return Ok(());
     }
@@ -177,10 +177,10 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     // The manifest is removed last, so that a half-emptied directory fails to open instead of looking like an
     // empty log.
     for name in names.iter().filter(|name| !stays(name) && *name != manifest::FILE_NAME) {
-        or_gone(disk.remove(&dir.join(name)))?;
+        ignore_not_found(disk.remove(&dir.join(name)))?;
     }
     disk.sync_dir(dir)?;
-    or_gone(disk.remove(&dir.join(manifest::FILE_NAME)))?;
+    ignore_not_found(disk.remove(&dir.join(manifest::FILE_NAME)))?;
     disk.sync_dir(dir)
 }
 

@@ -178,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_checkpoint_survives_its_file(checkpoint in any_checkpoint()) {
+        fn checkpoint_round_trips_through_its_file(checkpoint in any_checkpoint()) {
             let disk = SimDisk::new(0);
             checkpoint.store(&disk, root()).expect("room");
             checkpoint.mark_clean(&disk, root()).expect("room");
@@ -188,14 +188,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_mean_themselves(body in proptest::collection::vec(any::<u8>(), 70..76)) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(body in proptest::collection::vec(any::<u8>(), 70..76)) {
             if let Ok(checkpoint) = Checkpoint::decode(&body) {
                 prop_assert_eq!(checkpoint.encode().to_vec(), body);
             }
         }
 
         #[test]
-        fn damaged_bytes_are_refused_or_mean_themselves(
+        fn damaged_bytes_are_rejected_or_round_trip(
             checkpoint in any_checkpoint(),
             at in 0..BODY_LEN,
             byte in any::<u8>(),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_clean_marker_is_none_and_goes_away() {
+    fn damaged_clean_marker_is_ignored_and_removed() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
         checkpoint.mark_clean(&disk, root()).expect("room");

@@ -303,7 +303,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_mean_themselves(body in proptest::collection::vec(0u8..3, 0..5 * ENTRY_LEN)) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(body in proptest::collection::vec(0u8..3, 0..5 * ENTRY_LEN)) {
             if let Ok(cache) = EpochCache::decode(&body) {
                 prop_assert_eq!(cache.encode(), body);
             }
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_end_keeps_what_a_truncated_one_does_not() {
+    fn recovery_keeps_an_empty_last_epoch_and_truncation_drops_it() {
         let mut recovered = cache(&[(1, 0), (2, 10), (3, 20)]);
         let mut truncated = recovered.clone();
         assert!(recovered.recover(Offset(10)) && truncated.truncate(Offset(10)));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_learns_where_an_epoch_ended() {
+    fn end_offset_for_returns_the_epoch_end() {
         let cache = cache(&[(1, 0), (3, 10), (5, 30)]);
         let end_of =
             |epoch| cache.end_offset_for(LeaderEpoch(epoch), Offset(42)).map(|(epoch, end)| (epoch.0, end.0));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_learns_where_it_parts_from_the_log() {
+    fn divergence_from_a_reader_is_located() {
         let cache = cache(&[(2, 100), (3, 110), (5, 130)]);
         let parts = |last, position| {
             let parting = cache.parting(LeaderEpoch(last), Offset(position), Offset(142));

@@ -116,7 +116,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
 
 /// Where to [`search`] after the bad frame at the start of `range`. If its header is intact and `is_in_place`, that is its end: a
 /// producer chose the bytes inside, and they may look like frames.
-pub(crate) fn behind_bad<B: FrameBytes>(
+pub(crate) fn skip_bad_frame<B: FrameBytes>(
     source: &B,
     seed: FrameSeed,
     range: Range<u64>,

@@ -90,7 +90,7 @@ fn leader_epochs() {
 }
 
 #[test]
-fn what_is_known_of_producers() {
+fn producer_snapshot() {
     let known = ProducerSnapshot { covers: Offset(1342), bytes: Bytes::from_static(&[1, 0, 0, 0, 0]) };
     let written = written(|disk| known.store(disk, root()));
     let disk = frozen([("producers", producers::FILE_NAME)], &written);
@@ -98,7 +98,7 @@ fn what_is_known_of_producers() {
 }
 
 #[test]
-fn what_is_held_against_a_replica() {
+fn suspicion_file() {
     let why = Suspicion { is_unclean: true, has_lost_writes: false, is_damaged: true };
     let written = written(|disk| why.add(disk, root()).map(drop));
     let disk = frozen([("suspect", suspicion::FILE_NAME)], &written);

@@ -391,7 +391,7 @@ mod tests {
         }
 
         #[test]
-        fn an_index_survives_its_files(frames in frames(), interval in 1u64..20_000) {
+        fn index_round_trips_through_its_files(frames in frames(), interval in 1u64..20_000) {
             let (index, sealed) = (index_of(&frames, interval), sealed(&frames));
             let disk = SimDisk::new(0);
             index.store(&disk, Path::new("/"), NAME, &sealed).expect("room");
@@ -415,7 +415,7 @@ mod tests {
         }
 
         #[test]
-        fn a_loaded_index_goes_on_where_it_ended(
+        fn resumed_index_equals_an_uninterrupted_one(
             frames in frames(),
             interval in 0u64..20_000,
             count in any::<prop::sample::Index>(),
@@ -432,7 +432,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_bytes_are_refused_or_mean_themselves(
+        fn damaged_bytes_are_rejected_or_round_trip(
             frames in frames(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
@@ -449,7 +449,7 @@ mod tests {
         }
 
         #[test]
-        fn any_entries_are_no_danger(entries in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_entries_do_not_panic(entries in proptest::collection::vec(any::<u8>(), 0..200)) {
             let sealed = Sealed { end_offset: Offset(u64::MAX), len: u64::MAX, ..sealed(&[Frame { header: header(NAME.base_offset, 0, 0), position: 0, len: 149 }]) };
             let body = [encode_head(NAME, &sealed).as_slice(), &entries].concat();
             let head = encode_head(NAME, &sealed);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_behind_the_end_are_refused() {
+    fn entries_past_the_segment_end_are_rejected() {
         let mut index = SegmentIndex::new(NAME.base_offset);
         index.note(&header(Offset(NAME.base_offset.0 + 10), 9, 1), 500, 1);
         let decode = |records: u64, len: u64| {
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_an_entry_is_found_from_further_back() {
+    fn offset_beyond_32_bits_is_found_from_an_earlier_entry() {
         let mut index = SegmentIndex::new(NAME.base_offset);
         let far = header(Offset(NAME.base_offset.0 + (1 << 32)), 0, 1);
         index.note(&header(NAME.base_offset, 0, 1), 0, 1);

@@ -410,7 +410,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_manifest_survives_its_file(manifest in any_manifest()) {
+        fn manifest_round_trips_through_its_file(manifest in any_manifest()) {
             let disk = SimDisk::new(0);
             manifest.store(&disk, Path::new("/")).expect("room");
             prop_assert_eq!(Manifest::load(&disk, Path::new("/")).expect("intact"), manifest);
@@ -436,12 +436,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_no_danger(body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = Manifest::decode(&body);
         }
 
         #[test]
-        fn any_name_is_a_segments_or_not(name in "[0-9]{0,21}-?[0-9]{0,9}\\.?[a-z]{0,9}") {
+        fn only_canonical_segment_names_parse(name in "[0-9]{0,21}-?[0-9]{0,9}\\.?[a-z]{0,9}") {
             if let Some((segment, file)) = SegmentName::parse(&name) {
                 prop_assert_eq!(segment.file(file), name);
             }
@@ -449,14 +449,14 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_not_believed() {
+    fn segment_count_is_checked_against_the_length() {
         let mut body = manifest(0, vec![]).encode();
         body[HEAD_LEN - 4..].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(Manifest::decode(&body), Err("a wrong segment count"));
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn inconsistent_manifests_are_rejected() {
         let refused = [
             manifest(0, vec![entry(1, 0, None)]),
             manifest(6, vec![entry(0, 0, Some(5))]),
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_written_in_one_way() {
+    fn segment_names_are_canonical() {
         let name = SegmentName { base_offset: Offset(42), serial: 7 };
         assert_eq!(name.file(SegmentFile::TimeIndex), "00000000000000000042-00000007.timeindex");
         assert_eq!(SegmentName::parse("00000000000000000042-00000007.log"), Some((name, SegmentFile::Log)));

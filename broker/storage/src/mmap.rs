@@ -2,11 +2,11 @@
 //!
 //! This file rules out the two hazards of a map:
 //! - *Accessing a page past the end of the file raises SIGBUS.* A [`Mapping`] may be longer than its growing
-//!   file. It returns only bytes below the file's known length ([`Extent`]), and files never shrink (`trait
+//!   file. It returns only bytes below the file's known length ([`FileExtent`]), and files never shrink (`trait
 //!   Disk` has no truncation). An unreadable page raises SIGBUS too, so uncached slices are populated first,
 //!   which fails with an ordinary error.
 //! - *Changing a byte that is borrowed as `&[u8]`* is undefined behaviour. Nothing writes through a map, and
-//!   the file is written only above every byte returned so far: `OsDisk` checks [`Extent::permits_write`]
+//!   the file is written only above every byte returned so far: `OsDisk` checks [`FileExtent::permits_write`]
 //!   before each write.
 //!
 //! Other processes must not modify the files; the data directory is locked.
@@ -30,7 +30,7 @@ static MAPS: AtomicUsize = AtomicUsize::new(0);
 
 /// The known length and the borrowed prefix of an open file, shared with its maps.
 #[derive(Debug, Default)]
-pub struct Extent {
+pub struct FileExtent {
     /// The file is at least this long (bytes), and never gets shorter.
     len: AtomicU64,
     /// The end of the bytes that any map has returned.
@@ -39,15 +39,15 @@ pub struct Extent {
     hides_residency: bool,
 }
 
-impl Extent {
+impl FileExtent {
     /// Creates the extent of a file that is `len` bytes long.
-    pub fn new(len: u64) -> Extent {
-        Extent { len: AtomicU64::new(len), given_out: AtomicU64::new(0), hides_residency: false }
+    pub fn new(len: u64) -> FileExtent {
+        FileExtent { len: AtomicU64::new(len), given_out: AtomicU64::new(0), hides_residency: false }
     }
 
     /// Marks a file that this process may not write, for which `mincore` reports every page as resident.
-    pub fn hiding_residency(self, hides_residency: bool) -> Extent {
-        Extent { hides_residency, ..self }
+    pub fn hiding_residency(self, hides_residency: bool) -> FileExtent {
+        FileExtent { hides_residency, ..self }
     }
 
     /// Records that the file is at least `len` bytes long.
@@ -81,7 +81,7 @@ pub struct Mapping(Arc<Map>);
 #[derive(Debug)]
 struct Map {
     raw: MmapRaw,
-    extent: Arc<Extent>,
+    extent: Arc<FileExtent>,
     _slot: Slot<'static>,
 }
 
@@ -91,7 +91,7 @@ impl Mapping {
     ///
     /// # Errors
     /// If `mmap` fails for another reason.
-    pub fn new(file: &File, len: u64, extent: Arc<Extent>) -> io::Result<Option<Mapping>> {
+    pub fn new(file: &File, len: u64, extent: Arc<FileExtent>) -> io::Result<Option<Mapping>> {
         let Some(slot) = Slot::take(&MAPS, limits::MAPS_MAX) else {
             return Ok(None);
         };
@@ -207,7 +207,7 @@ impl AsRef<[u8]> for Slice {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: `Mapping::give_out` is the only maker of a `Slice`. It held the range against the length of the map and
         // of the file, which never shrinks, so every byte can be read as long as the map lives, and `self.map` keeps it
-        // alive. No byte below `Extent::given_out` is written any more, so nothing changes under the reference.
+        // alive. No byte below `FileExtent::given_out` is written any more, so nothing changes under the reference.
         unsafe { std::slice::from_raw_parts(self.map.raw.as_ptr().add(self.range.start), self.range.len()) }
     }
 }
@@ -264,10 +264,10 @@ mod tests {
 
     use super::*;
 
-    fn mapped(content: &[u8], len: u64) -> (File, Arc<Extent>, Mapping) {
+    fn mapped(content: &[u8], len: u64) -> (File, Arc<FileExtent>, Mapping) {
         let mut file = tempfile::tempfile().expect("a temporary file");
         file.write_all(content).expect("room for a few bytes");
-        let extent = Arc::new(Extent::new(content.len() as u64));
+        let extent = Arc::new(FileExtent::new(content.len() as u64));
         let map = Mapping::new(&file, len, Arc::clone(&extent)).expect("maps").expect("below the limit");
         (file, extent, map)
     }
@@ -281,11 +281,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_file_reached_is_given_out() {
+    fn slices_stay_within_the_known_file_length() {
         let (mut file, extent, map) = mapped(b"one", 1 << 20);
         assert_eq!(map.slice(0..4), None);
         file.write_all(b"two").expect("room");
-        assert_eq!(map.slice(0..6), None, "nobody said that the file grew");
+        assert_eq!(map.slice(0..6), None, "the extent was not updated");
         extent.reached(6);
         assert_eq!(map.slice(0..6).expect("inside"), "onetwo");
         extent.reached(1 << 21);
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_out_can_not_be_written_again() {
+    fn sliced_bytes_cannot_be_written_again() {
         let (_file, extent, map) = mapped(b"departed", 8);
         assert!(extent.permits_write(0));
         let _slice = map.slice(2..4);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_is_not_given_out() {
+    fn unreadable_pages_yield_no_slice() {
         let (_file, extent, map) = mapped(&[7; 10_000], 1 << 20);
         assert_eq!(map.slice(5_000..10_000).expect("there").len(), 5_000);
         // Imitates a failing device: the extent claims pages that cannot be read.
@@ -318,15 +318,15 @@ mod tests {
     fn the_portable_paths_keep_the_same_promises() {
         system::portable::run(|| {
             a_slice_outlives_its_mapping_and_its_file();
-            only_what_the_file_reached_is_given_out();
-            what_can_not_be_read_is_not_given_out();
-            a_resident_slice_is_given_out_as_any_other();
+            slices_stay_within_the_known_file_length();
+            unreadable_pages_yield_no_slice();
+            resident_slice_has_the_same_bounds_and_write_protection();
             assert_eq!(HeldMemory::take(100_000).expect("there is memory").as_ref()[0], 1);
         });
     }
 
     #[test]
-    fn a_resident_slice_is_given_out_as_any_other() {
+    fn resident_slice_has_the_same_bounds_and_write_protection() {
         let (_file, extent, map) = mapped(b"abcdef", 1 << 20);
         assert_eq!(map.resident_slice(2..7), None, "the file ends before");
         assert!(extent.permits_write(0));
@@ -335,20 +335,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_just_written_is_resident_and_what_is_not_there_is_not() {
+    fn only_written_pages_are_resident() {
         let (file, extent, map) = mapped(&[7; 10_000], 1 << 20);
         assert!(map.is_resident(&(0..10_000)) && map.is_resident(&(9_999..10_000)));
-        assert!(!map.is_resident(&(0..10_001)), "nobody said that the file grew");
+        assert!(!map.is_resident(&(0..10_001)), "the extent was not updated");
         extent.reached(1 << 20);
         assert!(!map.is_resident(&(0..1 << 20)), "its pages were never there");
         assert!(!map.is_resident(&(5..5)) && !map.is_resident(&(0..(1 << 20) + 1)));
-        let hidden = Arc::new(Extent::new(10_000).hiding_residency(true));
+        let hidden = Arc::new(FileExtent::new(10_000).hiding_residency(true));
         let map = Mapping::new(&file, 10_000, hidden).expect("maps").expect("below the limit");
         assert!(!map.is_resident(&(0..10_000)), "the kernel would say so of any page");
     }
 
     #[test]
-    fn slots_come_back() {
+    fn dropped_map_slot_is_reusable() {
         let count = AtomicUsize::new(0);
         let first = Slot::take(&count, 2);
         let second = Slot::take(&count, 2);

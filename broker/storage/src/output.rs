@@ -71,12 +71,16 @@ impl Outputs {
     }
 
     /// Sets the base offset of the first segment.
-    pub(crate) fn begin_at(&mut self, base_offset: Offset) {
+    pub(crate) fn start_at(&mut self, base_offset: Offset) {
         self.next = base_offset;
     }
 
     /// Ensures that the current segment has space for the frame. Returns `false` if that needs a new serial.
-    pub(crate) fn has_place(&mut self, frame: &FrameHeader, is_compacted: bool) -> Result<bool, Failure> {
+    pub(crate) fn ensure_segment(
+        &mut self,
+        frame: &FrameHeader,
+        is_compacted: bool,
+    ) -> Result<bool, Failure> {
         let is_taken = self.current.as_ref().is_some_and(|current| {
             let relative = frame.next_offset().since(current.name.base_offset);
             current.position() + frame.frame_len() as u64 <= self.options.segment_bytes
@@ -96,7 +100,7 @@ impl Outputs {
 
     /// Adds a frame.
     pub(crate) fn push(&mut self, frame: &FrameHeader, bytes: [Bytes; 2]) -> Result<(), Failure> {
-        let current = self.current.as_mut().expect("there is a place");
+        let current = self.current.as_mut().expect("a segment is open");
         current.index.note(frame, current.position(), self.options.index_interval);
         current.first_append_time.get_or_insert(frame.append_time);
         current.last_append_time = frame.append_time;

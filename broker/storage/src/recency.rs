@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn many_logs_share_what_is_recent() {
+    fn logs_share_the_budget_of_recent_bytes() {
         const LOGS: u64 = 500;
         let logs: Vec<Recency> = (0..LOGS).map(|_| Recency::default()).collect();
         let (mut written_to_all, mut written) = (0, 0);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_write_makes_a_log_old_and_its_next_record_is_recent_at_once() {
+    fn writes_to_other_logs_age_a_log_but_not_its_next_record() {
         let recency = Recency::default();
         recency.mark(0, 0);
         assert_eq!(recency.recent_from_at(100, 100), 0);

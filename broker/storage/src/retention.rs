@@ -139,11 +139,11 @@ impl Log {
     pub fn note_growth(&mut self, now: RetentionClocks, is_new: bool) {
         let Some(uptime_ms) = now.uptime_ms() else { return };
         // The first check comes soon after the log is opened.
-        let looked_at_ms = self.looks_at_ages(uptime_ms).unwrap_or(uptime_ms);
-        let looked_at_ms = Some(looked_at_ms).filter(|_| is_new);
+        let checked_at_ms = self.record_age_check(uptime_ms).unwrap_or(uptime_ms);
+        let checked_at_ms = Some(checked_at_ms).filter(|_| is_new);
         let segments = self.segments();
         let written = segments.iter().rev().filter(|segment| !segment.is_empty());
-        let _ = written.take_while(|segment| segment.note_growth(looked_at_ms)).count();
+        let _ = written.take_while(|segment| segment.note_growth(checked_at_ms)).count();
     }
 
     /// Corrects the active segment's last append time if it came from a clock that was behind, and seals the
@@ -191,23 +191,23 @@ fn age_ms(segments: &[Arc<Segment>], now: RetentionClocks) -> u64 {
 /// # Errors
 /// If a file cannot be removed. A missing file is not an error.
 pub fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let names = or_gone(disk.list(dir))?;
+    let names = ignore_not_found(disk.list(dir))?;
     // The manifest is removed last, so that a half-deleted log fails to open instead of looking empty.
     for name in names.iter().filter(|name| *name != manifest::FILE_NAME) {
-        or_gone(disk.remove(&dir.join(name)))?;
+        ignore_not_found(disk.remove(&dir.join(name)))?;
     }
     if names.iter().any(|name| name == manifest::FILE_NAME) {
-        or_gone(disk.remove(&dir.join(manifest::FILE_NAME)))?;
+        ignore_not_found(disk.remove(&dir.join(manifest::FILE_NAME)))?;
     }
-    or_gone(disk.remove_dir(dir))?;
+    ignore_not_found(disk.remove_dir(dir))?;
     match dir.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => or_gone(disk.sync_dir(parent)),
+        Some(parent) if !parent.as_os_str().is_empty() => ignore_not_found(disk.sync_dir(parent)),
         _ => Ok(()),
     }
 }
 
 /// Treats `NotFound` as success.
-pub(crate) fn or_gone<T: Default>(done: io::Result<T>) -> io::Result<T> {
+pub(crate) fn ignore_not_found<T: Default>(done: io::Result<T>) -> io::Result<T> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         done => done,

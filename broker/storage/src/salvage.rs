@@ -27,7 +27,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::frames::{self, FrameBytes, Walk, WalkError};
 use crate::manifest::Manifest;
 use crate::recovery::FileBytes;
-use crate::retention::or_gone;
+use crate::retention::ignore_not_found;
 use crate::small_file::LoadError;
 
 /// Bytes read at once.
@@ -85,7 +85,7 @@ pub fn survey(
 ) -> io::Result<LogContents> {
     loop {
         let manifest = load_manifest(disk, dir, partition)?;
-        let names = or_gone(disk.list(dir))?;
+        let names = ignore_not_found(disk.list(dir))?;
         let (start, live) = live_segments(manifest.as_ref(), &names, end);
         let read = |aside| {
             IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside).contents()
@@ -119,7 +119,7 @@ pub fn each_frame_with_aside(
     partition: TopicPartition,
     each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
 ) -> io::Result<Option<Offset>> {
-    let names = or_gone(disk.list(dir))?;
+    let names = ignore_not_found(disk.list(dir))?;
     let aside = Aside::among(&names);
     if aside.files().is_empty() {
         return Ok(None);

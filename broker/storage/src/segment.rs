@@ -229,11 +229,11 @@ impl Segment {
 
     /// Returns whether frames were appended since the last age check. If so, they age from that check's
     /// uptime (ms), or by their append times alone if it is `None`.
-    pub(crate) fn note_growth(&self, looked_at_ms: Option<u64>) -> bool {
+    pub(crate) fn note_growth(&self, checked_at_ms: Option<u64>) -> bool {
         let position = self.position();
         let has_grown = self.aged_position.swap(position, Ordering::Relaxed) != position;
         if has_grown {
-            self.aged_from_ms.store(looked_at_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+            self.aged_from_ms.store(checked_at_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
         }
         has_grown
     }
@@ -265,7 +265,7 @@ impl Segment {
     }
 
     /// Whether `bytes` and `records` more, starting at `next_offset`, fit into this segment.
-    pub(crate) fn takes(&self, bytes: u64, records: u64, next_offset: Offset) -> bool {
+    pub(crate) fn fits(&self, bytes: u64, records: u64, next_offset: Offset) -> bool {
         let relative = next_offset.since(self.name.base_offset) + records;
         self.position() + bytes <= self.size_limit && relative <= u64::from(u32::MAX)
     }

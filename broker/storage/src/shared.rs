@@ -23,7 +23,7 @@ const OPEN_SEGMENTS_MAX: usize = 4;
 
 /// The state shared by a log and its readers. The owner publishes changes without blocking them.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedLog {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) seed: FrameSeed,
@@ -42,16 +42,16 @@ pub(crate) struct Shared {
     opened: Mutex<VecDeque<Arc<Segment>>>,
 }
 
-impl Shared {
+impl SharedLog {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         seed: FrameSeed,
         segments: Vec<Arc<Segment>>,
         bounds: Bounds,
-    ) -> Shared {
+    ) -> SharedLog {
         let size_bytes = segments.iter().map(|segment| segment.position()).sum();
-        Shared {
+        SharedLog {
             disk,
             dir,
             seed,
@@ -92,7 +92,7 @@ impl Shared {
     }
 
     /// Publishes the leader epochs to readers.
-    pub(crate) fn show_epochs(&self, epochs: &EpochCache) {
+    pub(crate) fn publish_epochs(&self, epochs: &EpochCache) {
         self.epochs.store(Arc::new(epochs.clone()));
     }
 
@@ -168,7 +168,7 @@ impl Shared {
 
     /// Takes over the contents of `other`, after the log was reopened. The high watermark does not go back,
     /// unless the log end does.
-    pub(crate) fn become_like(&self, other: &Shared) {
+    pub(crate) fn replace_with(&self, other: &SharedLog) {
         self.recency.forget();
         self.written.store(other.written(), Ordering::Release);
         self.cut(other.segments().to_vec(), other.log_start(), other.end());

@@ -225,7 +225,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_body_survives_its_seal(body in proptest::collection::vec(any::<u8>(), 0..=1000)) {
+        fn body_round_trips(body in proptest::collection::vec(any::<u8>(), 0..=1000)) {
             let bytes = seal(FORMAT, &body);
             prop_assert_eq!(bytes.len(), body.len() + SEAL_LEN);
             prop_assert_eq!(open(FORMAT, &bytes).expect("intact"), &body);
@@ -233,7 +233,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_damaged_or_what_was_sealed(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             if let Ok(body) = open(FORMAT, &bytes) {
                 prop_assert_eq!(seal(FORMAT, body), bytes);
             }
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_and_another_version_are_told_apart() {
+    fn wrong_magic_and_wrong_version_are_different_errors() {
         let bytes = seal(FORMAT, b"a");
         let other = Format { magic: *b"QOTH", ..FORMAT };
         assert!(matches!(open(other, &bytes), Err(LoadError::Damaged(_))));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_crash_left_is_in_nobodys_way() {
+    fn leftover_temporary_file_does_not_block_a_replace() {
         let disk = disk_with(b"old");
         put(&disk, "f.tmp", b"half of somethi");
         replace(&disk, dir(), "f", FORMAT, b"new").expect("room");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_fails_the_old_file_stays() {
+    fn failed_replace_leaves_an_intact_file() {
         for (fault, is_replaced) in [
             (Fault::WriteFails { nth: 1 }, false),
             (Fault::SyncFails { nth: 1 }, false),

@@ -76,10 +76,10 @@ impl Suspicion {
 
     /// Durably adds these reasons to the stored ones, and returns the union.
     pub(crate) fn add(self, disk: &dyn Disk, dir: &Path) -> io::Result<Suspicion> {
-        self.add_in(disk, &Turn::take(dir))
+        self.add_in(disk, &SuspicionLock::take(dir))
     }
 
-    fn add_in(self, disk: &dyn Disk, &Turn(dir): &Turn<'_>) -> io::Result<Suspicion> {
+    fn add_in(self, disk: &dyn Disk, &SuspicionLock(dir): &SuspicionLock<'_>) -> io::Result<Suspicion> {
         let before = Suspicion::load(disk, dir)?;
         let all = before.and(self);
         if all != before {
@@ -91,8 +91,8 @@ impl Suspicion {
     /// Like [`Suspicion::add`], for a disk that is already failing. If the write fails, an empty temporary
     /// file stays, from which the next open infers lost writes ([`unwritten_note`]).
     pub(crate) fn add_if_possible(self, disk: &dyn Disk, dir: &Path) {
-        let turn = Turn::take(dir);
-        let Err(error) = self.add_in(disk, &turn) else { return };
+        let lock = SuspicionLock::take(dir);
+        let Err(error) = self.add_in(disk, &lock) else { return };
         let named = disk.open(&dir.join(unwritten_note()), OpenMode::CreateNew);
         if named.is_err() {
             tracing::warn!(log = %dir.display(), %error, why = %self, "cannot store that this replica is suspect: a restart forgets it");
@@ -101,13 +101,13 @@ impl Suspicion {
 
     /// Durably replaces the stored reasons with these.
     pub(crate) fn store(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let _turn = Turn::take(dir);
+        let _lock = SuspicionLock::take(dir);
         small_file::replace(disk, dir, FILE_NAME, FORMAT, &[self.encode()])
     }
 
     /// Durably clears the stored reasons.
     pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let _turn = Turn::take(dir);
+        let _lock = SuspicionLock::take(dir);
         small_file::remove(disk, dir, FILE_NAME).map(drop)
     }
 
@@ -134,21 +134,21 @@ impl Suspicion {
 
 /// A lock on one log's `suspect` file. A sync and another job can fail at the same time. Without the lock,
 /// one could rename the other's empty temporary file, which would then read as damage.
-struct Turn<'a>(&'a Path);
+struct SuspicionLock<'a>(&'a Path);
 
 static TAKEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 static FREED: Condvar = Condvar::new();
 
-impl<'a> Turn<'a> {
-    fn take(dir: &'a Path) -> Turn<'a> {
+impl<'a> SuspicionLock<'a> {
+    fn take(dir: &'a Path) -> SuspicionLock<'a> {
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = FREED.wait_while(taken, |taken| taken.iter().any(|other| other == dir));
         taken.unwrap_or_else(PoisonError::into_inner).push(dir.to_owned());
-        Turn(dir)
+        SuspicionLock(dir)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SuspicionLock<'_> {
     fn drop(&mut self) {
         TAKEN.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| dir != self.0);
         FREED.notify_all();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn every_suspicion_survives_its_file_and_adds_to_the_others() {
+    fn suspicions_are_durable_and_accumulate() {
         let disk = SimDisk::new(1);
         assert_eq!(Suspicion::load(&disk, root()).expect("none"), Suspicion::default());
         let mut all = Suspicion::default();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_holds_everything() {
+    fn damaged_file_counts_as_every_suspicion() {
         let disk = SimDisk::new(1);
         Suspicion::LOST_WRITES.add(&disk, root()).expect("room");
         disk.flip_bit(&root().join(FILE_NAME), 12, 0);

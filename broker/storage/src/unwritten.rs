@@ -92,13 +92,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_says_whose_log_it_is(topic in any::<[u8; 16]>(), partition in any::<u32>()) {
+        fn marker_name_round_trips(topic in any::<[u8; 16]>(), partition in any::<u32>()) {
             let partition = TopicPartition { topic: TopicId(topic), partition: PartitionIndex(partition) };
             prop_assert_eq!(parse(&file_name(partition)), Some(partition));
         }
 
         #[test]
-        fn any_name_is_a_markers_or_not(name in "(unwritten-)?[0-9a-fA-F]{31,33}-?[-+0-9]{0,11}") {
+        fn only_canonical_marker_names_parse(name in "(unwritten-)?[0-9a-fA-F]{31,33}-?[-+0-9]{0,11}") {
             if let Some(partition) = parse(&name) {
                 prop_assert_eq!(file_name(partition), name);
             }

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::system::{self, Reserved};
 use super::{Disk, DiskFile, OpenMode};
-use crate::mmap::{Extent, Mapping};
+use crate::mmap::{FileExtent, Mapping};
 
 /// Only their owner may read records and metadata.
 const DIR_MODE: u32 = 0o700;
@@ -51,7 +51,7 @@ impl Disk for OsDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
-        let extent = Extent::new(file.metadata()?.len());
+        let extent = FileExtent::new(file.metadata()?.len());
         let extent = Arc::new(extent.hiding_residency(mode == OpenMode::Read && !is_writable(path)));
         Ok(Arc::new(OsFile { file, extent }))
     }
@@ -100,7 +100,7 @@ fn is_writable(path: &Path) -> bool {
 #[derive(Debug)]
 struct OsFile {
     file: File,
-    extent: Arc<Extent>,
+    extent: Arc<FileExtent>,
 }
 
 impl DiskFile for OsFile {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn allocated_space_reads_as_zeros_and_keeps_what_is_there() {
+    fn allocation_adds_zeros_and_keeps_existing_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = OsDisk.open(&dir.path().join("f"), OpenMode::CreateNew).expect("created");
         file.write_at(0, &[IoSlice::new(b"abc")]).expect("room");

@@ -57,7 +57,7 @@ fn bytes_are_read_as_written_and_holes_as_zeros() {
 }
 
 #[test]
-fn modes_are_kept_to() {
+fn open_modes_are_enforced() {
     on_each_disk(|disk, dir| {
         let path = dir.join("f");
         assert_eq!(kind(disk.open(&path, OpenMode::Read)), Some(io::ErrorKind::NotFound));
@@ -74,7 +74,7 @@ fn modes_are_kept_to() {
 }
 
 #[test]
-fn names_come_move_and_go() {
+fn files_and_directories_are_created_renamed_and_removed() {
     on_each_disk(|disk, dir| {
         disk.create_dir_all(&dir.join("b/c")).expect("room");
         disk.create_dir_all(&dir.join("b/c")).expect("already there");
@@ -104,7 +104,7 @@ fn names_come_move_and_go() {
 }
 
 #[test]
-fn what_is_not_there_is_not_found() {
+fn missing_paths_return_not_found() {
     on_each_disk(|disk, dir| {
         let missing = dir.join("missing");
         assert_eq!(kind(disk.list(&missing)), Some(io::ErrorKind::NotFound));

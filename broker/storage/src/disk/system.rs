@@ -145,7 +145,7 @@ mod native {
 
         /// A log grows its segment through a new descriptor each time, and every step walked the file from its beginning.
         #[test]
-        fn only_what_is_behind_the_end_is_allocated() {
+        fn only_the_range_past_the_end_is_allocated() {
             let dir = tempfile::tempdir().expect("a directory");
             let path = dir.path().join("f");
             File::create(&path).and_then(|file| file.set_len(8 * MIB)).expect("a hole");

@@ -132,7 +132,7 @@ pub struct SegmentReport {
 /// If there is no log, or on an I/O error. Damage is part of the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     let names = disk.list(dir).map_err(io_error(dir))?;
-    let (mut loaded, state) = told(dir, manifest::FILE_NAME, Manifest::load(disk, dir))?;
+    let (mut loaded, state) = file_state(dir, manifest::FILE_NAME, Manifest::load(disk, dir))?;
     let mut is_unwritten = false;
     if state == FileState::Missing {
         loaded = unwritten::manifest(disk, dir, &names).map_err(io_error(dir))?;
@@ -143,8 +143,8 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     }
     let clean =
         Checkpoint::peek_clean(disk, dir).map_err(io_error(&dir.join(checkpoint::CLEAN_FILE_NAME)))?;
-    let (point, checkpoint) = told(dir, checkpoint::FILE_NAME, Checkpoint::load(disk, dir))?;
-    let (cache, epochs_file) = told(dir, epochs::FILE_NAME, EpochCache::load(disk, dir))?;
+    let (point, checkpoint) = file_state(dir, checkpoint::FILE_NAME, Checkpoint::load(disk, dir))?;
+    let (cache, epochs_file) = file_state(dir, epochs::FILE_NAME, EpochCache::load(disk, dir))?;
     let listed = loaded.as_ref().map_or([].as_slice(), |manifest| &manifest.segments);
     let segments = listed
         .iter()
@@ -208,7 +208,7 @@ fn segment_report(
     let indexes = match covered {
         Some(covered) => {
             let loaded = SegmentIndex::load(disk, dir, entry.name, &covered);
-            told(dir, &entry.name.file(SegmentFile::OffsetIndex), loaded)?.1
+            file_state(dir, &entry.name.file(SegmentFile::OffsetIndex), loaded)?.1
         }
         None => FileState::Missing,
     };
@@ -234,7 +234,7 @@ fn segment_report(
 }
 
 /// Splits a load result into the value and the file's state.
-fn told<T>(
+fn file_state<T>(
     dir: &Path,
     name: &str,
     loaded: Result<T, LoadError>,

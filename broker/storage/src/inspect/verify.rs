@@ -13,7 +13,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SegmentEntry, SegmentFile};
 use crate::recovery::Corruption;
-use crate::recovery::scan::{self, Cut, Piece, Scan, Totals};
+use crate::recovery::scan::{self, Cut, Scan, ScannedSegment, Totals};
 use crate::{synced_end, unwritten};
 
 /// The result of verifying a whole log.
@@ -183,13 +183,13 @@ fn unusable(log: &LogReport, partition: Option<TopicPartition>) -> Option<Findin
     })
 }
 
-fn piece<'a>(disk: &'a dyn Disk, path: &Path, entry: SegmentEntry) -> io::Result<Piece<'a>> {
+fn piece<'a>(disk: &'a dyn Disk, path: &Path, entry: SegmentEntry) -> io::Result<ScannedSegment<'a>> {
     let (len, is_missing) = match disk.open(path, OpenMode::Read) {
         Ok(file) => (file.len()?, false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (0, true),
         Err(error) => return Err(error),
     };
-    Ok(Piece {
+    Ok(ScannedSegment {
         disk,
         path: path.to_owned(),
         entry,
@@ -223,7 +223,7 @@ fn whole_log(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
 }
 
 /// Reports records that are missing from the end although the clean marker or the checkpoint covers them.
-fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[Piece<'_>]) -> Option<Corruption> {
+fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[ScannedSegment<'_>]) -> Option<Corruption> {
     let end = scan.synced_end;
     if end <= scan.expected.max(manifest.log_start) {
         return None;
@@ -239,7 +239,7 @@ fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[Piece<'_>]) -> Option<Co
 }
 
 /// Whether the scan stopped at the point of the clean marker.
-fn is_end(scan: &Scan, pieces: &[Piece<'_>], cut: &Cut, clean: &Checkpoint) -> bool {
+fn is_end(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: &Cut, clean: &Checkpoint) -> bool {
     let piece = &pieces[cut.piece];
     let is_marked = clean.segment_serial == piece.entry.name.serial;
     let position = if is_marked { clean.position } else { 0 };
@@ -247,7 +247,7 @@ fn is_end(scan: &Scan, pieces: &[Piece<'_>], cut: &Cut, clean: &Checkpoint) -> b
     is_last && scan.expected == clean.next_offset && piece.position == position
 }
 
-fn torn_tail(scan: &Scan, pieces: &[Piece<'_>], cut: Cut) -> io::Result<Option<Finding>> {
+fn torn_tail(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: Cut) -> io::Result<Option<Finding>> {
     let Some(torn) = scan.torn_tail(pieces, &cut)? else {
         return Ok(None);
     };
@@ -316,7 +316,12 @@ impl Finding {
 }
 
 impl VerifyReport {
-    fn new(log: LogReport, scan: &Scan, pieces: &[Piece<'_>], finding: Option<Finding>) -> VerifyReport {
+    fn new(
+        log: LogReport,
+        scan: &Scan,
+        pieces: &[ScannedSegment<'_>],
+        finding: Option<Finding>,
+    ) -> VerifyReport {
         let segments = pieces.iter().map(|piece| SegmentCheck {
             file_name: piece.entry.name.file(SegmentFile::Log),
             base_offset: piece.entry.name.base_offset,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quire_protocol::frame::Chain;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::{Failure, FailureKind, Place, UpkeepDone};
+use super::{Failure, FailureKind, JobContext, MaintenanceDone};
 use crate::aside::{self, Aside};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{DiskFile, OpenMode};
@@ -28,7 +28,7 @@ use crate::manifest::{Manifest, Sealed, SegmentEntry};
 use crate::producers::ProducerSnapshot;
 use crate::recovery::{self, FileBytes};
 use crate::segment::{Extent, Segment};
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 use crate::{small_file, synced_end, unwritten};
 
@@ -36,12 +36,12 @@ use crate::{small_file, synced_end, unwritten};
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// The operation's name in errors.
-const BEGUN_ANEW: &str = "recording that the replica is reset";
+const RECORDING_RESET: &str = "recording that the replica is reset";
 
 /// The inputs of a truncation or reset.
 #[derive(Debug)]
 pub(crate) struct CutWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
     pub(crate) epochs: EpochCache,
     /// Files with unsynced frames. A truncation syncs them.
@@ -61,7 +61,7 @@ pub(crate) enum CutTo {
     /// Truncate to the last frame boundary at or before this offset.
     End(Offset),
     /// Reset to an empty log at this offset.
-    Anew(Offset),
+    Reset(Offset),
 }
 
 /// The state of a log after a cut.
@@ -90,22 +90,22 @@ struct Kept {
     point: Checkpoint,
 }
 
-impl Place {
-    pub(super) fn cut(&self, work: CutWork) -> Result<UpkeepDone, Failure> {
-        let begins_anew = matches!(work.to, CutTo::Anew(at) if !(work.is_new && at == Offset::ZERO));
+impl JobContext {
+    pub(super) fn cut(&self, work: CutWork) -> Result<MaintenanceDone, Failure> {
+        let is_reset = matches!(work.to, CutTo::Reset(at) if !(work.is_new && at == Offset::ZERO));
         // The replica must not lead until it has caught up, so it is marked suspect before its records are
         // removed.
-        let held = match begins_anew {
-            true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(BEGUN_ANEW))?,
+        let held = match is_reset {
+            true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(RECORDING_RESET))?,
             false => Suspicion::default(),
         };
         synced_end::remove(&*self.disk, &self.dir).map_err(fatal("removing the note of the synced end"))?;
         let done = match work.to {
             CutTo::End(to) => match self.truncate(&work, to)? {
                 Some(done) => done,
-                None => return Ok(UpkeepDone::CutRefused),
+                None => return Ok(MaintenanceDone::CutRefused),
             },
-            CutTo::Anew(at) => self.reset(&work, at)?,
+            CutTo::Reset(at) => self.reset(&work, at)?,
         };
         for entry in &work.manifest.segments {
             if !done.manifest.lists(entry.name) {
@@ -113,10 +113,10 @@ impl Place {
             }
         }
         // Other reasons for suspicion applied to the records that are now gone.
-        if begins_anew && held != Suspicion::UNCLEAN {
-            Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal(BEGUN_ANEW))?;
+        if is_reset && held != Suspicion::UNCLEAN {
+            Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal(RECORDING_RESET))?;
         }
-        Ok(UpkeepDone::Cut(Box::new(done)))
+        Ok(MaintenanceDone::Cut(Box::new(done)))
     }
 
     /// Truncates the log. Returns `None`, with the log unchanged, if it cannot be truncated at `to`.

@@ -24,12 +24,12 @@ use crate::producers::ProducerSnapshot;
 use crate::recovery;
 use crate::room::write_zeros;
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use crate::small_file::{self, ReplaceError};
 use crate::suspicion::Suspicion;
 use crate::unwritten;
 
-pub(crate) use compact::{Compaction, Plan, Source, StepError, Stepped, SwapWork, Written};
+pub(crate) use compact::{Compaction, Plan, SourceSegment, StepError, StepOutcome, SwapWork, Written};
 pub(crate) use cut::{CutDone, CutTo, CutWork};
 
 /// File work of one log. If it is dropped without running, the log waits for it forever.
@@ -77,25 +77,25 @@ pub struct JobDone {
 enum Task {
     Sync(SyncWork),
     /// One piece of a large sync.
-    WriteBack(Place, Arc<dyn DiskFile>, Range<u64>),
-    Upkeep(Place, UpkeepWork),
+    WriteBack(JobContext, Arc<dyn DiskFile>, Range<u64>),
+    Maintenance(JobContext, MaintenanceWork),
     Compact(Box<Compaction>),
-    GiveUp(Box<Compaction>),
+    Cancel(Box<Compaction>),
     /// Deletes the segments that a compaction replaced, or the output of a cancelled one.
-    Remove(Place, Vec<SegmentName>),
+    Remove(JobContext, Vec<SegmentName>),
 }
 
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Synced { point: Checkpoint, bytes: u64, result: io::Result<()> },
     WrittenBack { result: io::Result<()> },
-    Upkeep { result: Result<UpkeepDone, Failure> },
-    Compacted { result: Result<Stepped, StepError> },
+    Maintenance { result: Result<MaintenanceDone, Failure> },
+    Compacted { result: Result<StepOutcome, StepError> },
 }
 
 /// The log directory that a job works on.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct JobContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) is_marked_clean: bool,
@@ -103,7 +103,7 @@ pub(crate) struct Place {
 
 #[derive(Debug)]
 pub(crate) struct SyncWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     /// In the order in which they were written.
     pub(crate) files: Vec<Arc<dyn DiskFile>>,
     /// The durable point once all files are synced.
@@ -112,7 +112,7 @@ pub(crate) struct SyncWork {
 }
 
 #[derive(Debug)]
-pub(crate) enum UpkeepWork {
+pub(crate) enum MaintenanceWork {
     Open(OpenWork),
     Grow(GrowWork),
     Roll(RollWork),
@@ -123,7 +123,7 @@ pub(crate) enum UpkeepWork {
     CutNothing,
     /// Deletes set-aside segments that the log has replaced.
     DeleteAside(Vec<AsideFile>),
-    Judge(Verdict),
+    UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
     /// Stores a manifest whose only change is to allow compacted frames.
     Mark(Manifest),
@@ -131,7 +131,7 @@ pub(crate) enum UpkeepWork {
 
 /// A change to the replica's stored suspicion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum SuspicionUpdate {
     /// Adds these reasons.
     Suspect(Suspicion),
     /// Clears all reasons.
@@ -140,7 +140,7 @@ pub(crate) enum Verdict {
 
 #[derive(Debug)]
 pub(crate) struct OpenWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) segment: Arc<Segment>,
 }
 
@@ -157,7 +157,7 @@ pub(crate) struct GrowWork {
 
 #[derive(Debug)]
 pub(crate) struct RollWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
     /// The segment to seal at its current end.
     pub(crate) active: Option<Arc<Segment>>,
@@ -171,7 +171,7 @@ pub(crate) struct RollWork {
 
 #[derive(Debug)]
 pub(crate) struct RetainWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     /// The manifest without the removed segments.
     pub(crate) manifest: Manifest,
     pub(crate) removed: Vec<SegmentName>,
@@ -197,7 +197,7 @@ pub(crate) struct IndexToStore {
 }
 
 #[derive(Debug)]
-pub(crate) enum UpkeepDone {
+pub(crate) enum MaintenanceDone {
     Opened { file: Arc<dyn DiskFile>, writable: u64 },
     Grown { end: u64 },
     Rolled { manifest: Manifest, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64 },
@@ -207,7 +207,7 @@ pub(crate) enum UpkeepDone {
     CutNothing,
     CutRefused,
     AsideDeleted,
-    Judged(Verdict),
+    SuspicionUpdated(SuspicionUpdate),
     Compacted { manifest: Manifest, replaced: Vec<SegmentName> },
     Marked { manifest: Manifest },
 }
@@ -237,46 +237,48 @@ impl Job {
         Job { task: Task::Sync(work) }
     }
 
-    pub(crate) fn write_back(place: Place, file: Arc<dyn DiskFile>, range: Range<u64>) -> Job {
-        Job { task: Task::WriteBack(place, file, range) }
+    pub(crate) fn write_back(context: JobContext, file: Arc<dyn DiskFile>, range: Range<u64>) -> Job {
+        Job { task: Task::WriteBack(context, file, range) }
     }
 
-    pub(crate) fn upkeep(place: Place, work: UpkeepWork) -> Job {
-        Job { task: Task::Upkeep(place, work) }
+    pub(crate) fn maintenance(context: JobContext, work: MaintenanceWork) -> Job {
+        Job { task: Task::Maintenance(context, work) }
     }
 
     pub(crate) fn compact(compaction: Box<Compaction>) -> Job {
         Job { task: Task::Compact(compaction) }
     }
 
-    pub(crate) fn give_up(compaction: Box<Compaction>) -> Job {
-        Job { task: Task::GiveUp(compaction) }
+    pub(crate) fn cancel(compaction: Box<Compaction>) -> Job {
+        Job { task: Task::Cancel(compaction) }
     }
 
-    pub(crate) fn remove(place: Place, names: Vec<SegmentName>) -> Job {
-        Job { task: Task::Remove(place, names) }
+    pub(crate) fn remove(context: JobContext, names: Vec<SegmentName>) -> Job {
+        Job { task: Task::Remove(context, names) }
     }
 
     /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
             Task::Sync(_) | Task::WriteBack(..) => JobKind::Sync,
-            Task::Upkeep(_, UpkeepWork::Open(_)) => JobKind::Open,
-            Task::Upkeep(_, UpkeepWork::Grow(_)) => JobKind::Grow,
-            Task::Upkeep(_, UpkeepWork::Roll(_)) => JobKind::Roll,
-            Task::Upkeep(_, UpkeepWork::Retain(_) | UpkeepWork::DeleteAside(_)) => JobKind::Retain,
-            Task::Upkeep(_, UpkeepWork::Checkpoint(_)) => JobKind::Checkpoint,
-            Task::Upkeep(_, UpkeepWork::Cut(_) | UpkeepWork::CutNothing) => JobKind::Cut,
-            Task::Upkeep(_, UpkeepWork::Judge(_)) => JobKind::Judge,
-            Task::Upkeep(_, UpkeepWork::Swap(_)) => JobKind::Swap,
-            Task::Upkeep(_, UpkeepWork::Mark(_)) => JobKind::Mark,
-            Task::Compact(_) | Task::GiveUp(_) | Task::Remove(..) => JobKind::Compact,
+            Task::Maintenance(_, MaintenanceWork::Open(_)) => JobKind::Open,
+            Task::Maintenance(_, MaintenanceWork::Grow(_)) => JobKind::Grow,
+            Task::Maintenance(_, MaintenanceWork::Roll(_)) => JobKind::Roll,
+            Task::Maintenance(_, MaintenanceWork::Retain(_) | MaintenanceWork::DeleteAside(_)) => {
+                JobKind::Retain
+            }
+            Task::Maintenance(_, MaintenanceWork::Checkpoint(_)) => JobKind::Checkpoint,
+            Task::Maintenance(_, MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing) => JobKind::Cut,
+            Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::Judge,
+            Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
+            Task::Maintenance(_, MaintenanceWork::Mark(_)) => JobKind::Mark,
+            Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
         }
     }
 
     /// Whether it resets the whole log.
     pub fn is_reset(&self) -> bool {
-        matches!(&self.task, Task::Upkeep(_, UpkeepWork::Cut(CutWork { to: CutTo::Anew(_), .. })))
+        matches!(&self.task, Task::Maintenance(_, MaintenanceWork::Cut(CutWork { to: CutTo::Reset(_), .. })))
     }
 
     /// The bytes of frames that the job syncs; 0 for other jobs.
@@ -284,9 +286,9 @@ impl Job {
         match &self.task {
             Task::Sync(work) => work.bytes,
             Task::WriteBack(..)
-            | Task::Upkeep(..)
+            | Task::Maintenance(..)
             | Task::Compact(_)
-            | Task::GiveUp(_)
+            | Task::Cancel(_)
             | Task::Remove(..) => 0,
         }
     }
@@ -295,7 +297,11 @@ impl Job {
     pub fn compacted_bytes(&self) -> u64 {
         match &self.task {
             Task::Compact(_) => Compaction::step_bytes(),
-            Task::Sync(_) | Task::WriteBack(..) | Task::Upkeep(..) | Task::GiveUp(_) | Task::Remove(..) => 0,
+            Task::Sync(_)
+            | Task::WriteBack(..)
+            | Task::Maintenance(..)
+            | Task::Cancel(_)
+            | Task::Remove(..) => 0,
         }
     }
 
@@ -309,28 +315,28 @@ impl Job {
                 }
                 Outcome::Synced { point: work.point, bytes: work.bytes, result }
             }
-            Task::WriteBack(place, file, range) => {
+            Task::WriteBack(context, file, range) => {
                 let result = file.write_back(range);
                 if result.is_err() {
-                    Suspicion::LOST_WRITES.add_if_possible(&*place.disk, &place.dir);
+                    Suspicion::LOST_WRITES.add_if_possible(&*context.disk, &context.dir);
                 }
                 Outcome::WrittenBack { result }
             }
-            Task::Upkeep(place, work) => {
-                let result = place.run(work);
+            Task::Maintenance(context, work) => {
+                let result = context.run(work);
                 if result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal) {
-                    Suspicion::LOST_WRITES.add_if_possible(&*place.disk, &place.dir);
+                    Suspicion::LOST_WRITES.add_if_possible(&*context.disk, &context.dir);
                 }
-                Outcome::Upkeep { result }
+                Outcome::Maintenance { result }
             }
             Task::Compact(compaction) => Outcome::Compacted { result: compaction.step() },
-            Task::GiveUp(compaction) => {
+            Task::Cancel(compaction) => {
                 compaction.discard();
-                Outcome::Compacted { result: Ok(Stepped::GivenUp) }
+                Outcome::Compacted { result: Ok(StepOutcome::Finished) }
             }
-            Task::Remove(place, names) => {
-                names.iter().for_each(|name| recovery::remove_segment(&*place.disk, &place.dir, *name));
-                Outcome::Compacted { result: Ok(Stepped::GivenUp) }
+            Task::Remove(context, names) => {
+                names.iter().for_each(|name| recovery::remove_segment(&*context.disk, &context.dir, *name));
+                Outcome::Compacted { result: Ok(StepOutcome::Finished) }
             }
         };
         JobDone { outcome }
@@ -344,44 +350,44 @@ impl JobDone {
             Outcome::Synced { result, .. } | Outcome::WrittenBack { result } => {
                 result.map_err(|source| CloseError::Io { operation: "syncing the log", source })
             }
-            Outcome::Upkeep { result: Ok(_) } | Outcome::Compacted { .. } => Ok(()),
-            Outcome::Upkeep { result: Err(Failure { operation, error: source, .. }) } => {
+            Outcome::Maintenance { result: Ok(_) } | Outcome::Compacted { .. } => Ok(()),
+            Outcome::Maintenance { result: Err(Failure { operation, error: source, .. }) } => {
                 Err(CloseError::Io { operation, source })
             }
         }
     }
 }
 
-impl Place {
-    fn run(&self, work: UpkeepWork) -> Result<UpkeepDone, Failure> {
+impl JobContext {
+    fn run(&self, work: MaintenanceWork) -> Result<MaintenanceDone, Failure> {
         if self.is_marked_clean {
             small_file::remove(&*self.disk, &self.dir, checkpoint::CLEAN_FILE_NAME)
                 .map_err(Failure::of("removing the clean marker"))?;
         }
         match work {
-            UpkeepWork::Open(work) => self.open(&work),
-            UpkeepWork::Grow(work) => self.grow(&work),
-            UpkeepWork::Roll(work) => self.roll(work),
-            UpkeepWork::Retain(work) => self.retain(work),
-            UpkeepWork::Checkpoint(work) => self.checkpoint(work),
-            UpkeepWork::Cut(work) => self.cut(work),
-            UpkeepWork::CutNothing => Ok(UpkeepDone::CutNothing),
-            UpkeepWork::DeleteAside(files) => {
+            MaintenanceWork::Open(work) => self.open(&work),
+            MaintenanceWork::Grow(work) => self.grow(&work),
+            MaintenanceWork::Roll(work) => self.roll(work),
+            MaintenanceWork::Retain(work) => self.retain(work),
+            MaintenanceWork::Checkpoint(work) => self.checkpoint(work),
+            MaintenanceWork::Cut(work) => self.cut(work),
+            MaintenanceWork::CutNothing => Ok(MaintenanceDone::CutNothing),
+            MaintenanceWork::DeleteAside(files) => {
                 for aside in files {
                     recovery::remove_garbage(&*self.disk, &self.dir, &aside.file.name);
                 }
-                Ok(UpkeepDone::AsideDeleted)
+                Ok(MaintenanceDone::AsideDeleted)
             }
-            UpkeepWork::Judge(verdict) => self.judge(verdict),
-            UpkeepWork::Swap(work) => self.swap(work),
-            UpkeepWork::Mark(manifest) => {
+            MaintenanceWork::UpdateSuspicion(suspicion_update) => self.update_suspicion(suspicion_update),
+            MaintenanceWork::Swap(work) => self.swap(work),
+            MaintenanceWork::Mark(manifest) => {
                 self.replace_manifest(&manifest)?;
-                Ok(UpkeepDone::Marked { manifest })
+                Ok(MaintenanceDone::Marked { manifest })
             }
         }
     }
 
-    fn open(&self, work: &OpenWork) -> Result<UpkeepDone, Failure> {
+    fn open(&self, work: &OpenWork) -> Result<MaintenanceDone, Failure> {
         let failed = Failure::of("opening the active segment");
         recovery::load_active_index(&work.shared, &work.segment)
             .map_err(Failure::of("reading the active segment"))?;
@@ -395,17 +401,17 @@ impl Place {
                 len => Ok((file, len)),
             })
             .map_err(failed)?;
-        Ok(UpkeepDone::Opened { file, writable })
+        Ok(MaintenanceDone::Opened { file, writable })
     }
 
-    fn grow(&self, work: &GrowWork) -> Result<UpkeepDone, Failure> {
+    fn grow(&self, work: &GrowWork) -> Result<MaintenanceDone, Failure> {
         let path = self.dir.join(&work.file_name);
         // Uses its own descriptor: a lost write is reported once per open descriptor, and this job must not
         // consume the report that the log's sync needs.
         let file =
             self.disk.open(&path, OpenMode::ReadWrite).map_err(Failure::of("opening the active segment"))?;
         self.prepare(&*file, work.from, work.needed, work.end, work.is_zeroed)
-            .map(|end| UpkeepDone::Grown { end })
+            .map(|end| MaintenanceDone::Grown { end })
     }
 
     /// Allocates up to `end`, or only up to `needed` on a full disk. Returns the end of the allocated space.
@@ -434,7 +440,7 @@ impl Place {
         Ok(end)
     }
 
-    fn roll(&self, work: RollWork) -> Result<UpkeepDone, Failure> {
+    fn roll(&self, work: RollWork) -> Result<MaintenanceDone, Failure> {
         if work.manifest.is_full() {
             let error = io::Error::other("the log has as many segments as it may have");
             return Err(Failure { operation: "adding a segment", error, kind: FailureKind::TooManySegments });
@@ -465,7 +471,7 @@ impl Place {
                 kind: FailureKind::Fatal,
             })?;
         }
-        Ok(UpkeepDone::Rolled { manifest, name, file, writable })
+        Ok(MaintenanceDone::Rolled { manifest, name, file, writable })
     }
 
     fn create_segment(&self, name: SegmentName) -> Result<Arc<dyn DiskFile>, Failure> {
@@ -488,7 +494,7 @@ impl Place {
         })
     }
 
-    fn retain(&self, work: RetainWork) -> Result<UpkeepDone, Failure> {
+    fn retain(&self, work: RetainWork) -> Result<MaintenanceDone, Failure> {
         let RetainWork { shared, manifest, removed } = work;
         self.replace_manifest(&manifest).or_else(|failure| {
             if failure.kind != FailureKind::DiskFull {
@@ -504,10 +510,10 @@ impl Place {
         for name in &removed {
             recovery::remove_segment(&*self.disk, &self.dir, *name);
         }
-        Ok(UpkeepDone::Retained { manifest, removed: removed.len() })
+        Ok(MaintenanceDone::Retained { manifest, removed: removed.len() })
     }
 
-    fn checkpoint(&self, work: CheckpointWork) -> Result<UpkeepDone, Failure> {
+    fn checkpoint(&self, work: CheckpointWork) -> Result<MaintenanceDone, Failure> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         for IndexToStore { segment, sealed, index, .. } in &work.indexes {
             index.store(disk, dir, segment.name(), sealed).map_err(Failure::of("writing an index"))?;
@@ -518,17 +524,17 @@ impl Place {
         work.epochs.store(disk, dir).map_err(Failure::of("writing the leader epochs"))?;
         work.checkpoint.store(disk, dir).map_err(Failure::of("writing a checkpoint"))?;
         let stored = work.indexes.into_iter().filter(|index| index.is_final).map(|index| index.segment);
-        Ok(UpkeepDone::Checkpointed { checkpoint: work.checkpoint, stored: stored.collect() })
+        Ok(MaintenanceDone::Checkpointed { checkpoint: work.checkpoint, stored: stored.collect() })
     }
 
-    fn judge(&self, verdict: Verdict) -> Result<UpkeepDone, Failure> {
+    fn update_suspicion(&self, suspicion_update: SuspicionUpdate) -> Result<MaintenanceDone, Failure> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
-        let noted = match verdict {
-            Verdict::Suspect(why) => why.add(disk, dir).map(drop),
-            Verdict::Trusted => Suspicion::remove(disk, dir),
+        let noted = match suspicion_update {
+            SuspicionUpdate::Suspect(why) => why.add(disk, dir).map(drop),
+            SuspicionUpdate::Trusted => Suspicion::remove(disk, dir),
         };
         noted.map_err(Failure::of("noting what is held against the replica"))?;
-        Ok(UpkeepDone::Judged(verdict))
+        Ok(MaintenanceDone::SuspicionUpdated(suspicion_update))
     }
 }
 

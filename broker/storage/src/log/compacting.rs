@@ -11,7 +11,7 @@ use super::work::state::Due;
 use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{
-    Compaction, Failure, FailureKind, Job, Plan, Source, StepError, Stepped, SwapWork, Written,
+    Compaction, Failure, FailureKind, Job, Plan, SourceSegment, StepError, StepOutcome, SwapWork, Written,
 };
 use crate::manifest::{Compacted, SegmentEntry, SegmentName};
 use crate::recovery::DirectoryState;
@@ -52,11 +52,11 @@ impl Default for CompactionSettings {
 #[derive(Debug, Default)]
 pub(super) struct Compacting {
     /// A step is running.
-    pub(super) is_under_way: bool,
+    pub(super) is_running: bool,
     /// The compaction in progress must be abandoned.
     is_cancelled: bool,
     /// The copy that is due, with the settings at the time of the decision.
-    wanted: Option<Wanted>,
+    wanted: Option<CopyKind>,
     /// Whether the copy that was decided last is a merge.
     pub(super) is_merge: bool,
     /// Segments that left the manifest and whose files still exist.
@@ -64,7 +64,7 @@ pub(super) struct Compacting {
     /// When the last copy was decided.
     decided_at: Timestamp,
     /// After a full disk, no copy starts before this time.
-    put_off_until: Option<Timestamp>,
+    postponed_until: Option<Timestamp>,
     /// The compaction in progress, between two steps.
     compaction: Option<Box<Compaction>>,
     /// Output segments that are not in the manifest yet.
@@ -82,13 +82,13 @@ pub(super) struct Compacting {
 impl Compacting {
     /// Whether a compaction has started and is not cleaned up yet.
     pub(super) fn is_busy(&self) -> bool {
-        self.is_under_way || self.compaction.is_some() || self.written.is_some() || !self.replaced.is_empty()
+        self.is_running || self.compaction.is_some() || self.written.is_some() || !self.replaced.is_empty()
     }
 }
 
 /// Which kind of copy is due.
 #[derive(Debug, Clone, Copy)]
-enum Wanted {
+enum CopyKind {
     Compaction(CompactionSettings),
     Merge(MergeSettings),
 }
@@ -111,11 +111,11 @@ impl Log {
     /// Retention pauses meanwhile. Compaction needs disk space for a copy of its input, and is otherwise
     /// postponed for [`limits::COMPACTION_RETRY_INTERVAL`]. Call this periodically.
     pub fn compact(&mut self, now: Timestamp, settings: &CompactionSettings) {
-        if !self.may_begin_copy(now) {
+        if !self.may_start_copy(now) {
             return;
         }
         let eligible = self.eligible(now, settings);
-        if self.is_active_to_be_sealed(now, settings, &eligible) {
+        if self.should_seal_active(now, settings, &eligible) {
             self.seal_active();
         }
         let dirty = eligible.dirty_bytes;
@@ -132,7 +132,7 @@ impl Log {
                     .sealed
                     .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
         if is_dirty || is_overdue || has_expired {
-            self.want(Wanted::Compaction(*settings), eligible.count, now);
+            self.schedule_copy(CopyKind::Compaction(*settings), eligible.count, now);
         }
     }
 
@@ -140,22 +140,22 @@ impl Log {
     /// a merge works like [`Log::compact`].
     pub fn merge(&mut self, now: Timestamp, settings: &MergeSettings) {
         let settled = self.sealed_below(self.high_watermark().min(self.durable.next_offset));
-        if self.may_begin_copy(now) && settings.choose(&self.manifest, settled, now).is_some() {
-            self.want(Wanted::Merge(*settings), settled, now);
+        if self.may_start_copy(now) && settings.choose(&self.manifest, settled, now).is_some() {
+            self.schedule_copy(CopyKind::Merge(*settings), settled, now);
         }
     }
 
-    fn may_begin_copy(&self, now: Timestamp) -> bool {
+    fn may_start_copy(&self, now: Timestamp) -> bool {
         !(self.is_poisoned() || self.is_corrupt() || self.is_cutting() || self.is_compacting())
-            && self.compacting.put_off_until.is_none_or(|until| until <= now)
+            && self.compacting.postponed_until.is_none_or(|until| until <= now)
     }
 
     /// Schedules a copy of segments among the first `count`.
-    fn want(&mut self, wanted: Wanted, count: usize, now: Timestamp) {
+    fn schedule_copy(&mut self, wanted: CopyKind, count: usize, now: Timestamp) {
         self.compacting.wanted = Some(wanted);
-        self.compacting.is_merge = matches!(wanted, Wanted::Merge(_));
+        self.compacting.is_merge = matches!(wanted, CopyKind::Merge(_));
         self.compacting.decided_at = now;
-        self.compacting.put_off_until = None;
+        self.compacting.postponed_until = None;
         let last = self.manifest.segments[count - 1].sealed;
         // The checkpoint also removes the clean marker. That must precede the output files, which a clean
         // open would not delete.
@@ -214,16 +214,17 @@ impl Log {
     }
 
     /// Cancels a due or running compaction for lack of disk space, and delays the next one.
-    pub(super) fn put_off_compaction(&mut self) {
+    pub(super) fn postpone_compaction(&mut self) {
         if self.is_compacting() {
-            self.wait_with_compaction();
+            self.delay_next_compaction();
         }
         self.cancel_compaction();
     }
 
-    fn wait_with_compaction(&mut self) {
+    fn delay_next_compaction(&mut self) {
         let wait_ms = limits::COMPACTION_RETRY_INTERVAL.as_millis() as i64;
-        self.compacting.put_off_until = Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
+        self.compacting.postponed_until =
+            Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
     }
 
     /// Takes the read error that compaction hit, if any. Handle it like a reader's, with
@@ -274,12 +275,7 @@ impl Log {
 
     /// Whether to seal the active segment early, so that a quiet log is compacted without waiting for a full
     /// segment.
-    fn is_active_to_be_sealed(
-        &self,
-        now: Timestamp,
-        settings: &CompactionSettings,
-        eligible: &Eligible,
-    ) -> bool {
+    fn should_seal_active(&self, now: Timestamp, settings: &CompactionSettings, eligible: &Eligible) -> bool {
         let Some(active) = &self.active else { return false };
         let len = active.segment.position();
         let is_large = len >= limits::COMPACTION_SEAL_BYTES_MIN.min(active.segment.size_limit() / 2)
@@ -289,16 +285,16 @@ impl Log {
 
     /// Returns the next step of a due or running compaction.
     pub(super) fn next_compaction(&mut self) -> Option<Job> {
-        if self.compacting.is_under_way {
+        if self.compacting.is_running {
             return None;
         }
         if let Some(job) = self.remove_replaced() {
-            self.compacting.is_under_way = true;
+            self.compacting.is_running = true;
             return Some(job);
         }
         if std::mem::take(&mut self.compacting.is_cancelled) {
-            let job = self.give_up();
-            self.compacting.is_under_way |= job.is_some();
+            let job = self.cancel_job();
+            self.compacting.is_running |= job.is_some();
             return job;
         }
         if self.compacting.compaction.is_none() {
@@ -314,13 +310,13 @@ impl Log {
             compaction.give_serial(self.manifest.next_serial);
             self.manifest.next_serial += 1;
         }
-        self.compacting.is_under_way = true;
+        self.compacting.is_running = true;
         self.compacting.compaction.take().map(Job::compact)
     }
 
     fn remove_replaced(&mut self) -> Option<Job> {
         let replaced = std::mem::take(&mut self.compacting.replaced);
-        (!replaced.is_empty()).then(|| Job::remove(self.place(), replaced))
+        (!replaced.is_empty()).then(|| Job::remove(self.context(), replaced))
     }
 
     /// Records the segments that the compacted ones have replaced in the manifest.
@@ -328,12 +324,12 @@ impl Log {
         self.compacting.replaced = replaced;
     }
 
-    fn give_up(&mut self) -> Option<Job> {
+    fn cancel_job(&mut self) -> Option<Job> {
         if let Some(written) = self.compacting.written.take() {
             let names = written.entries.iter().map(|entry| entry.name).collect();
-            return Some(Job::remove(self.place(), names));
+            return Some(Job::remove(self.context(), names));
         }
-        self.compacting.compaction.take().map(Job::give_up)
+        self.compacting.compaction.take().map(Job::cancel)
     }
 
     /// Plans the due copy, once a checkpoint covers its segments.
@@ -350,8 +346,8 @@ impl Log {
             return None;
         }
         match wanted {
-            Wanted::Compaction(settings) => self.plan_compaction(now, &settings),
-            Wanted::Merge(settings) => self.plan_merge(now, &settings),
+            CopyKind::Compaction(settings) => self.plan_compaction(now, &settings),
+            CopyKind::Merge(settings) => self.plan_merge(now, &settings),
         }
     }
 
@@ -373,10 +369,10 @@ impl Log {
         })
     }
 
-    fn sources(&self, range: Range<usize>) -> Vec<Source> {
+    fn sources(&self, range: Range<usize>) -> Vec<SourceSegment> {
         let source = |(entry, segment): (&SegmentEntry, &Arc<Segment>)| {
             assert_eq!(entry.name, segment.name(), "readers see what the manifest lists");
-            Some(Source { segment: Arc::clone(segment), sealed: entry.sealed? })
+            Some(SourceSegment { segment: Arc::clone(segment), sealed: entry.sealed? })
         };
         self.manifest.segments[range.clone()]
             .iter()
@@ -410,12 +406,12 @@ impl Log {
         })
     }
 
-    pub(super) fn compaction_stepped(&mut self, result: Result<Stepped, StepError>) -> Completed {
-        self.compacting.is_under_way = false;
+    pub(super) fn compaction_stepped(&mut self, result: Result<StepOutcome, StepError>) -> Completed {
+        self.compacting.is_running = false;
         match result {
-            Ok(Stepped::Again(compaction)) => self.compacting.compaction = Some(compaction),
-            Ok(Stepped::Written(written)) => self.compacting.written = Some(written),
-            Ok(Stepped::GivenUp) => {}
+            Ok(StepOutcome::Again(compaction)) => self.compacting.compaction = Some(compaction),
+            Ok(StepOutcome::Written(written)) => self.compacting.written = Some(written),
+            Ok(StepOutcome::Finished) => {}
             Err(StepError::Unreadable(error)) => self.compacting.damage = Some(error),
             Err(StepError::Failed(Failure { operation, error, kind: FailureKind::Fatal })) => {
                 let reason = self.poison(operation, &error);
@@ -423,7 +419,7 @@ impl Log {
             }
             Err(StepError::Failed(Failure { operation, error, .. })) => {
                 tracing::warn!(log = %self.shared.dir.display(), operation, %error, "compacting or merging is postponed");
-                self.wait_with_compaction();
+                self.delay_next_compaction();
             }
         }
         self.compacting.is_cancelled &= self.compacting.is_busy();
@@ -439,12 +435,12 @@ impl Log {
         let count = written.sources.len();
         let names = self.manifest.segments.iter().map(|entry| entry.name);
         let first = names.clone().position(|name| name == written.sources[0]).unwrap_or(0);
-        let is_as_it_was = names.skip(first).take(count).eq(written.sources.iter().copied());
+        let is_unchanged = names.skip(first).take(count).eq(written.sources.iter().copied());
         let after =
             self.manifest.segments.len() - count.min(self.manifest.segments.len()) + written.entries.len();
         // The tombstone limit may have decreased meanwhile, because a replica lost records.
         let is_early = written.tombstones_gone_to > self.compacting.tombstones_to;
-        if !is_as_it_was || is_early || after > limits::SEGMENTS_MAX {
+        if !is_unchanged || is_early || after > limits::SEGMENTS_MAX {
             self.compacting.written = Some(written);
             self.compacting.is_cancelled = true;
             return None;
@@ -481,7 +477,7 @@ impl Log {
     /// Removes the files of an unfinished compaction before the log closes.
     pub(super) fn drop_compaction(&mut self) {
         self.compacting.wanted = None;
-        for job in self.remove_replaced().into_iter().chain(self.give_up()) {
+        for job in self.remove_replaced().into_iter().chain(self.cancel_job()) {
             let _ = job.run();
         }
     }

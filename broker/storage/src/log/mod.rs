@@ -29,14 +29,14 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError};
-use crate::jobs::{Verdict, lack_of};
+use crate::jobs::{SuspicionUpdate, lack_of};
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
 use crate::poison::{Lack, Poison, PoisonReason};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
-use crate::recovery::{self, Absent, Corruption, DirectoryState, Recovered, RecoveryReport};
+use crate::recovery::{self, Corruption, DirectoryState, IfMissing, Recovered, RecoveryReport};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 
 use compacting::Compacting;
@@ -111,7 +111,7 @@ pub struct AppendContext {
 /// One partition's log, owned by one thread.
 #[derive(Debug)]
 pub struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     options: LogOptions,
     /// Equals the manifest on disk, unless the disk was too full for recovery to store it.
     manifest: Manifest,
@@ -143,7 +143,7 @@ pub struct Log {
     /// The latest producer snapshot. It waits for a checkpoint that covers its offset.
     producers: Option<ProducerSnapshot>,
     /// The offset that the latest producer snapshot covers.
-    producers_told_to: Offset,
+    producer_snapshot_offset: Offset,
 }
 
 /// The segment that receives appends.
@@ -170,7 +170,7 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, Absent::Created, false)?;
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Create, false)?;
         Ok(Log::from_recovered(recovered, options))
     }
 
@@ -184,7 +184,7 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, Absent::Refused, false)?;
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, false)?;
         Ok(Log::from_recovered(recovered, options))
     }
 
@@ -200,7 +200,7 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, Absent::Refused, true)?;
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, true)?;
         Ok(Log::from_recovered(recovered, options))
     }
 
@@ -222,7 +222,7 @@ impl Log {
         let tail = Checkpoint { leader_epoch: tail.leader_epoch.max(latest), ..tail };
         let durable = if failure.is_some() { durable } else { tail };
         let high_watermark = shared.high_watermark();
-        shared.show_epochs(&epochs);
+        shared.publish_epochs(&epochs);
         let log = Log {
             shared,
             options,
@@ -243,7 +243,7 @@ impl Log {
             suspicion: report.suspicion,
             aside,
             producers: None,
-            producers_told_to: tail.next_offset,
+            producer_snapshot_offset: tail.next_offset,
         };
         (log, report)
     }
@@ -392,7 +392,7 @@ impl Log {
     /// Redirects the readers of this partition's previous `Log`, which must not be written any more, to this
     /// one.
     pub fn serve(&mut self, readers: &LogReader) {
-        self.shared = readers.go_on_with(&self.shared);
+        self.shared = readers.switch_to(&self.shared);
     }
 
     /// Whether [`Log::restart_at`] can clear a failed write or sync. It cannot before the first segment,
@@ -415,7 +415,7 @@ impl Log {
     /// job stores the mark, because recovery may not scan the damaged frame.
     pub fn mark_corrupt(&mut self) {
         self.is_marked_corrupt = true;
-        self.maintenance.due.verdict = Some(Verdict::Suspect(Suspicion::DAMAGED));
+        self.maintenance.due.suspicion_update = Some(SuspicionUpdate::Suspect(Suspicion::DAMAGED));
     }
 
     /// Why this replica is suspect: reasons that recovery found, and stored ones that were not cleared yet.
@@ -427,7 +427,7 @@ impl Log {
     /// has every committed record. Only a reset clears damage.
     pub fn trust(&mut self) {
         if self.suspicion.is_any() && !self.is_corrupt() {
-            self.maintenance.due.verdict = Some(Verdict::Trusted);
+            self.maintenance.due.suspicion_update = Some(SuspicionUpdate::Trusted);
             self.aside.log_is_complete_at(self.tail.next_offset);
         }
     }
@@ -438,7 +438,7 @@ impl Log {
     pub fn wants_producers(&self) -> bool {
         let is_storable = self.maintenance.due.contains(Due::Checkpoint)
             && self.durable.next_offset == self.tail.next_offset;
-        self.producers_told_to < self.tail.next_offset
+        self.producer_snapshot_offset < self.tail.next_offset
             && self.is_checkpoint_near()
             && (self.producers.is_none() || is_storable)
     }
@@ -449,15 +449,18 @@ impl Log {
     /// # Panics
     /// If it exceeds the size limit.
     pub fn keep_producers(&mut self, bytes: Bytes) {
-        assert!(bytes.len() <= limits::PRODUCER_SNAPSHOT_BYTES_MAX, "no owner knows as much");
-        self.producers_told_to = self.tail.next_offset;
+        assert!(
+            bytes.len() <= limits::PRODUCER_SNAPSHOT_BYTES_MAX,
+            "the producer snapshot is within its limit"
+        );
+        self.producer_snapshot_offset = self.tail.next_offset;
         self.producers = Some(ProducerSnapshot { covers: self.tail.next_offset, bytes });
     }
 
     /// Closes the files and maps of an idle log, and schedules a checkpoint. The next append schedules a job
     /// that reopens it. Does nothing while data is unsynced or a job runs.
     pub fn rest(&mut self) {
-        if self.flush.unsynced_bytes > 0 || self.flush.is_under_way || self.maintenance.running.is_some() {
+        if self.flush.unsynced_bytes > 0 || self.flush.is_running || self.maintenance.running.is_some() {
             return;
         }
         if let Some(active) = &mut self.active {
@@ -500,7 +503,7 @@ impl Log {
     /// # Errors
     /// If the log cannot be marked clean. The next open then recovers it.
     pub fn close(mut self) -> Result<(), CloseError> {
-        if self.flush.is_under_way || self.maintenance.running.is_some() || self.compacting.is_under_way {
+        if self.flush.is_running || self.maintenance.running.is_some() || self.compacting.is_running {
             return Err(CloseError::JobUnderWay);
         }
         self.drop_compaction();
@@ -509,7 +512,7 @@ impl Log {
         }
         if self.is_corrupt() {
             self.remove_clean_marker()?;
-            if let Some(Verdict::Suspect(why)) = self.maintenance.due.verdict {
+            if let Some(SuspicionUpdate::Suspect(why)) = self.maintenance.due.suspicion_update {
                 why.add_if_possible(&*self.shared.disk, &self.shared.dir);
             }
             return Err(CloseError::Corrupt);
@@ -558,7 +561,7 @@ impl Log {
             return Err(SpaceWanted::Open);
         };
         let position = active.segment.position();
-        if position > 0 && !active.segment.takes(bytes, records, self.tail.next_offset) {
+        if position > 0 && !active.segment.fits(bytes, records, self.tail.next_offset) {
             return Err(SpaceWanted::Roll { bytes });
         }
         if position + bytes > active.writable {
@@ -670,7 +673,7 @@ impl Log {
         let is_new = self.epochs.assign(leader_epoch, start_offset).expect("epochs and offsets increase");
         self.tail.leader_epoch = leader_epoch;
         if is_new {
-            self.shared.show_epochs(&self.epochs);
+            self.shared.publish_epochs(&self.epochs);
         }
         is_new
     }

@@ -36,8 +36,8 @@ impl Log {
             let records = last.next_offset().since(self.tail.next_offset);
             let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
             let file = self.prepare(bytes, records)?;
-            self.note_compacted(&headers)?;
-            self.note_behind(&headers)?;
+            self.require_compacted_mark(&headers)?;
+            self.require_behind_mark(&headers)?;
             self.write_frames(&*file, &frames)?;
             self.appended(&headers);
             self.is_chain_known = true;
@@ -48,7 +48,7 @@ impl Log {
 
     /// Holds back the first compacted frame until the manifest has a newer log version, because older
     /// releases treat compaction gaps as damage.
-    fn note_compacted(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
+    fn require_compacted_mark(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let is_noted = self.manifest.compacted.is_some();
         if is_noted || !headers.iter().any(|header| header.is_compacted) {
             return Ok(());
@@ -64,7 +64,7 @@ impl Log {
     /// Holds back frames whose durable floor is above this replica's durable end until the checkpoint has
     /// `is_behind` set. Otherwise recovery would treat that floor as proof that a torn frame had been synced
     /// here.
-    fn note_behind(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
+    fn require_behind_mark(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let durable = self.durable.next_offset;
         let Some(last) = headers.iter().rfind(|header| header.durable_floor > durable) else {
             return Ok(());
@@ -129,7 +129,7 @@ impl Log {
     /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
     /// passed them again, and the replica is suspect until [`Log::trust`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
-        self.maintenance.due.cut = Some(CutTo::Anew(at));
+        self.maintenance.due.cut = Some(CutTo::Reset(at));
     }
 
     /// Schedules moving the log start to `to`, and deleting the whole segments below it.
@@ -173,10 +173,10 @@ impl Log {
     }
 
     /// Applies a completed truncation or reset, and returns the new log end.
-    pub(super) fn was_cut(&mut self, done: CutDone) -> Offset {
+    pub(super) fn apply_cut(&mut self, done: CutDone) -> Offset {
         let CutDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
         let end = point.next_offset;
-        let is_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
+        let is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
         self.shared.cut(segments, manifest.log_start, end);
         self.manifest = manifest;
         self.active = None;
@@ -184,14 +184,15 @@ impl Log {
         self.durable = point;
         self.is_chain_known = is_chain_known;
         self.epochs = epochs;
-        self.shared.show_epochs(&self.epochs);
+        self.shared.publish_epochs(&self.epochs);
         self.acked_unsynced_to = self.acked_unsynced_to.min(end);
         self.behind_to = self.behind_to.min(end);
         self.flush.unsynced_bytes = 0;
         self.flush.sealed.clear();
         self.flush.written_back = None;
-        self.producers = self.producers.take().filter(|known| known.covers <= end && !is_anew);
-        self.producers_told_to = self.producers.as_ref().map_or(self.start_offset(), |known| known.covers);
+        self.producers = self.producers.take().filter(|known| known.covers <= end && !is_reset);
+        self.producer_snapshot_offset =
+            self.producers.as_ref().map_or(self.start_offset(), |known| known.covers);
         if let Some(aside) = aside {
             self.aside = aside;
             self.poison = Poison::default();
@@ -200,10 +201,10 @@ impl Log {
             let is_unwritten = is_new && self.aside.files().is_empty();
             self.suspicion = if is_unwritten { Suspicion::default() } else { Suspicion::UNCLEAN };
         }
-        let verdict = self.maintenance.due.verdict.take().filter(|_| !is_anew);
+        let suspicion_update = self.maintenance.due.suspicion_update.take().filter(|_| !is_reset);
         let directory = if is_new { DirectoryState::Unwritten } else { DirectoryState::InUse };
         self.maintenance = Maintenance::new(directory, end, self.high_watermark());
-        self.maintenance.due.verdict = verdict;
+        self.maintenance.due.suspicion_update = suspicion_update;
         self.forget_compaction();
         end
     }

@@ -3,7 +3,7 @@
 use quire_protocol::ids::Offset;
 use quire_protocol::limits;
 
-use super::source::Source;
+use super::source::SegmentView;
 use super::{LogReader, Residency};
 use crate::error::ReadError;
 
@@ -37,16 +37,21 @@ impl LogReader {
     /// If `next` is outside the log, or a segment cannot be opened. A read reports the same error.
     pub fn read_ahead(&self, next: Offset, asked: ReadAhead) -> Result<Option<ReadAhead>, ReadError> {
         let half = limits::READ_AHEAD_BYTES / 2;
-        let Some(again_from) = self.ask_ahead(next, half, asked.until)? else {
+        let Some(again_from) = self.request_ahead(next, half, asked.until)? else {
             return Ok(None);
         };
-        let until = self.ask_ahead(again_from, half, asked.until)?.unwrap_or(again_from);
+        let until = self.request_ahead(again_from, half, asked.until)?.unwrap_or(again_from);
         Ok(Some(ReadAhead { until, again_from }))
     }
 
     /// Requests about `bytes` from `from` on, skipping offsets below `asked`. Returns the offset reached, or
     /// `None` if the data at `from` is recent or unwritten.
-    fn ask_ahead(&self, mut from: Offset, bytes: u64, asked: Offset) -> Result<Option<Offset>, ReadError> {
+    fn request_ahead(
+        &self,
+        mut from: Offset,
+        bytes: u64,
+        asked: Offset,
+    ) -> Result<Option<Offset>, ReadError> {
         let mut reached = None;
         let mut left = bytes;
         // At most two segments: more files would be opened and closed again before they are read.
@@ -54,7 +59,7 @@ impl LogReader {
             let Some(segment) = self.find(from, self.end_offset())?.filter(|_| left > 0) else {
                 break;
             };
-            let source = Source::new(&self.shared, &segment, Residency::Any)?;
+            let source = SegmentView::new(&self.shared, &segment, Residency::Any)?;
             let start = segment.find_offset(from).unwrap_or(0);
             if start >= source.recent_from {
                 return Ok(reached);

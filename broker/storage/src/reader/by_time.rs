@@ -12,12 +12,12 @@ use quire_protocol::batch::{BatchHeader, Records, RecordsError};
 use quire_protocol::frame;
 use quire_protocol::ids::{Offset, Timestamp};
 
-use super::source::Source;
+use super::source::SegmentView;
 use crate::error::ReadError;
 use crate::frames::WalkError;
 use crate::segment::Searched;
 
-impl Source<'_> {
+impl SegmentView<'_> {
     /// The first record from `log_start` on and below `below` with this timestamp or a later one.
     pub(super) fn first_at(
         &self,

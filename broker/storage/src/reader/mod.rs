@@ -19,12 +19,12 @@ use quire_protocol::ids::{Offset, Timestamp};
 use crate::epochs::EpochCache;
 use crate::error::ReadError;
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 
 pub use ahead::ReadAhead;
 pub use frames::Frames;
 pub use scrub::{Scrub, Scrubbed};
-use source::Source;
+use source::SegmentView;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,18 +49,18 @@ pub struct Slice {
 /// Reads one log. Cheap to clone; usable after the log was closed.
 #[derive(Debug, Clone)]
 pub struct LogReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
 }
 
 impl LogReader {
-    pub(crate) fn new(shared: Arc<Shared>) -> LogReader {
+    pub(crate) fn new(shared: Arc<SharedLog>) -> LogReader {
         LogReader { shared }
     }
 
     /// Switches this reader's shared state to the contents of `other`, and returns it for the owner to use
     /// instead of `other`.
-    pub(crate) fn go_on_with(&self, other: &Shared) -> Arc<Shared> {
-        self.shared.become_like(other);
+    pub(crate) fn switch_to(&self, other: &SharedLog) -> Arc<SharedLog> {
+        self.shared.replace_with(other);
         Arc::clone(&self.shared)
     }
 
@@ -112,7 +112,7 @@ impl LogReader {
             let Some(segment) = self.find(from, below)? else {
                 return Ok(Slice { frames: Vec::new(), bytes: 0, next_offset: from });
             };
-            let read = Source::new(&self.shared, &segment, residency)
+            let read = SegmentView::new(&self.shared, &segment, residency)
                 .and_then(|source| source.read_from(from, max_bytes, below));
             // If compaction replaced the segment meanwhile, retry with the new one.
             if !self.was_replaced(&segment, &read) {
@@ -182,7 +182,7 @@ impl LogReader {
             if segment.base_offset() >= below {
                 break;
             }
-            let found = Source::new(&self.shared, segment, Residency::Any)
+            let found = SegmentView::new(&self.shared, segment, Residency::Any)
                 .and_then(|source| source.first_at(timestamp, log_start, below));
             match found {
                 // Deleted since the log start was read.

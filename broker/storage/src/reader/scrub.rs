@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quire_protocol::frame::{self, Chain};
 use quire_protocol::ids::Offset;
 
-use super::{LogReader, Residency, Source};
+use super::{LogReader, Residency, SegmentView};
 use crate::disk::OpenMode;
 use crate::error::ReadError;
 use crate::frames::{Walk, WalkError};
@@ -87,7 +87,7 @@ impl LogReader {
         let (is_last, below) = (below.is_some(), below.unwrap_or(Offset(u64::MAX)));
         // Loaded after the high watermark, so it covers everything below that.
         let end = segment.position();
-        let source = Source::unmapped(&self.shared, segment, Residency::Any);
+        let source = SegmentView::unmapped(&self.shared, segment, Residency::Any);
         let is_begun = scrub.place.filter(|(name, _)| *name == segment.name());
         let continues = is_begun.is_some() || scrub.next == segment.base_offset();
         let start = is_begun.map_or(0, |(_, position)| position);

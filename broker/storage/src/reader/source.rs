@@ -16,7 +16,7 @@ use crate::frames::{self, FrameBytes, Walk, WalkError};
 use crate::mmap::Mapping;
 use crate::recovery;
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 
 /// Bytes read at once to find a frame: about one index interval. This limits map accesses too, because the
 /// kernel walks every requested page.
@@ -25,8 +25,8 @@ const WINDOW_BYTES: u64 = 16 * 1024;
 const ENDS_EARLY: &str = "the segment ends before this offset";
 
 /// One read's view of a segment.
-pub(super) struct Source<'a> {
-    pub(super) shared: &'a Shared,
+pub(super) struct SegmentView<'a> {
+    pub(super) shared: &'a SharedLog,
     pub(super) segment: &'a Arc<Segment>,
     pub(super) residency: Residency,
     /// The segment's readable length when the read started.
@@ -37,7 +37,7 @@ pub(super) struct Source<'a> {
     pub(super) map: Option<Mapping>,
 }
 
-impl FrameBytes for Source<'_> {
+impl FrameBytes for SegmentView<'_> {
     type Error = ReadError;
 
     fn bytes(&self, range: Range<u64>) -> Result<Bytes, ReadError> {
@@ -56,15 +56,15 @@ impl FrameBytes for Source<'_> {
     }
 }
 
-impl<'a> Source<'a> {
+impl<'a> SegmentView<'a> {
     pub(super) fn new(
-        shared: &'a Shared,
+        shared: &'a SharedLog,
         segment: &'a Arc<Segment>,
         residency: Residency,
-    ) -> Result<Source<'a>, ReadError> {
+    ) -> Result<SegmentView<'a>, ReadError> {
         let end = segment.position();
         let recent_from = segment.recent_from(shared.recent_from());
-        let mut source = Source { shared, segment, residency, end, recent_from, map: None };
+        let mut source = SegmentView { shared, segment, residency, end, recent_from, map: None };
         let is_recent = recent_from < end;
         if residency == Residency::Any && !is_recent {
             shared.open_old(segment).map_err(|error| source.io(error))?;
@@ -85,12 +85,12 @@ impl<'a> Source<'a> {
 
     /// Creates a view that only builds errors, for bytes that were read elsewhere.
     pub(super) fn unmapped(
-        shared: &'a Shared,
+        shared: &'a SharedLog,
         segment: &'a Arc<Segment>,
         residency: Residency,
-    ) -> Source<'a> {
+    ) -> SegmentView<'a> {
         let end = segment.position();
-        Source { shared, segment, residency, end, recent_from: end, map: None }
+        SegmentView { shared, segment, residency, end, recent_from: end, map: None }
     }
 
     /// Reads whole frames, starting with the one that holds `from`.
@@ -147,7 +147,8 @@ impl<'a> Source<'a> {
                 Ok(_) => return Err(damage.unwrap_or_else(|| self.corrupt(from, self.end, ENDS_EARLY))),
                 Err(WalkError::Read(error)) => return Err(error),
                 Err(WalkError::Frame { position, error }) => {
-                    let behind = frames::behind_bad(self, self.shared.seed, position..self.end, |_| true)?;
+                    let behind =
+                        frames::skip_bad_frame(self, self.shared.seed, position..self.end, |_| true)?;
                     let next = frames::search(self, self.shared.seed, behind..self.end)?;
                     walk.seek(next.map_or(self.end, |(intact, _)| intact));
                     damage = Some(self.corrupt(from, position, error));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quire_protocol::ids::Timestamp;
 
-use super::{DirectoryState, Opening, Recovered, RecoveryReport, derived};
+use super::{DirectoryState, OpenContext, Recovered, RecoveryReport, derived};
 use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
 use crate::index::SegmentIndex;
@@ -13,7 +13,7 @@ use crate::manifest::{Manifest, SegmentFile, SegmentName};
 use crate::segment::{Extent, Segment};
 
 pub(super) fn open(
-    opening: &Opening<'_>,
+    opening: &OpenContext<'_>,
     manifest: Manifest,
     clean: Checkpoint,
 ) -> Result<Recovered, OpenError> {
@@ -65,7 +65,7 @@ fn active_extent(name: SegmentName, clean: &Checkpoint) -> Extent {
 }
 
 /// Returns the names of missing index files. They are rebuilt when a read needs them.
-fn missing_indexes(opening: &Opening<'_>, name: SegmentName) -> impl Iterator<Item = String> {
+fn missing_indexes(opening: &OpenContext<'_>, name: SegmentName) -> impl Iterator<Item = String> {
     [SegmentFile::OffsetIndex, SegmentFile::TimeIndex]
         .map(|file| name.file(file))
         .into_iter()

@@ -7,7 +7,7 @@ use std::path::Path;
 use quire_protocol::frame::{FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp};
 
-use super::{FileBytes, Opening, RecoveryReport, log_file};
+use super::{FileBytes, OpenContext, RecoveryReport, log_file};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::epochs::{self, EpochCache};
@@ -16,14 +16,14 @@ use crate::frames::{self, Walk, WalkError};
 use crate::index::SegmentIndex;
 use crate::manifest::{Manifest, Sealed, SegmentName};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use crate::small_file::LoadError;
 
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
 /// Loads the index of a segment for readers, or rebuilds it.
-pub(crate) fn load_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
+pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
     let (disk, dir) = (&*shared.disk, shared.dir.as_path());
     match SegmentIndex::load(disk, dir, segment.name(), &segment.sealed()) {
         Ok(index) => segment.provide_index(index, true),
@@ -45,7 +45,7 @@ pub(crate) fn load_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
 }
 
 /// Loads the active segment's index for further appends, which also yields the segment's largest timestamp.
-pub(crate) fn load_active_index(shared: &Shared, segment: &Segment) -> io::Result<()> {
+pub(crate) fn load_active_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
     if segment.max_timestamp() != Segment::TIMESTAMP_UNKNOWN {
         return Ok(());
     }
@@ -111,7 +111,7 @@ fn for_each_intact(
             Ok(None) => return Ok(()),
             Err(WalkError::Read(error)) => return Err(error),
             Err(WalkError::Frame { position, .. }) => {
-                let behind = frames::behind_bad(bytes, seed, position..range.end, |_| true)?;
+                let behind = frames::skip_bad_frame(bytes, seed, position..range.end, |_| true)?;
                 match frames::search(bytes, seed, behind..range.end)? {
                     Some((intact, _)) => walk.seek(intact),
                     None => return Ok(()),
@@ -123,7 +123,7 @@ fn for_each_intact(
 
 /// Loads or rebuilds the leader epochs up to the checkpoint.
 pub(super) fn load_epochs(
-    opening: &Opening<'_>,
+    opening: &OpenContext<'_>,
     manifest: &Manifest,
     until: &Checkpoint,
     report: &mut RecoveryReport,
@@ -145,7 +145,7 @@ pub(super) fn load_epochs(
 
 /// Rebuilds the leader epochs up to the checkpoint from the frames.
 pub(super) fn rebuild_epochs(
-    opening: &Opening<'_>,
+    opening: &OpenContext<'_>,
     manifest: &Manifest,
     until: &Checkpoint,
 ) -> Result<EpochCache, OpenError> {

@@ -10,9 +10,9 @@
 //! process may only have died before a sync, and to new files if a sync failed (`rewrite_tail.rs`). Every
 //! step can be interrupted and repeated.
 
-mod anew;
 mod clean;
 mod derived;
+mod rewrite_tail;
 pub(crate) mod scan;
 mod unclean;
 
@@ -37,7 +37,7 @@ use crate::manifest::{self, Manifest, SegmentName};
 use crate::poison::PoisonReason;
 use crate::producers::{self, ProducerSnapshot};
 use crate::segment::{Extent, Segment};
-use crate::shared::{Bounds, Shared};
+use crate::shared::{Bounds, SharedLog};
 use crate::small_file::LoadError;
 use crate::suspicion::{self, Suspicion};
 use crate::unwritten;
@@ -110,7 +110,7 @@ pub struct Corruption {
 
 /// The result of recovery, from which a `Log` is built.
 pub(crate) struct Recovered {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
     pub(crate) active: Option<Active>,
     pub(crate) tail: Checkpoint,
@@ -151,15 +151,15 @@ impl DirectoryState {
 
 /// What to do if the directory holds no log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absent {
+pub(crate) enum IfMissing {
     /// Create one.
-    Created,
+    Create,
     /// Fail, because the log is known to have existed.
-    Refused,
+    Fail,
 }
 
 /// The inputs of every step of opening a log.
-struct Opening<'a> {
+struct OpenContext<'a> {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     partition: TopicPartition,
@@ -175,7 +175,7 @@ pub(crate) fn recover(
     dir: &Path,
     partition: TopicPartition,
     options: &LogOptions,
-    absent: Absent,
+    if_missing: IfMissing,
     has_failed: bool,
 ) -> Result<(Recovered, Aside), OpenError> {
     let mut names = match disk.list(dir) {
@@ -184,8 +184,8 @@ pub(crate) fn recover(
     };
     aside::undo_interrupted_reset(&*disk, dir, &mut names)
         .map_err(OpenError::io("restoring segments in", dir))?;
-    let opening = Opening { disk, dir: dir.to_owned(), partition, options, has_failed, names };
-    let mut recovered = opening.recover(absent)?;
+    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, has_failed, names };
+    let mut recovered = opening.recover(if_missing)?;
     opening.note_first_append_times(&recovered);
     let report = &mut recovered.report;
     report.suspicion.is_damaged |= report.corruption.is_some();
@@ -198,19 +198,19 @@ pub(crate) fn recover(
     Ok((recovered, aside))
 }
 
-impl Opening<'_> {
-    fn recover(&self, absent: Absent) -> Result<Recovered, OpenError> {
+impl OpenContext<'_> {
+    fn recover(&self, if_missing: IfMissing) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let Some(manifest) = self.load_manifest()? else {
-            return match absent {
-                Absent::Created => self.create(),
-                Absent::Refused => Err(OpenError::Missing { directory: dir.to_owned() }),
+            return match if_missing {
+                IfMissing::Create => self.create(),
+                IfMissing::Fail => Err(OpenError::Missing { directory: dir.to_owned() }),
             };
         };
         if self.is_never_written(&manifest) {
             // The process that created it may have stopped before the directory was durable. A log known to
             // exist is past that.
-            if absent == Absent::Created {
+            if if_missing == IfMissing::Create {
                 sync_directories(disk, dir)?;
             }
             return self.new_log(manifest, self.remove_garbage(unwritten::is_garbage));
@@ -375,12 +375,12 @@ impl Opening<'_> {
         Segment::found(name, segment_bytes.max(extent.position), index_interval_bytes, extent, index)
     }
 
-    fn share(&self, segments: Vec<Arc<Segment>>, log_start: Offset, tail: &Checkpoint) -> Arc<Shared> {
+    fn share(&self, segments: Vec<Arc<Segment>>, log_start: Offset, tail: &Checkpoint) -> Arc<SharedLog> {
         let end = tail.next_offset;
         let high_watermark = tail.high_watermark.clamp(log_start.min(end), end);
         let bounds = Bounds { log_start, high_watermark, end };
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
-        Arc::new(Shared::new(disk, dir, FrameSeed::new(self.partition), segments, bounds))
+        Arc::new(SharedLog::new(disk, dir, FrameSeed::new(self.partition), segments, bounds))
     }
 }
 

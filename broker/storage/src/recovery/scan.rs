@@ -26,7 +26,7 @@ const FILE_ENDS_INSIDE: &str =
     "the file ends inside the frame, although space is allocated before it is written";
 
 /// A segment that lies wholly or partly after the recovery point.
-pub(crate) struct Piece<'a> {
+pub(crate) struct ScannedSegment<'a> {
     pub(crate) disk: &'a dyn Disk,
     pub(crate) path: PathBuf,
     pub(crate) entry: SegmentEntry,
@@ -83,7 +83,7 @@ pub(crate) struct Cut {
     pub(crate) piece: usize,
     /// A later frame shows that the truncated records were committed, at least on other replicas.
     pub(crate) is_loss_possible: bool,
-    bad: Bad,
+    bad: BadFrame,
 }
 
 /// Receives the header and batch of each good frame. An error ends the scan.
@@ -93,7 +93,7 @@ pub(crate) type Sink<'a> = dyn FnMut(&FrameHeader, Bytes) -> io::Result<()> + 'a
 /// `corruption`. Returns where to truncate, unless the frames reach the end of the last segment.
 pub(crate) fn run(
     scan: &mut Scan,
-    pieces: &mut [Piece<'_>],
+    pieces: &mut [ScannedSegment<'_>],
     corruption: &mut Option<Corruption>,
     sink: &mut Sink<'_>,
 ) -> io::Result<Option<Cut>> {
@@ -112,7 +112,7 @@ pub(crate) fn run(
             }
         }
         let intact = scan.next_intact(&pieces[at..], bad.position)?;
-        let known_end = pieces.iter().map(Piece::known_end).fold(scan.synced_end, Offset::max);
+        let known_end = pieces.iter().map(ScannedSegment::known_end).fold(scan.synced_end, Offset::max);
         let damage = Corruption {
             offset: scan.expected,
             intact_from: intact.map_or(known_end.max(scan.expected), |(.., offset)| offset),
@@ -133,33 +133,33 @@ pub(crate) fn run(
 
 /// A frame that failed a check.
 #[derive(Debug)]
-pub(crate) struct Bad {
+pub(crate) struct BadFrame {
     pub(crate) position: u64,
     pub(crate) why: String,
     /// Whether it is known to have been synced.
     pub(crate) was_synced: bool,
 }
 
-impl Bad {
-    fn at(position: u64, why: impl ToString) -> Bad {
-        Bad { position, why: why.to_string(), was_synced: false }
+impl BadFrame {
+    fn at(position: u64, why: impl ToString) -> BadFrame {
+        BadFrame { position, why: why.to_string(), was_synced: false }
     }
 
     /// Reports lost data that was synced: the manifest lists only durable files, and a checkpoint covers only
     /// durable frames.
-    fn lost(position: u64, why: &str) -> Bad {
-        Bad { position, why: why.to_owned(), was_synced: true }
+    fn lost(position: u64, why: &str) -> BadFrame {
+        BadFrame { position, why: why.to_owned(), was_synced: true }
     }
 }
 
 impl Scan {
     /// Checks frames from the segment's position up to its limit or the first bad frame.
-    fn check(&mut self, piece: &mut Piece<'_>, sink: &mut Sink<'_>) -> io::Result<Option<Bad>> {
+    fn check(&mut self, piece: &mut ScannedSegment<'_>, sink: &mut Sink<'_>) -> io::Result<Option<BadFrame>> {
         if piece.is_missing {
-            return Ok(Some(Bad::lost(piece.position, "the file is missing")));
+            return Ok(Some(BadFrame::lost(piece.position, "the file is missing")));
         }
         if piece.limit < piece.start {
-            return Ok(Some(Bad::lost(piece.limit, "the file is shorter than what was synced")));
+            return Ok(Some(BadFrame::lost(piece.limit, "the file is shorter than what was synced")));
         }
         let bytes = piece.open(if self.is_rewriting { OpenMode::ReadWrite } else { OpenMode::Read })?;
         let checked_from = piece.position;
@@ -170,10 +170,10 @@ impl Scan {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break None,
                 Err(WalkError::Read(error)) => return Err(error),
-                Err(WalkError::Frame { position, error }) => break Some(Bad::at(position, error)),
+                Err(WalkError::Frame { position, error }) => break Some(BadFrame::at(position, error)),
             };
             if let Err(why) = self.follows(&header, &frame[frame::HEADER_LEN..]) {
-                break Some(Bad::at(position, why));
+                break Some(BadFrame::at(position, why));
             }
             self.accept(piece, position, &header, &frame[frame::HEADER_LEN..]);
             sink(&header, frame.slice(frame::HEADER_LEN..))?;
@@ -190,11 +190,11 @@ impl Scan {
         }
         let sealed_end = piece.entry.sealed.map(|sealed| sealed.end_offset);
         let is_short = sealed_end.is_some_and(|end| end != self.expected);
-        Ok(is_short.then(|| Bad::at(piece.position, "the segment ends too early")))
+        Ok(is_short.then(|| BadFrame::at(piece.position, "the segment ends too early")))
     }
 
     /// Describes the data that `cut` removes; `None` if it is only unwritten space.
-    pub(crate) fn torn_tail(&self, pieces: &[Piece<'_>], cut: &Cut) -> io::Result<Option<TornTail>> {
+    pub(crate) fn torn_tail(&self, pieces: &[ScannedSegment<'_>], cut: &Cut) -> io::Result<Option<TornTail>> {
         let (piece, position) = (&pieces[cut.piece], cut.bad.position);
         let content_end = piece.content_end(position)?;
         let is_last = piece.entry.sealed.is_none() && cut.piece + 1 == pieces.len();
@@ -214,20 +214,24 @@ impl Scan {
 
     /// Whether an intact frame, after the bad one at `position` in the first piece, was appended when `self.expected` was already
     /// committed.
-    fn is_loss_proven(&self, pieces: &[Piece<'_>], position: u64) -> io::Result<bool> {
+    fn is_loss_proven(&self, pieces: &[ScannedSegment<'_>], position: u64) -> io::Result<bool> {
         let is_proof = |header: &FrameHeader| header.durable_floor > self.expected;
         self.find(pieces, position, is_proof).map(|found| found.is_some())
     }
 
     /// Finds the first intact frame with later offsets, after the bad one at `position` in the first segment.
     /// Returns its segment's index, its position and its offset.
-    fn next_intact(&self, pieces: &[Piece<'_>], position: u64) -> io::Result<Option<(usize, u64, Offset)>> {
+    fn next_intact(
+        &self,
+        pieces: &[ScannedSegment<'_>],
+        position: u64,
+    ) -> io::Result<Option<(usize, u64, Offset)>> {
         self.find(pieces, position, |header| header.base_offset > self.expected)
     }
 
     fn find(
         &self,
-        pieces: &[Piece<'_>],
+        pieces: &[ScannedSegment<'_>],
         position: u64,
         is_it: impl Fn(&FrameHeader) -> bool,
     ) -> io::Result<Option<(usize, u64, Offset)>> {
@@ -238,7 +242,7 @@ impl Scan {
             let bytes = piece.open(OpenMode::Read)?;
             let is_in_place = |header: &FrameHeader| header.follows(self.expected);
             let mut start = match at {
-                0 => frames::behind_bad(&bytes, self.seed, position..piece.limit, is_in_place)?,
+                0 => frames::skip_bad_frame(&bytes, self.seed, position..piece.limit, is_in_place)?,
                 _ => 0,
             };
             while let Some((found, header)) = frames::search(&bytes, self.seed, start..piece.limit)? {
@@ -272,7 +276,7 @@ impl Scan {
         Ok(())
     }
 
-    fn accept(&mut self, piece: &mut Piece<'_>, position: u64, header: &FrameHeader, batch: &[u8]) {
+    fn accept(&mut self, piece: &mut ScannedSegment<'_>, position: u64, header: &FrameHeader, batch: &[u8]) {
         if header.leader_epoch > self.leader_epoch || self.epoch_starts.is_empty() {
             let start = EpochStart { epoch: header.leader_epoch, start_offset: header.base_offset };
             self.epoch_starts.push(start);
@@ -323,7 +327,7 @@ impl Rewrite {
     }
 }
 
-impl Piece<'_> {
+impl ScannedSegment<'_> {
     fn open(&self, mode: OpenMode) -> io::Result<FileBytes> {
         self.disk.open(&self.path, mode).map(FileBytes)
     }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::anew::Anew;
 use super::derived::{self, Covered};
-use super::scan::{self, Cut, Piece, Scan, Totals};
+use super::rewrite_tail::TailRewrite;
+use super::scan::{self, Cut, Scan, ScannedSegment, Totals};
 use super::{
-    Corruption, DirectoryState, FileBytes, Opening, Recovered, RecoveryReport, log_file, sync_directories,
+    Corruption, DirectoryState, FileBytes, OpenContext, Recovered, RecoveryReport, log_file, sync_directories,
 };
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode};
@@ -39,7 +39,7 @@ pub(super) struct Start {
     chain: Option<Chain>,
 }
 
-pub(super) fn open(opening: &Opening<'_>, manifest: Manifest) -> Result<Recovered, OpenError> {
+pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Recovered, OpenError> {
     let (disk, dir) = (&*opening.disk, opening.dir.as_path());
     Checkpoint::take_clean(disk, dir)
         .map_err(OpenError::io("removing", dir.join(checkpoint::CLEAN_FILE_NAME)))?;
@@ -58,30 +58,32 @@ pub(super) fn open(opening: &Opening<'_>, manifest: Manifest) -> Result<Recovere
     }
     // Files are reused only if there is no sign of a lost write.
     let is_in_place = !report.suspicion.has_lost_writes || keeps_failed_files();
-    let mut anew = (!is_in_place).then(|| Anew::new(opening, &manifest, &start, &pieces));
+    let mut rewrite = (!is_in_place).then(|| TailRewrite::new(opening, &manifest, &start, &pieces));
     let mut scan = start.scan(opening, is_in_place);
     let mut copy = |header: &FrameHeader, batch: Bytes| {
-        if let Some(anew) = &mut anew {
-            anew.push(header, batch);
+        if let Some(rewrite) = &mut rewrite {
+            rewrite.push(header, batch);
         }
         Ok(())
     };
     let scanned = scan::run(&mut scan, &mut pieces, &mut report.corruption, &mut copy);
     report.frames_scanned = scan.totals.frames;
     report.bytes_scanned = scan.totals.bytes;
-    let ending = Ending { opening, manifest, start, pieces, scan, report };
-    match (scanned, anew) {
-        (Ok(_), anew) if ending.is_before_log_start() => {
-            anew.into_iter().for_each(Anew::discard);
+    let ending = ScannedLog { opening, manifest, start, pieces, scan, report };
+    match (scanned, rewrite) {
+        (Ok(_), rewrite) if ending.is_before_log_start() => {
+            rewrite.into_iter().for_each(TailRewrite::discard);
             ending.start_empty()
         }
-        (Ok(cut), None) if ending.report.corruption.is_none() => ending.settle(cut),
-        (Ok(cut), Some(anew)) if ending.report.corruption.is_none() => ending.settle_anew(cut, anew),
-        (scanned, anew) => {
-            if let Some(anew) = anew {
-                anew.discard();
+        (Ok(cut), None) if ending.report.corruption.is_none() => ending.finish_in_place(cut),
+        (Ok(cut), Some(rewrite)) if ending.report.corruption.is_none() => {
+            ending.finish_in_new_files(cut, rewrite)
+        }
+        (scanned, rewrite) => {
+            if let Some(rewrite) = rewrite {
+                rewrite.discard();
             }
-            scanned.map_err(OpenError::io("scanning", dir)).and_then(|_| ending.keep())
+            scanned.map_err(OpenError::io("scanning", dir)).and_then(|_| ending.open_corrupt())
         }
     }
 }
@@ -112,7 +114,7 @@ pub(crate) fn remove_garbage(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
 }
 
 fn load_checkpoint(
-    opening: &Opening<'_>,
+    opening: &OpenContext<'_>,
     report: &mut RecoveryReport,
 ) -> Result<Option<Checkpoint>, OpenError> {
     match Checkpoint::load(&*opening.disk, &opening.dir) {
@@ -169,7 +171,7 @@ fn start_of_log(manifest: &Manifest, is_synced: bool) -> Start {
 }
 
 impl Start {
-    fn scan(&self, opening: &Opening<'_>, is_rewriting: bool) -> Scan {
+    fn scan(&self, opening: &OpenContext<'_>, is_rewriting: bool) -> Scan {
         Scan {
             seed: FrameSeed::new(opening.partition),
             index_interval: opening.options.index_interval_bytes,
@@ -188,7 +190,7 @@ impl Start {
 }
 
 /// Checks that the segments before the recovery point exist. They are not read.
-fn missing_segment(opening: &Opening<'_>, segments: &[SegmentEntry]) -> Option<Corruption> {
+fn missing_segment(opening: &OpenContext<'_>, segments: &[SegmentEntry]) -> Option<Corruption> {
     let missing = segments.iter().find(|entry| !opening.has(&log_file(entry.name)))?;
     Some(Corruption {
         offset: missing.name.base_offset,
@@ -200,11 +202,11 @@ fn missing_segment(opening: &Opening<'_>, segments: &[SegmentEntry]) -> Option<C
 }
 
 fn pieces<'a>(
-    opening: &'a Opening<'_>,
+    opening: &'a OpenContext<'_>,
     manifest: &Manifest,
     start: &Start,
     report: &mut RecoveryReport,
-) -> Result<Vec<Piece<'a>>, OpenError> {
+) -> Result<Vec<ScannedSegment<'a>>, OpenError> {
     let mut pieces = Vec::new();
     for (at, entry) in manifest.segments.iter().enumerate().skip(start.segment) {
         let position = if at == start.segment { start.position } else { 0 };
@@ -216,13 +218,13 @@ fn pieces<'a>(
 }
 
 fn piece<'a>(
-    opening: &'a Opening<'_>,
+    opening: &'a OpenContext<'_>,
     path: &Path,
     entry: SegmentEntry,
     position: u64,
     start: &Start,
     report: &mut RecoveryReport,
-) -> io::Result<Piece<'a>> {
+) -> io::Result<ScannedSegment<'a>> {
     let file = match opening.disk.open(path, OpenMode::ReadWrite) {
         Ok(file) => Some(FileBytes(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -247,7 +249,7 @@ fn piece<'a>(
             report.rebuilt.push(entry.name.file(SegmentFile::OffsetIndex));
         }
     }
-    Ok(Piece {
+    Ok(ScannedSegment {
         disk: &*opening.disk,
         path: path.to_owned(),
         entry,
@@ -271,16 +273,16 @@ fn keeps_failed_files() -> bool {
 }
 
 /// A log that was scanned to its end.
-struct Ending<'a> {
-    opening: &'a Opening<'a>,
+struct ScannedLog<'a> {
+    opening: &'a OpenContext<'a>,
     manifest: Manifest,
     start: Start,
-    pieces: Vec<Piece<'a>>,
+    pieces: Vec<ScannedSegment<'a>>,
     scan: Scan,
     report: RecoveryReport,
 }
 
-impl Ending<'_> {
+impl ScannedLog<'_> {
     /// Whether a power loss took everything from the log start on. Release 0.1.0 moves the start past unsynced records on a full disk.
     fn is_before_log_start(&self) -> bool {
         self.report.corruption.is_none() && self.scan.expected < self.manifest.log_start
@@ -305,7 +307,7 @@ impl Ending<'_> {
     }
 
     /// Leaves a corrupt log exactly as it is, so that the next open finds the same.
-    fn keep(mut self) -> Result<Recovered, OpenError> {
+    fn open_corrupt(mut self) -> Result<Recovered, OpenError> {
         let tail = self.tail();
         let epochs = self.epochs(&tail)?;
         let segments = self.segments(false);
@@ -324,7 +326,7 @@ impl Ending<'_> {
     }
 
     /// Makes the good frames durable, and truncates the rest.
-    fn settle(mut self, cut: Option<Cut>) -> Result<Recovered, OpenError> {
+    fn finish_in_place(mut self, cut: Option<Cut>) -> Result<Recovered, OpenError> {
         let on_disk = match cut {
             Some(cut) => self.cut(cut)?,
             None => None,
@@ -332,15 +334,19 @@ impl Ending<'_> {
         self.finish(on_disk)
     }
 
-    /// Like `settle`, with the good frames in new files. If the disk is too full for them, the log opens
+    /// Like `finish_in_place`, with the good frames in new files. If the disk is too full for them, the log opens
     /// poisoned: committed records are readable, and it is reopened once there is space.
-    fn settle_anew(mut self, cut: Option<Cut>, mut anew: Anew) -> Result<Recovered, OpenError> {
+    fn finish_in_new_files(
+        mut self,
+        cut: Option<Cut>,
+        mut rewrite: TailRewrite,
+    ) -> Result<Recovered, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         if let Some(cut) = cut {
             self.end_at(cut)?;
         }
         let mut manifest = self.manifest.clone();
-        let listed = anew.list(self.opening, &mut manifest, self.start.segment).and_then(|()| {
+        let listed = rewrite.list(self.opening, &mut manifest, self.start.segment).and_then(|()| {
             match manifest.replace(disk, dir) {
                 Ok(()) => Ok(Ok(())),
                 Err(ReplaceError { error, is_unchanged: true }) => {
@@ -353,8 +359,8 @@ impl Ending<'_> {
         match listed {
             Ok(stored) => stored.map_err(OpenError::io("replacing the manifest in", dir))?,
             Err(failure) => {
-                anew.discard();
-                return self.put_off(failure);
+                rewrite.discard();
+                return self.open_read_only(failure);
             }
         }
         self.pieces.clear();
@@ -370,7 +376,7 @@ impl Ending<'_> {
     }
 
     /// Opens the log unchanged and read-only.
-    fn put_off(mut self, failure: Failure) -> Result<Recovered, OpenError> {
+    fn open_read_only(mut self, failure: Failure) -> Result<Recovered, OpenError> {
         let Failure { operation, error, .. } = failure;
         let Some(lack) = lack_of(&error) else {
             return Err(OpenError::io(operation, self.opening.dir.as_path())(error));
@@ -547,8 +553,8 @@ impl Ending<'_> {
         }
         for piece in self.pieces.drain(..) {
             let extent = Extent::of(&piece.sealed());
-            let is_to_be_loaded = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
-            let index = (!is_to_be_loaded).then_some(piece.index);
+            let loads_lazily = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
+            let index = (!loads_lazily).then_some(piece.index);
             segments.push(Arc::new(self.opening.segment(piece.entry.name, extent, index)));
         }
         segments

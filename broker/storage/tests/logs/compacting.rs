@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use crate::harness::{self, DIR, NO_SYNC, SYNC};
-use crate::keyed::{Keyed, compaction, filled, plain, value};
+use crate::keyed::{KeyedLog, compaction, filled, plain, value};
 use bytes::Bytes;
 use quire_protocol::ids::Offset;
 use quire_storage::disk::{Disk, DiskFile, OpenMode, SimDisk};
@@ -75,7 +75,7 @@ fn until_swap(log: &mut Log) -> Job {
 }
 
 #[test]
-fn a_reader_of_what_is_replaced_goes_on_in_what_took_its_place() {
+fn reader_continues_in_the_compacted_segments() {
     let mut log = filled(1, 3);
     let reader = log.log.reader();
     log.log.compact(log.now, &compaction());
@@ -91,7 +91,7 @@ fn a_reader_of_what_is_replaced_goes_on_in_what_took_its_place() {
 
 /// The swap happens after a reader has loaded the segment list and before it opens a segment.
 #[test]
-fn a_reader_that_finds_a_file_replaced_looks_again() {
+fn reader_retries_if_its_segment_is_replaced() {
     for is_by_time in [false, true] {
         let mut keyed = filled(1, 3);
         let last =
@@ -118,7 +118,7 @@ fn a_reader_that_finds_a_file_replaced_looks_again() {
 
 /// Other jobs of the log do not wait for the removal.
 #[test]
-fn the_files_of_what_was_replaced_are_removed_beside_other_work() {
+fn replaced_files_are_removed_concurrently_with_other_jobs() {
     for is_close in [false, true] {
         let mut log = filled(1, 3);
         let files = log.segments();
@@ -145,7 +145,7 @@ fn the_files_of_what_was_replaced_are_removed_beside_other_work() {
 
 /// A clean open does not look for files that the manifest does not list.
 #[test]
-fn what_is_stopped_after_a_clean_open_leaves_nothing() {
+fn compaction_killed_after_a_clean_open_leaves_no_files() {
     for steps in 1..20 {
         let mut log = filled(1, 3);
         log.close();
@@ -173,7 +173,7 @@ fn the_manifest_says_that_frames_are_compacted_before_the_first_is_written() {
     let frames: Vec<_> =
         log.log.reader().frames_since(Offset::ZERO).map(|frame| frame.expect("intact")).collect();
     assert!(frames.iter().any(|(header, _)| header.is_compacted));
-    let mut follower = Keyed::new(2);
+    let mut follower = KeyedLog::new(2);
     for (header, frame) in frames {
         take_frame(&mut follower, frame);
         let version = follower.log_version();
@@ -182,7 +182,7 @@ fn the_manifest_says_that_frames_are_compacted_before_the_first_is_written() {
     assert_eq!(follower.log_version(), 2);
 }
 
-fn take_frame(follower: &mut Keyed, frame: Bytes) {
+fn take_frame(follower: &mut KeyedLog, frame: Bytes) {
     while let Err(refused) = follower.log.append_frames(vec![frame.clone()]) {
         assert!(refused.kind == AppendErrorKind::NoSpaceYet.into());
         follower.settle(NO_SYNC);
@@ -190,8 +190,8 @@ fn take_frame(follower: &mut Keyed, frame: Bytes) {
 }
 
 /// A follower, with these frames of a leader.
-fn following(frames: &[Bytes]) -> Keyed {
-    let mut follower = Keyed::new(2);
+fn following(frames: &[Bytes]) -> KeyedLog {
+    let mut follower = KeyedLog::new(2);
     frames.iter().for_each(|frame| take_frame(&mut follower, frame.clone()));
     follower.settle(SYNC);
     follower
@@ -200,7 +200,7 @@ fn following(frames: &[Bytes]) -> Keyed {
 /// Truncating only the later record of a key loses the key, if compaction has removed the earlier one. With a
 /// log start beyond the remaining frames, or with none remaining, the cut used to abort the process.
 #[test]
-fn nothing_is_cut_off_that_other_records_went_for() {
+fn truncation_inside_the_compacted_range_is_rejected() {
     for log_start in [0, 3, 40] {
         let mut log = filled(1, 4);
         log.compact_all();
@@ -227,7 +227,7 @@ fn nothing_is_cut_off_that_other_records_went_for() {
 }
 
 #[test]
-fn nothing_is_cut_off_that_the_leader_had_compacted() {
+fn truncation_inside_the_range_compacted_by_the_leader_is_rejected() {
     let mut log = filled(1, 3);
     log.compact_all();
     let compacted_end = log.log.end_offset();
@@ -255,9 +255,9 @@ fn nothing_is_cut_off_that_the_leader_had_compacted() {
 
 /// Even without compaction, the log start may lie inside a frame.
 #[test]
-fn nothing_is_cut_off_that_the_log_start_lies_in() {
+fn truncation_of_the_frame_with_the_log_start_is_rejected() {
     for to in 4..12 {
-        let mut log = Keyed::new(1);
+        let mut log = KeyedLog::new(1);
         for _ in 0..3 {
             log.append(&plain(vec![value(1, 40); 5]));
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::harness::{self, DIR, NO_SYNC, SYNC, config, is_full_run};
-use crate::keyed::{Keyed, NewRecord, Sent, compaction, filled, plain, tombstone, value};
+use crate::keyed::{BatchSpec, KeyedLog, NewRecord, compaction, filled, plain, tombstone, value};
 use proptest::prelude::*;
 use quire_protocol::batch::{Compression, ProducerIdentity};
 use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
@@ -16,7 +16,7 @@ use quire_storage::{CompactionSettings, JobKind, Residency, Want, inspect};
 /// Something that happens to a log.
 #[derive(Debug, Clone)]
 enum Step {
-    Append(Vec<Sent>),
+    Append(Vec<BatchSpec>),
     Commit,
     /// The active segment is sealed.
     Roll,
@@ -31,8 +31,8 @@ enum Step {
         sync: bool,
     },
     Finish,
-    Upkeep,
-    GiveUp,
+    Maintenance,
+    Cancel,
     Retain,
     Tick {
         ms: i64,
@@ -44,11 +44,11 @@ enum Step {
     Cut,
 }
 
-fn sent() -> impl Strategy<Value = Sent> {
+fn sent() -> impl Strategy<Value = BatchSpec> {
     let key = prop_oneof![4 => (0u8..6).prop_map(Some), 1 => Just(None)];
     let record = (key, prop_oneof![3 => Just(true), 1 => Just(false)], 0usize..60);
     let records = prop::collection::vec(record, 1..6);
-    (records, 0u8..5, prop::option::of(0u64..3)).prop_map(|(records, compression, producer)| Sent {
+    (records, 0u8..5, prop::option::of(0u64..3)).prop_map(|(records, compression, producer)| BatchSpec {
         records: records.into_iter().map(|(key, has_value, len)| NewRecord { key, has_value, len }).collect(),
         compression: Compression::from_number(compression).expect("one of five"),
         producer,
@@ -68,8 +68,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         }),
         4 => any::<bool>().prop_map(|sync| Step::HandOut { sync }),
         3 => Just(Step::Finish),
-        4 => Just(Step::Upkeep),
-        1 => Just(Step::GiveUp),
+        4 => Just(Step::Maintenance),
+        1 => Just(Step::Cancel),
         1 => Just(Step::Retain),
         3 => (0i64..400_000).prop_map(|ms| Step::Tick { ms }),
         1 => Just(Step::Epoch),
@@ -82,7 +82,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Runs one step. Returns `false` if the disk has stopped.
-fn take(log: &mut Keyed, step: &Step) -> bool {
+fn take(log: &mut KeyedLog, step: &Step) -> bool {
     match step {
         Step::Append(batches) => batches.iter().for_each(|sent| log.append(sent)),
         Step::Commit => log.commit(),
@@ -99,8 +99,8 @@ fn take(log: &mut Keyed, step: &Step) -> bool {
         }
         Step::HandOut { sync } => log.hand_out(Want { sync: *sync }),
         Step::Finish => log.finish(),
-        Step::Upkeep => log.settle(NO_SYNC),
-        Step::GiveUp => log.log.cancel_compaction(),
+        Step::Maintenance => log.settle(NO_SYNC),
+        Step::Cancel => log.log.cancel_compaction(),
         Step::Retain => log.log.retain(log.now, None, Some(log.log.size_bytes() / 2)),
         Step::Tick { ms } => log.now.0 += ms,
         Step::Epoch => log.epoch = LeaderEpoch(log.epoch.0 + 1),
@@ -119,8 +119,8 @@ proptest! {
     #![proptest_config(config(300))]
 
     #[test]
-    fn a_compacted_log_is_a_map_of_what_was_written(seed in any::<u64>(), steps in steps()) {
-        let mut log = Keyed::new(seed);
+    fn compacted_log_keeps_the_latest_record_of_each_key(seed in any::<u64>(), steps in steps()) {
+        let mut log = KeyedLog::new(seed);
         for step in &steps {
             take(&mut log, step);
         }
@@ -133,13 +133,13 @@ proptest! {
 
     /// Stops after any number of operations, and crashes again after recovery.
     #[test]
-    fn a_stop_at_any_operation_leaves_what_was_there_or_what_is_left_of_it(
+    fn stop_at_any_operation_leaves_the_original_or_the_compacted_log(
         seed in any::<u64>(),
         steps in steps(),
         operations in 0u64..400,
         is_kill in any::<bool>(),
     ) {
-        let mut log = Keyed::new(seed);
+        let mut log = KeyedLog::new(seed);
         log.disk.inject(Fault::StopsAfter { operations });
         let _all = steps.iter().all(|step| take(&mut log, step));
         let stop = |disk: &SimDisk| if is_kill { disk.kill() } else { disk.crash(&CrashOptions::default()) };
@@ -159,7 +159,7 @@ proptest! {
 #[test]
 fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {
     let is_found = |seed| {
-        let mut log = Keyed::new(seed);
+        let mut log = KeyedLog::new(seed);
         log.append(&plain(vec![value(1, 0)]));
         log.disk.inject(Fault::StopsAfter { operations: 0 });
         log.append(&plain(vec![value(2, 0)]));
@@ -194,7 +194,7 @@ fn only_the_last_record_of_each_key_is_left_and_segments_become_one() {
 }
 
 #[test]
-fn what_is_not_committed_or_too_young_is_left_alone() {
+fn uncommitted_and_young_records_are_not_compacted() {
     let mut log = filled(1, 2);
     log.append(&plain(vec![value(1, 10), value(2, 10)]));
     log.settle(SYNC);
@@ -235,7 +235,7 @@ fn no_stop_finds_the_high_watermark_before_the_end_of_what_was_compacted() {
 }
 
 #[test]
-fn a_read_below_an_offset_in_a_gap_goes_on_behind_it() {
+fn read_limited_inside_a_gap_advances_to_the_limit() {
     let mut log = filled(1, 3);
     log.compact_all();
     let (reader, frames) = (log.log.reader(), log.frames());
@@ -276,16 +276,16 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
 /// The lag was measured from the end of the previous segment, long ago in an idle log, or from the end of the
 /// dirty one.
 #[test]
-fn dirty_is_what_was_appended_since_the_first_dirty_record() {
+fn max_lag_counts_from_the_first_dirty_record() {
     let settings =
         CompactionSettings { dirty_millionths_min: 1_000_001, lag_ms_max: Some(6000), ..compaction() };
-    let is_due = |log: &mut Keyed| {
+    let is_due = |log: &mut KeyedLog| {
         log.log.compact(log.now, &settings);
         log.log.is_compacting()
     };
-    let reopened: [fn(&mut Keyed); 3] = [|_| (), Keyed::close, |log| log.restart(SimDisk::kill)];
+    let reopened: [fn(&mut KeyedLog); 3] = [|_| (), KeyedLog::close, |log| log.restart(SimDisk::kill)];
     for reopen in reopened {
-        let mut log = Keyed::new(1);
+        let mut log = KeyedLog::new(1);
         for _ in 0..3 {
             // Nothing happens for a day.
             log.now.0 += 24 * 3600 * 1000;
@@ -308,7 +308,7 @@ fn dirty_is_what_was_appended_since_the_first_dirty_record() {
 
 #[test]
 fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
-    let mut log = Keyed::new(1);
+    let mut log = KeyedLog::new(1);
     log.append(&plain(vec![value(1, 100)]));
     log.commit();
     let settings = CompactionSettings { lag_ms_max: Some(1000), ..compaction() };
@@ -330,8 +330,8 @@ fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
 }
 
 /// A sealed log of three keys, with a tombstone for the first.
-fn with_a_tombstone() -> Keyed {
-    let mut log = Keyed::new(1);
+fn with_a_tombstone() -> KeyedLog {
+    let mut log = KeyedLog::new(1);
     log.append(&plain(vec![value(1, 10), value(2, 10)]));
     log.append(&plain(vec![tombstone(1), value(3, 10)]));
     log.commit();
@@ -339,19 +339,19 @@ fn with_a_tombstone() -> Keyed {
     log
 }
 
-fn keys(log: &Keyed) -> Vec<Option<u8>> {
+fn keys(log: &KeyedLog) -> Vec<Option<u8>> {
     log.read().expect("intact").iter().map(|record| record.key).collect()
 }
 
 #[test]
-fn a_tombstone_goes_a_time_after_compaction_came_past_it() {
+fn tombstone_expires_after_its_delete_horizon() {
     let mut log = with_a_tombstone();
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
     // The delay counts from the compaction, not from the append.
     log.now.0 += 10_000;
     log.log.compact(log.now, &settings);
     log.settle(NO_SYNC);
-    assert_eq!(keys(&log), [Some(2), Some(1), Some(3)], "whoever has the value learns that it is gone");
+    assert_eq!(keys(&log), [Some(2), Some(1), Some(3)], "consumers see the tombstone");
     log.check();
     log.now.0 += 999;
     log.log.compact(log.now, &settings);
@@ -382,14 +382,14 @@ fn a_tombstone_goes_a_time_after_compaction_came_past_it() {
 /// The next delete horizon was kept only in memory, and taken from output that never reached the manifest. An
 /// idle log kept its tombstones forever.
 #[test]
-fn that_tombstones_are_to_go_is_not_forgotten() {
+fn delete_horizon_survives_restarts_and_failed_swaps() {
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
-    let is_due = |log: &mut Keyed| {
+    let is_due = |log: &mut KeyedLog| {
         log.log.compact(log.now, &settings);
         log.log.is_compacting()
     };
     for is_close in [false, true] {
-        let mut log = Keyed::new(1);
+        let mut log = KeyedLog::new(1);
         log.append(&plain(vec![value(1, 10), value(2, 10)]));
         log.append(&plain(vec![tombstone(1), value(3, 10)]));
         log.commit();
@@ -425,10 +425,10 @@ fn that_tombstones_are_to_go_is_not_forgotten() {
 
 /// Each compaction merged all sealed segments into one, which was always as young as its newest record.
 #[test]
-fn retention_by_time_deletes_what_is_old_of_a_compacted_log() {
+fn retention_by_time_deletes_old_records_of_a_compacted_log() {
     for (span_ms_max, left) in [(Some(1000), 5), (None, 10)] {
         let settings = CompactionSettings { span_ms_max, ..compaction() };
-        let mut log = Keyed::new(1);
+        let mut log = KeyedLog::new(1);
         for day in 0..10 {
             log.append(&plain(vec![value(day, 30), value(100, 30)]));
             log.now.0 += 500;
@@ -440,7 +440,7 @@ fn retention_by_time_deletes_what_is_old_of_a_compacted_log() {
             log.check();
             log.now.0 += 9500;
         }
-        assert_eq!(log.frames().len(), 11, "one of each day, and where the leadership began");
+        assert_eq!(log.frames().len(), 11, "one of each day, and the start of the leader epoch");
         assert_eq!(log.segments(), if span_ms_max.is_some() { 11 } else { 2 }, "nor more than are needed");
         log.log.retain(log.now, Some(Duration::from_secs(55)), None);
         log.settle(NO_SYNC);
@@ -512,11 +512,11 @@ fn keys_that_do_not_fit_are_compacted_a_part_at_a_time() {
 }
 
 #[test]
-fn what_producers_sent_last_is_known_from_the_frames() {
-    let mut log = Keyed::new(1);
+fn compaction_keeps_the_last_frames_of_producers() {
+    let mut log = KeyedLog::new(1);
     for _ in 0..3 {
         for producer in 0..2 {
-            let sent = Sent { producer: Some(producer), ..plain(vec![value(1, 30), value(2, 30)]) };
+            let sent = BatchSpec { producer: Some(producer), ..plain(vec![value(1, 30), value(2, 30)]) };
             log.append(&sent);
         }
     }
@@ -550,8 +550,8 @@ fn what_producers_sent_last_is_known_from_the_frames() {
 }
 
 #[test]
-fn each_leadership_is_known_to_begin_where_it_did() {
-    let mut log = Keyed::new(1);
+fn compaction_keeps_the_start_of_each_leader_epoch() {
+    let mut log = KeyedLog::new(1);
     for epoch in 0..4 {
         log.epoch = LeaderEpoch(epoch * 2);
         (0..3).for_each(|_| log.append(&plain(vec![value(1, 30)])));
@@ -567,7 +567,7 @@ fn each_leadership_is_known_to_begin_where_it_did() {
 }
 
 #[test]
-fn appends_rolls_and_retention_go_on_meanwhile() {
+fn appends_rolls_and_retention_work_during_compaction() {
     let mut log = filled(1, 4);
     log.log.compact(log.now, &compaction());
     for round in 0..3 {
@@ -584,7 +584,7 @@ fn appends_rolls_and_retention_go_on_meanwhile() {
 }
 
 #[test]
-fn what_is_given_up_or_closed_leaves_nothing() {
+fn cancelled_or_closed_compaction_leaves_no_files() {
     for is_close in [false, true] {
         let mut cases = 0;
         'cases: for steps in 1..20 {
@@ -619,7 +619,7 @@ fn what_is_given_up_or_closed_leaves_nothing() {
 }
 
 #[test]
-fn a_full_disk_puts_it_off() {
+fn full_disk_postpones_compaction() {
     let mut log = filled(1, 3);
     log.log.request_checkpoint();
     log.settle(NO_SYNC);
@@ -640,7 +640,7 @@ fn a_full_disk_puts_it_off() {
 
 /// Compaction repeatedly filled the disk and freed it again, and appends were rejected in between.
 #[test]
-fn what_appends_need_is_not_taken() {
+fn compaction_leaves_disk_space_for_appends() {
     let most = 30_000 + limits::COMPACTION_DISK_RESERVE_BYTES;
     for (capacity, is_room) in [(30_000, false), (most - 20_000, false), (most + 60_000, true)] {
         let mut log = filled(1, 6);
@@ -694,7 +694,7 @@ fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
 #[test]
 fn every_flipped_bit_of_a_compacted_segment_is_found() {
     let mut log = filled(1, 3);
-    log.append(&Sent { producer: Some(1), ..plain(vec![value(6, 5)]) });
+    log.append(&BatchSpec { producer: Some(1), ..plain(vec![value(6, 5)]) });
     log.append(&plain(vec![value(6, 5), tombstone(5)]));
     log.commit();
     log.roll();
@@ -724,7 +724,7 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
 }
 
 #[test]
-fn damage_that_compaction_comes_to_is_told_and_changes_nothing() {
+fn compaction_reports_damage_and_changes_nothing() {
     let mut log = filled(1, 3);
     let (path, len) = log.first_segment();
     log.flip(&path, len * 4);
@@ -732,7 +732,7 @@ fn damage_that_compaction_comes_to_is_told_and_changes_nothing() {
     while let Some(job) = log.log.next_job(NO_SYNC) {
         let _ = log.log.complete(job.run());
     }
-    let damage = log.log.take_damage().expect("it is told");
+    let damage = log.log.take_damage().expect("the damage is reported");
     assert!(matches!(damage, quire_storage::ReadError::Corrupt { .. }), "{damage}");
     assert!(log.log.take_damage().is_none(), "once");
     assert_eq!(log.segments(), 4);

@@ -18,7 +18,7 @@ enum Step {
         batches: Vec<(usize, usize)>,
     },
     Commit,
-    Upkeep,
+    Maintenance,
     /// A job is taken, and other steps happen before it runs.
     HandOut {
         sync: bool,
@@ -50,7 +50,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         10 => prop::collection::vec((1usize..5, 0usize..400), 1..5).prop_map(|batches| Step::Append { batches }),
         1 => (1usize..3, 3000usize..9000).prop_map(|batch| Step::Append { batches: vec![batch] }),
         5 => Just(Step::Commit),
-        2 => Just(Step::Upkeep),
+        2 => Just(Step::Maintenance),
         3 => any::<bool>().prop_map(|sync| Step::HandOut { sync }),
         1 => Just(Step::Finish),
         1 => (prop::option::of(0u64..3000), prop::option::of(0u64..20_000))
@@ -85,7 +85,7 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
             }
         }
         Step::Commit => harness.commit(),
-        Step::Upkeep => drop(harness.settle(NO_SYNC)),
+        Step::Maintenance => drop(harness.settle(NO_SYNC)),
         Step::HandOut { sync } => harness.hand_out(Want { sync: *sync }),
         Step::Finish => harness.finish(),
         Step::Retain { retention_ms, bytes } => {
@@ -122,7 +122,7 @@ fn close(harness: &mut Harness) {
     harness.durable_end = harness.end();
     let (log, report) = match open(&harness.disk, &harness.options) {
         Err(_) if harness.disk.is_stopped() => return,
-        opened => opened.expect("closed in order"),
+        opened => opened.expect("closed cleanly"),
     };
     assert!(report.was_clean && report.rebuilt.is_empty(), "{report:?}");
     harness.reopened(log, &report);
@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(config(200))]
 
     #[test]
-    fn a_log_is_its_model(seed in any::<u64>(), steps in steps()) {
+    fn log_matches_its_model(seed in any::<u64>(), steps in steps()) {
         let mut harness = Harness::new(SimDisk::new(seed), options());
         for (tag, step) in steps.iter().enumerate() {
             take(&mut harness, step, tag as u8);
@@ -212,8 +212,13 @@ fn script() -> Vec<Step> {
         ]);
         steps.extend([append(1, 2500), Step::Tick { ms: 1500 }, Step::Commit]);
         let bytes = (round == 1).then_some(6000);
-        steps.extend([Step::Retain { retention_ms: None, bytes }, Step::Upkeep, Step::Upkeep, Step::Rest]);
-        steps.extend([Step::Compact, Step::Upkeep]);
+        steps.extend([
+            Step::Retain { retention_ms: None, bytes },
+            Step::Maintenance,
+            Step::Maintenance,
+            Step::Rest,
+        ]);
+        steps.extend([Step::Compact, Step::Maintenance]);
         steps.extend([append(1, 10), if round == 0 { Step::Close } else { Step::Commit }]);
     }
     steps

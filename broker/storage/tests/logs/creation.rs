@@ -47,7 +47,7 @@ fn lose_power(disk: &SimDisk) {
 }
 
 #[test]
-fn a_log_that_vanished_is_not_begun_anew() {
+fn vanished_log_is_not_recreated() {
     let disk = SimDisk::new(1);
     let error = open_existing(&disk).expect_err("nothing is there");
     assert!(matches!(&error, OpenError::Missing { directory } if directory == Path::new(DIR)), "{error}");
@@ -120,7 +120,7 @@ fn recovery_makes_the_names_above_the_log_durable() {
 /// Stops the first append's job at each operation, and loses power in many ways. The log must open with every
 /// acknowledged record, and never without its manifest once it has a record.
 #[test]
-fn a_stop_within_the_first_segments_making_leaves_a_log_that_opens() {
+fn log_opens_after_a_stop_during_its_first_roll() {
     for operations in 0.. {
         let disk = SimDisk::new(operations);
         let mut harness = Harness::new(disk.clone(), options());
@@ -163,7 +163,7 @@ fn a_stop_within_the_first_segments_making_leaves_a_log_that_opens() {
 
 /// The previous process was killed at any point while creating the first segment.
 #[test]
-fn a_first_segment_that_was_interrupted_is_made_by_the_next_process() {
+fn next_process_repeats_an_interrupted_first_roll() {
     for operations in 0..20 {
         let disk = SimDisk::new(operations);
         let mut harness = Harness::new(disk.clone(), options());
@@ -191,7 +191,7 @@ fn a_first_segment_that_was_interrupted_is_made_by_the_next_process() {
 }
 
 #[test]
-fn a_marker_beside_records_is_not_believed() {
+fn unwritten_marker_does_not_hide_existing_records() {
     let disk = written(4);
     lose(&disk, MANIFEST);
     put_empty(&disk, &marker());
@@ -221,7 +221,7 @@ fn a_stray_file_beside_the_marker_is_left_alone() {
 }
 
 #[test]
-fn a_manifest_counts_and_a_marker_beside_it_goes() {
+fn manifest_overrides_and_removes_the_unwritten_marker() {
     let disk = written(6);
     put_empty(&disk, &marker());
     disk.sync_dir(Path::new(DIR)).expect("healthy");
@@ -234,7 +234,7 @@ fn a_manifest_counts_and_a_marker_beside_it_goes() {
 
 /// Directories that were swapped, or restored to the wrong place.
 #[test]
-fn another_partitions_marker_is_refused() {
+fn marker_of_another_partition_is_rejected() {
     let disk = SimDisk::new(7);
     open(&disk, &options()).expect("an empty disk");
     let mut other = partition();
@@ -262,7 +262,7 @@ fn a_log_that_was_never_written_is_opened_without_touching_the_disk() {
 
 /// Older releases created a log with an empty manifest.
 #[test]
-fn a_log_that_an_earlier_version_created_opens_and_takes_records() {
+fn empty_log_of_an_older_release_opens_and_accepts_records() {
     let disk = SimDisk::new(9);
     disk.create_dir_all(Path::new(DIR)).expect("an empty disk");
     let format = small_file::Format { magic: *b"QMAN", version: 1, body_len_max: 100 };

@@ -39,7 +39,7 @@ fn logs(disk: &SimDisk) -> Vec<String> {
 }
 
 /// Appends, loses power, and checks that the synced records survive.
-fn goes_on(harness: &mut Harness) {
+fn check_accepts_appends(harness: &mut Harness) {
     for tag in 0..4 {
         harness.append(vec![new_batch(3, 9_000, 0x80 | tag, Timestamp(9))]).expect("room");
         harness.commit();
@@ -50,7 +50,7 @@ fn goes_on(harness: &mut Harness) {
 }
 
 #[test]
-fn what_a_failed_sync_left_unsynced_is_written_again_to_new_files() {
+fn unsynced_frames_are_copied_to_new_files_after_a_failed_sync() {
     for seed in 0..20 {
         let mut harness = failed(seed);
         let (durable, end, before) = (harness.durable_end, harness.end(), logs(&harness.disk));
@@ -59,7 +59,7 @@ fn what_a_failed_sync_left_unsynced_is_written_again_to_new_files() {
         assert!(report.suspicion.has_lost_writes && durable < end);
         assert_eq!(harness.end(), end, "all of it was in memory");
         harness.disk.take_trace();
-        goes_on(&mut harness);
+        check_accepts_appends(&mut harness);
         let is_old = |path: &Path| before.iter().any(|name| path.ends_with(name));
         let written = harness.disk.take_trace();
         let written = written.iter().filter_map(|event| match &event.operation {
@@ -71,26 +71,26 @@ fn what_a_failed_sync_left_unsynced_is_written_again_to_new_files() {
 }
 
 #[test]
-fn what_left_memory_after_a_failed_sync_is_cut_and_what_was_synced_stays() {
+fn frames_evicted_after_a_failed_sync_are_truncated_and_synced_ones_stay() {
     for seed in 0..20 {
         let mut harness = failed(seed);
         harness.disk.set_full_when_synced(false);
         harness.disk.drop_caches();
         harness.open_failed();
-        goes_on(&mut harness);
+        check_accepts_appends(&mut harness);
     }
 }
 
 /// The disk was too full to store the suspicion, too.
 #[test]
-fn the_next_process_knows_that_a_sync_failed() {
+fn failed_sync_is_detected_after_a_restart() {
     for seed in 0..20 {
         let mut harness = failed(seed);
         harness.disk.kill();
         harness.disk.set_full_when_synced(false);
         let report = harness.restart(|_| ());
         assert!(report.suspicion.has_lost_writes);
-        goes_on(&mut harness);
+        check_accepts_appends(&mut harness);
     }
 }
 
@@ -115,7 +115,7 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
     }
     harness.disk.set_full_when_synced(false);
     harness.open_failed();
-    goes_on(&mut harness);
+    check_accepts_appends(&mut harness);
 }
 
 /// Reopening may be interrupted anywhere, by a kill or a power loss.
@@ -135,7 +135,7 @@ fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable(
                 0 => harness.restart(SimDisk::kill),
                 _ => harness.restart(|disk| disk.crash(&CrashOptions::default())),
             };
-            goes_on(&mut harness);
+            check_accepts_appends(&mut harness);
         }
         if went_through {
             assert!(operations > 10, "it takes {operations} operations");
@@ -145,9 +145,9 @@ fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable(
 }
 
 /// A seeded random number generator.
-struct Dice(u64);
+struct Random(u64);
 
-impl Dice {
+impl Random {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
@@ -155,24 +155,24 @@ impl Dice {
 }
 
 /// Runs a log through random kills, power losses, and syncs that hit a full disk.
-fn live(seed: u64) {
-    let mut dice = Dice(seed);
+fn run_with_random_faults(seed: u64) {
+    let mut random = Random(seed);
     let mut harness = Harness::new(SimDisk::new(seed), large_segments());
     for tag in 0..30 {
-        let is_full = dice.below(4) == 0;
+        let is_full = random.below(4) == 0;
         harness.disk.set_full_when_synced(is_full);
-        let len = 1 + dice.below(30_000) as usize;
+        let len = 1 + random.below(30_000) as usize;
         match harness.append(vec![new_batch(1, len, tag, Timestamp(5)), new_batch(2, 50, tag, Timestamp(5))])
         {
             Ok(()) | Err(AppendErrorKind::Poisoned(_) | AppendErrorKind::DiskFull) => {}
             Err(other) => panic!("{other}"),
         }
-        match dice.below(5) {
+        match random.below(5) {
             0 => drop(harness.settle(NO_SYNC)),
             _ => harness.commit(),
         }
         harness.disk.set_full_when_synced(false);
-        match (harness.log.is_poisoned(), dice.below(8)) {
+        match (harness.log.is_poisoned(), random.below(8)) {
             (_, 0) => drop(harness.restart(|disk| disk.crash(&CrashOptions::default()))),
             (_, 1) => drop(harness.restart(SimDisk::kill)),
             (true, _) => drop(harness.open_failed()),
@@ -184,15 +184,15 @@ fn live(seed: u64) {
 
 #[test]
 fn a_log_whose_syncs_fail_for_a_lack_of_space_loses_nothing_durable() {
-    (0..u64::from(rounds(60))).for_each(live);
+    (0..u64::from(rounds(60))).for_each(run_with_random_faults);
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn going_on_in_the_same_files_is_noticed() {
+fn reusing_files_after_a_failed_sync_is_detected() {
     quire_storage::mutant::keep_failed_files(true);
-    let noticed = (0..500).find(|seed| std::panic::catch_unwind(|| live(*seed)).is_err());
+    let noticed = (0..500).find(|seed| std::panic::catch_unwind(|| run_with_random_faults(*seed)).is_err());
     quire_storage::mutant::keep_failed_files(false);
     println!("noticed after {noticed:?}");
-    assert!(noticed.is_some(), "nobody noticed in 500 runs");
+    assert!(noticed.is_some(), "not detected in 500 runs");
 }

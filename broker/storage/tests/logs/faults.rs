@@ -76,7 +76,7 @@ fn after_a_failed_sync_nothing_more_is_appended_and_nothing_counts_as_durable() 
 }
 
 #[test]
-fn a_write_back_that_failed_unseen_is_made_good_by_recovery() {
+fn recovery_repairs_an_unnoticed_write_back_failure() {
     for seed in 0..20 {
         let mut harness = filled(seed);
         harness.append(vec![new_batch(3, 100, 1, Timestamp(9))]).expect("room");
@@ -108,7 +108,7 @@ fn a_lost_write_is_reported_to_the_log_and_not_to_the_job_that_fills_space() {
 }
 
 #[test]
-fn a_full_disk_refuses_appends_serves_reads_and_recovers_by_itself() {
+fn full_disk_rejects_appends_serves_reads_and_recovers() {
     let mut harness = filled(2);
     harness.disk.set_capacity(Some(0));
     let mut batches = vec![new_batch(1, 3000, 1, Timestamp(5))];
@@ -134,7 +134,7 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers_by_itself() {
 }
 
 #[test]
-fn a_write_that_found_no_room_is_written_over() {
+fn write_that_hit_a_full_disk_is_overwritten() {
     let mut harness = filled(3);
     harness.disk.set_capacity(Some(0));
     let mut refused = false;
@@ -150,7 +150,7 @@ fn a_write_that_found_no_room_is_written_over() {
 }
 
 #[test]
-fn a_missing_or_damaged_manifest_is_refused_by_name() {
+fn error_names_a_missing_or_damaged_manifest() {
     let (disk, ..) = close(filled(5));
     let manifest = Path::new(DIR).join("manifest");
     let damaged = disk.fork(1);
@@ -171,7 +171,7 @@ fn a_missing_or_damaged_manifest_is_refused_by_name() {
 }
 
 #[test]
-fn another_partitions_log_is_refused() {
+fn log_of_another_partition_is_rejected() {
     let (disk, ..) = close(filled(6));
     let mut other = partition();
     other.partition.0 += 1;
@@ -207,7 +207,7 @@ fn derived_files_may_be_deleted_or_damaged() {
             check_times(&harness.log);
             harness.log.run_jobs(SYNC);
             harness.log.close().expect("healthy");
-            let (log, report) = open(&harness.disk, &options()).expect("closed in order");
+            let (log, report) = open(&harness.disk, &options()).expect("closed cleanly");
             assert!(report.was_clean && report.rebuilt.is_empty(), "{}: {report:?}", path.display());
             check_times(&log);
         }
@@ -233,7 +233,7 @@ fn check_times(log: &Log) {
 }
 
 #[test]
-fn damage_to_committed_records_is_told_from_a_torn_tail() {
+fn corruption_is_distinguished_from_a_torn_tail() {
     let mut harness = Harness::new(SimDisk::new(8), options());
     for tag in 0..6 {
         harness.append(vec![new_batch(1, 300, tag, Timestamp(5))]).expect("room");
@@ -245,7 +245,7 @@ fn damage_to_committed_records_is_told_from_a_torn_tail() {
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, frame_len * 2 + 150, 0);
     for _ in 0..2 {
-        let (mut log, report) = open(&disk, &options()).expect("damage is no error of opening");
+        let (mut log, report) = open(&disk, &options()).expect("damage does not fail the open");
         let corruption = report.corruption.expect("damaged");
         assert_eq!((corruption.offset, corruption.intact_from), (Offset(2), Offset(3)));
         assert_eq!(corruption.position, frame_len * 2);
@@ -289,7 +289,7 @@ fn damage_to_committed_records_is_told_from_a_torn_tail() {
 }
 
 #[test]
-fn a_frame_of_another_history_is_no_part_of_this_one() {
+fn frame_with_a_foreign_chain_is_truncated() {
     let mut ours = Harness::new(SimDisk::new(14), options());
     ours.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
     ours.commit();
@@ -308,7 +308,7 @@ fn a_frame_of_another_history_is_no_part_of_this_one() {
 }
 
 #[test]
-fn retention_keeps_what_is_not_committed() {
+fn retention_keeps_uncommitted_records() {
     let mut harness = Harness::new(SimDisk::new(15), options());
     for tag in 0..6 {
         harness.append(vec![new_batch(1, 3500, tag, Timestamp(5))]).expect("room");
@@ -362,7 +362,7 @@ fn a_missing_segment_is_corruption() {
     for path in files(&disk, "log") {
         let disk = disk.fork(1);
         disk.remove(&path).expect("there");
-        let (log, report) = open(&disk, &options()).expect("damage is no error of opening");
+        let (log, report) = open(&disk, &options()).expect("damage does not fail the open");
         let damage = report.corruption.unwrap_or_else(|| panic!("{} is missing", path.display()));
         assert!(path.ends_with(&damage.segment));
         if damage.offset < log.end_offset() {
@@ -387,11 +387,11 @@ fn a_log_that_acknowledges_before_it_syncs_is_suspect_after_an_unclean_stop() {
     });
     assert!(report.is_suspect && report.corruption.is_none(), "{report:?}");
     let (disk, ..) = close(harness);
-    let (mut log, report) = open(&disk, &options()).expect("closed in order");
+    let (mut log, report) = open(&disk, &options()).expect("closed cleanly");
     assert!(report.was_clean && report.suspicion.is_unclean, "an orderly stop takes nothing back");
     log.trust();
-    log.close().expect("nothing is under way");
-    let (_, report) = open(&disk, &options()).expect("closed in order");
+    log.close().expect("no job is running");
+    let (_, report) = open(&disk, &options()).expect("closed cleanly");
     assert!(report.was_clean && !report.is_suspect, "it caught up");
 }
 
@@ -415,7 +415,7 @@ fn a_replica_whose_sync_failed_is_suspect_until_it_is_trusted() {
 
 /// After a failed write-back, later syncs of the file succeed falsely, so it is never reused.
 #[test]
-fn a_log_whose_sync_failed_goes_on_in_other_files_alone() {
+fn reset_after_a_failed_sync_uses_only_new_files() {
     let mut harness = filled(20);
     harness.append(vec![new_batch(1, 100, 1, Timestamp(9))]).expect("room");
     harness.disk.inject(Fault::SyncFails { nth: 1 });
@@ -473,13 +473,13 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
         let (mut log, report) = open(&harness.disk, &options()).expect("it is served");
         assert!(report.suspicion.is_damaged && report.corruption.is_none() && log.is_corrupt());
         log.trust();
-        assert!(log.next_job(NO_SYNC).is_none(), "damage is not made good by trust");
+        assert!(log.next_job(NO_SYNC).is_none(), "trust does not clear damage");
         log.restart_at(Offset(3));
         let _ = log.run_jobs(NO_SYNC);
         let lacks_records = |suspicion: Suspicion| suspicion.is_unclean && !suspicion.is_damaged;
         assert!(!log.is_corrupt() && lacks_records(log.suspicion()));
         harness.disk.crash(&CrashOptions::default());
-        let (mut log, report) = open(&harness.disk, &options()).expect("it began anew");
+        let (mut log, report) = open(&harness.disk, &options()).expect("it was reset");
         assert!(lacks_records(report.suspicion) && log.start_offset() == Offset(3), "it has not caught up");
         log.trust();
         let _ = log.run_jobs(NO_SYNC);
@@ -490,7 +490,7 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
 }
 
 #[test]
-fn a_scrubber_goes_through_all_that_is_committed_and_finds_any_flipped_bit() {
+fn scrub_covers_all_committed_frames_and_finds_any_flipped_bit() {
     let mut harness = filled(22);
     harness.log.request_checkpoint();
     harness.settle(SYNC);
@@ -528,7 +528,7 @@ fn a_scrubber_goes_through_all_that_is_committed_and_finds_any_flipped_bit() {
 }
 
 #[test]
-fn a_leadership_that_wrote_nothing_survives_a_stop() {
+fn empty_leader_epoch_survives_a_restart() {
     let mut harness = Harness::new(SimDisk::new(13), options());
     harness.log.start_epoch(LeaderEpoch(2));
     harness.settle(SYNC);
@@ -540,10 +540,10 @@ fn a_leadership_that_wrote_nothing_survives_a_stop() {
     harness.restart(|disk| disk.crash(&CrashOptions::default()));
     assert_eq!(harness.log.leader_epoch(), LeaderEpoch(5));
     let (disk, ..) = close(harness);
-    let (mut log, _) = open(&disk, &options()).expect("closed in order");
+    let (mut log, _) = open(&disk, &options()).expect("closed cleanly");
     log.start_epoch(LeaderEpoch(7));
     log.close().expect("healthy");
-    let (log, report) = open(&disk, &options()).expect("closed in order");
+    let (log, report) = open(&disk, &options()).expect("closed cleanly");
     assert!(report.was_clean);
     assert_eq!(log.leader_epoch(), LeaderEpoch(7));
     let starts: Vec<_> =
@@ -559,7 +559,7 @@ fn readers_of_a_reopened_log_see_its_leader_epochs() {
     harness.commit();
     let readers = harness.log.reader();
     let (disk, ..) = close(harness);
-    let (mut log, _) = open(&disk, &options()).expect("closed in order");
+    let (mut log, _) = open(&disk, &options()).expect("closed cleanly");
     log.start_epoch(LeaderEpoch(7));
     log.serve(&readers);
     assert_eq!(*readers.epochs(), *log.epochs());
@@ -640,14 +640,14 @@ fn a_torn_tail_on_a_full_disk_is_cut_when_there_is_room() {
 }
 
 #[test]
-fn a_log_cut_without_room_is_closed_in_order_once_there_is_room() {
+fn log_truncated_on_a_full_disk_closes_cleanly_once_there_is_space() {
     let (mut harness, kept) = torn(3);
     harness.disk.set_capacity(Some(0));
     harness.log = open(&harness.disk, &options()).expect("it can be opened").0;
     harness.disk.set_capacity(None);
     let (disk, bytes, end) = close(harness);
     assert_eq!(bytes, kept);
-    let (log, report) = open(&disk, &options()).expect("closed in order");
+    let (log, report) = open(&disk, &options()).expect("closed cleanly");
     assert!(report.was_clean);
     assert_eq!(log.end_offset(), end);
     log.close().expect("healthy");
@@ -733,7 +733,7 @@ proptest! {
 }
 
 #[test]
-fn what_lies_beyond_the_end_of_a_log_that_was_closed_is_harmless() {
+fn bytes_past_a_cleanly_closed_end_are_harmless() {
     let harness = filled(41);
     let end = harness.end();
     let (disk, ..) = close(harness);
@@ -751,7 +751,7 @@ fn what_lies_beyond_the_end_of_a_log_that_was_closed_is_harmless() {
 }
 
 #[test]
-fn a_segment_that_was_lost_before_a_record_was_in_it_damages_none() {
+fn lost_empty_segment_damages_no_record() {
     let disk = SimDisk::new(42);
     let mut harness = Harness::new(disk, options());
     // Append until a roll leaves an empty last segment.
@@ -803,7 +803,7 @@ fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
     let (disk, active, position) = closed_without_room();
     disk.flip_bit(&active, position, 0);
     for _ in 0..2 {
-        let (_, report) = open(&disk, &options()).expect("damage is no error of opening");
+        let (_, report) = open(&disk, &options()).expect("damage does not fail the open");
         assert_eq!(
             report.corruption.map(|damage| (damage.offset, damage.intact_from)),
             Some((Offset(5), Offset(6)))
@@ -815,18 +815,18 @@ fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
 }
 
 #[test]
-fn the_note_of_a_close_without_room_stays_while_there_is_none() {
+fn synced_end_note_stays_while_the_disk_is_full() {
     let (disk, active, position) = closed_without_room();
     disk.set_capacity(Some(0));
     drop(open(&disk, &options()).expect("it opens on a full disk"));
     disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Everything });
     disk.flip_bit(&active, position, 0);
-    let (_, report) = open(&disk, &options()).expect("damage is no error of opening");
+    let (_, report) = open(&disk, &options()).expect("damage does not fail the open");
     assert_eq!(report.corruption.map(|damage| damage.offset), Some(Offset(5)));
 }
 
 #[test]
-fn the_note_of_a_close_without_room_goes_with_the_next_clean_close() {
+fn clean_close_removes_the_synced_end_note() {
     let (disk, ..) = closed_without_room();
     disk.set_capacity(Some(0));
     let (log, _) = open(&disk, &options()).expect("it opens on a full disk");
@@ -837,7 +837,7 @@ fn the_note_of_a_close_without_room_goes_with_the_next_clean_close() {
 }
 
 #[test]
-fn the_note_of_a_close_without_room_goes_with_recovery_or_a_reset() {
+fn recovery_or_reset_removes_the_synced_end_note() {
     for is_damaged in [false, true] {
         let (disk, active, position) = closed_without_room();
         if is_damaged {

@@ -94,7 +94,7 @@ fn a_stop_at_every_operation_of_a_merge_loses_nothing_and_leaves_no_garbage() {
 }
 
 #[test]
-fn retention_keeps_only_the_promised_part_too_much() {
+fn retention_after_merging_stays_within_the_precision() {
     let settings = MergeSettings { precision: 5, segment_bytes_max: u64::MAX, ..EAGER };
     for is_by_time in [true, false] {
         let mut harness = filled(1, 100);

@@ -54,7 +54,7 @@ fn file_bytes(dir: &Path) -> u64 {
 }
 
 #[test]
-fn what_was_just_written_is_read_without_a_copy_and_what_is_old_only_by_who_may_block() {
+fn recent_reads_are_zero_copy_and_old_ones_need_a_blocking_read() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut log, _) = open(dir.path(), 1 << 20);
     for tag in 0..40 {
@@ -132,7 +132,7 @@ fn follow(reader: &LogReader, is_done: &AtomicBool) -> Offset {
 }
 
 #[test]
-fn who_reads_a_deleted_segment_keeps_what_it_has_and_is_then_told() {
+fn slice_outlives_its_deleted_segment_and_the_next_read_is_out_of_range() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut log, _) = open(dir.path(), 64 * 1024);
     for tag in 0..40 {
@@ -174,26 +174,26 @@ fn an_empty_or_small_log_takes_little_space() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
-fn a_log_at_rest_holds_no_descriptor_and_no_map() {
+fn idle_log_holds_no_descriptor_and_no_map() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut log, _) = open(dir.path(), 1 << 20);
     append(&mut log, vec![new_batch(1, 100, 1, Timestamp(5))]);
     commit(&mut log);
     read_all(&log.reader(), Offset::ZERO, log.end_offset()).expect("intact");
-    assert!(mentions(dir.path()) > 0);
+    assert!(open_handles(dir.path()) > 0);
     log.rest();
-    assert_eq!(mentions(dir.path()), 0);
+    assert_eq!(open_handles(dir.path()), 0);
     append(&mut log, vec![new_batch(1, 100, 2, Timestamp(5))]);
     commit(&mut log);
     assert_eq!(frames(&read_all(&log.reader(), Offset::ZERO, Offset(2)).expect("intact")).len(), 2);
     log.close().expect("healthy");
     let (log, _) = open(dir.path(), 1 << 20);
-    assert_eq!(mentions(dir.path()), 0);
+    assert_eq!(open_handles(dir.path()), 0);
     drop(log);
 }
 
 /// Counts this process's descriptors and maps of files under `dir`.
-fn mentions(dir: &Path) -> usize {
+fn open_handles(dir: &Path) -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux");
     let open = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     let maps = std::fs::read_to_string("/proc/self/maps").expect("Linux");
@@ -242,7 +242,7 @@ fn a_log_that_is_shorter_than_its_marker_or_its_checkpoint_says_is_damaged() {
 }
 
 #[test]
-fn what_is_left_of_a_segment_that_was_cut_short_is_served() {
+fn intact_prefix_of_a_truncated_segment_file_is_served() {
     for has_index in [true, false] {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut log, _) = open(dir.path(), 200_000);
@@ -284,7 +284,7 @@ fn what_is_left_of_a_segment_that_was_cut_short_is_served() {
 }
 
 /// A log of three segments, opened when nothing of it was in the page cache.
-struct Cold {
+struct UncachedLog {
     dir: tempfile::TempDir,
     log: Log,
     /// Length of each frame, which has one record.
@@ -293,24 +293,24 @@ struct Cold {
     second: Offset,
 }
 
-impl Cold {
+impl UncachedLog {
     const SEGMENT_BYTES: u64 = 4 << 20;
 
-    fn new() -> Cold {
+    fn new() -> UncachedLog {
         // Use the target directory, because /tmp may not be backed by a disk.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let (mut log, _) = open(dir.path(), Cold::SEGMENT_BYTES);
+        let (mut log, _) = open(dir.path(), UncachedLog::SEGMENT_BYTES);
         let frame_len = append(&mut log, vec![new_batch(1, 50_000, 1, Timestamp(5))])[0].frame_len() as u64;
-        let second = Offset(Cold::SEGMENT_BYTES / frame_len);
+        let second = Offset(UncachedLog::SEGMENT_BYTES / frame_len);
         while log.end_offset().0 <= 2 * second.0 {
             append(&mut log, vec![new_batch(1, 50_000, 1, Timestamp(5))]);
             commit(&mut log);
         }
         log.close().expect("a healthy disk");
         assert_eq!(segments(dir.path()).len(), 3);
-        let (log, report) = open(dir.path(), Cold::SEGMENT_BYTES);
+        let (log, report) = open(dir.path(), UncachedLog::SEGMENT_BYTES);
         assert!(report.was_clean);
-        let cold = Cold { dir, log, frame_len, second };
+        let cold = UncachedLog { dir, log, frame_len, second };
         cold.drop_pages();
         cold
     }
@@ -321,16 +321,16 @@ impl Cold {
             let file = std::fs::File::open(path).expect("there");
             file.sync_all().expect("a healthy disk");
             #[cfg(target_os = "linux")]
-            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("heard");
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the advice is valid");
         }
     }
 
     /// Returns a log with its first segment open, and three uncached offsets: in its middle, at its end, and
     /// in the next segment. The kernel may keep pages briefly, and they then stay mapped, so this retries
     /// with a new log.
-    fn with_first_segment_opened() -> (Cold, [Offset; 3]) {
+    fn with_first_segment_opened() -> (UncachedLog, [Offset; 3]) {
         for _ in 0..20 {
-            let cold = Cold::new();
+            let cold = UncachedLog::new();
             // This may cache more than it reads.
             cold.read(Offset(0), Residency::Any).expect("intact");
             cold.drop_pages();
@@ -366,8 +366,8 @@ impl Cold {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs fadvise to empty the page cache")]
-fn what_was_read_ahead_is_served_without_waiting_also_in_the_next_segment() {
-    let (cold, offsets) = Cold::with_first_segment_opened();
+fn read_ahead_caches_data_across_segments() {
+    let (cold, offsets) = UncachedLog::with_first_segment_opened();
     let middle = offsets[0];
     let due = ReadAhead::due_at(middle);
     assert!(due.is_due(middle));
@@ -380,8 +380,8 @@ fn what_was_read_ahead_is_served_without_waiting_also_in_the_next_segment() {
 }
 
 #[test]
-fn reading_ahead_ends_at_what_is_recent() {
-    let mut cold = Cold::new();
+fn read_ahead_stops_at_recent_data() {
+    let mut cold = UncachedLog::new();
     let end = cold.log.end_offset();
     let ask = |log: &Log, from| log.reader().read_ahead(from, ReadAhead::due_at(from)).expect("healthy");
     assert_eq!(ask(&cold.log, end), None, "nothing is there yet");
@@ -392,7 +392,7 @@ fn reading_ahead_ends_at_what_is_recent() {
 
 #[test]
 fn damage_that_comes_from_the_disk_is_found() {
-    let cold = Cold::new();
+    let cold = UncachedLog::new();
     let damaged = Offset(cold.second.0 / 2);
     let path = &segments(cold.dir.path())[0];
     let file = std::fs::File::options().write(true).open(path).expect("there");
@@ -408,8 +408,8 @@ fn damage_that_comes_from_the_disk_is_found() {
 }
 
 #[test]
-fn a_missing_segment_is_damage_to_who_reads_and_to_who_reads_ahead() {
-    let cold = Cold::new();
+fn missing_segment_is_corruption_for_reads_and_read_ahead() {
+    let cold = UncachedLog::new();
     std::fs::remove_file(&segments(cold.dir.path())[1]).expect("there");
     let error = cold.read(cold.second, Residency::Any).expect_err("missing");
     assert!(matches!(&error, ReadError::Corrupt { offset, .. } if *offset == cold.second), "{error}");

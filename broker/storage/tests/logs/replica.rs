@@ -75,7 +75,7 @@ fn a_follower_has_its_leaders_bytes() {
 }
 
 #[test]
-fn what_does_not_continue_the_log_is_refused() {
+fn frames_that_do_not_continue_the_log_are_rejected() {
     let leader = leader(&[100, 100, 100, 100]);
     let other = {
         let mut other = Harness::new(SimDisk::new(3), options());
@@ -113,7 +113,7 @@ fn what_does_not_continue_the_log_is_refused() {
 /// The checkpoint that a lagging follower needs before it appends also hits the full disk. The append must
 /// fail, and retention must get to run.
 #[test]
-fn a_follower_behind_on_a_full_disk_is_refused_and_retention_makes_room() {
+fn lagging_follower_gets_disk_full_until_retention_frees_space() {
     let mut leader = leader(&[3000, 3000, 3000, 3000, 40]);
     for _ in 0..2 {
         leader.append(vec![new_batch(1, 40, 9, Timestamp(5))]).expect("room");
@@ -143,7 +143,7 @@ fn a_follower_behind_on_a_full_disk_is_refused_and_retention_makes_room() {
 /// Frames from behind arrived while a checkpoint without `is_behind` was being written. After a power loss,
 /// recovery would have treated their torn remains as corruption.
 #[test]
-fn a_checkpoint_under_way_does_not_speak_for_what_is_appended_meanwhile() {
+fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     let mut leader = leader(&[40]);
     for len in [40, 40, 3000, 3000, 40, 40] {
         leader.append(vec![new_batch(1, len, 9, Timestamp(5))]).expect("room");
@@ -168,7 +168,7 @@ fn a_checkpoint_under_way_does_not_speak_for_what_is_appended_meanwhile() {
         };
     };
     let frames = pairs[2].iter().map(|frame| frame.bytes.clone().into()).collect();
-    let refused = follower.log.append_frames(frames).expect_err("that is to be noted again");
+    let refused = follower.log.append_frames(frames).expect_err("it needs a new checkpoint");
     assert_eq!(refused.kind, AppendErrorKind::NoSpaceYet.into());
     follower.log.complete(checkpoint.run());
     take(&mut follower, pairs[2]);
@@ -182,7 +182,7 @@ proptest! {
     /// A truncated log ends with the last whole frame before the cut, accepts further frames, and survives a
     /// power loss.
     #[test]
-    fn a_truncated_log_is_the_front_of_what_it_was(
+    fn truncated_log_is_a_prefix_of_the_original(
         lens in prop::collection::vec(prop_oneof![3 => 0usize..400, 1 => 1000usize..3900], 1..14),
         to in 0u64..30,
         is_synced: bool,
@@ -216,8 +216,8 @@ proptest! {
         follower.check();
         if is_closed {
             let Harness { disk, options, log, .. } = follower;
-            log.close().expect("nothing is under way");
-            let (log, report) = open(&disk, &options).expect("closed in order");
+            log.close().expect("no job is running");
+            let (log, report) = open(&disk, &options).expect("closed cleanly");
             prop_assert!(report.was_clean);
             follower = Harness { log, ..Harness::new(SimDisk::new(9), options.clone()) };
             follower.disk = disk;
@@ -243,7 +243,7 @@ fn a_stop_at_any_operation_of_a_cut_leaves_the_log_whole_or_cut() {
             let leader = leader(&lens);
             let mut follower = follower(operations);
             take(&mut follower, &leader.frames);
-            tell_of_producers(&mut follower);
+            snapshot_producers(&mut follower);
             follower.commit();
             follower.log.request_checkpoint();
             follower.settle(SYNC);
@@ -272,14 +272,14 @@ fn a_stop_at_any_operation_of_a_cut_leaves_the_log_whole_or_cut() {
 }
 
 #[test]
-fn a_stop_at_any_operation_of_a_new_beginning_leaves_the_log_whole_or_empty_there() {
+fn stop_at_any_operation_of_a_reset_leaves_the_log_unchanged_or_empty() {
     let leader = leader(&[300, 1500, 40, 2500, 700, 900]);
     for (held, from) in [(0, 0), (0, 3), (2, 4), (6, 2), (6, 0)] {
         let at = leader.frames[from].header.base_offset;
         for operations in 0.. {
             let mut follower = follower(operations);
             take(&mut follower, &leader.frames[..held]);
-            tell_of_producers(&mut follower);
+            snapshot_producers(&mut follower);
             follower.commit();
             follower.log.request_checkpoint();
             follower.settle(SYNC);
@@ -307,7 +307,7 @@ fn a_stop_at_any_operation_of_a_new_beginning_leaves_the_log_whole_or_empty_ther
 }
 
 /// Sets a producer snapshot, as a broker does before a checkpoint. Its content is the chain.
-fn tell_of_producers(follower: &mut Harness) {
+fn snapshot_producers(follower: &mut Harness) {
     let chain = follower.log.chain();
     follower.log.keep_producers(Bytes::copy_from_slice(&chain.0));
 }
@@ -334,7 +334,7 @@ fn check_derived(follower: &Harness, leader: &Harness) {
 }
 
 #[test]
-fn a_log_that_begins_anew_takes_frames_from_there() {
+fn reset_log_accepts_frames_from_its_new_start() {
     let leader = leader(&[300, 1500, 40, 2500, 700, 900]);
     for (held, from) in [(0, 0), (0, 3), (2, 4), (6, 2), (6, 0)] {
         let mut follower = follower(7);
@@ -444,7 +444,7 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
             follower.append(vec![new_batch(1, *bytes, !tag, Timestamp(6))]).expect("room");
         }
         Step::Commit => {
-            tell_of_producers(follower);
+            snapshot_producers(follower);
             follower.settle(SYNC);
         }
         Step::Checkpoint => {
@@ -456,10 +456,10 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
             assert!(!report.suspicion.has_lost_writes && !report.suspicion.is_damaged, "{report:?}");
         }
         Step::Close => {
-            tell_of_producers(follower);
+            snapshot_producers(follower);
             let before = follower.log.suspicion();
             let (fresh, _) = open(&SimDisk::new(0), &follower.options).expect("an empty disk");
-            std::mem::replace(&mut follower.log, fresh).close().expect("nothing is under way");
+            std::mem::replace(&mut follower.log, fresh).close().expect("no job is running");
             follower.durable_end = follower.end();
             let report = follower.restart(|_| {});
             assert!(report.was_clean && report.suspicion == before);
@@ -485,7 +485,7 @@ proptest! {
     /// After any divergence, cuts and stops, a follower that has caught up has its leader's bytes, chain and
     /// leader epochs, and no derived state of another history.
     #[test]
-    fn a_follower_that_has_caught_up_is_its_leader(seed: u64, steps in steps()) {
+    fn caught_up_follower_equals_its_leader(seed: u64, steps in steps()) {
         let (mut leader, mut follower) = (leader(&[100]), follower(seed));
         for (tag, each) in steps.iter().enumerate() {
             step(&mut follower, &mut leader, each, tag as u8);
@@ -511,7 +511,7 @@ proptest! {
 }
 
 #[test]
-fn a_damaged_log_that_begins_anew_forgets_its_damage() {
+fn reset_clears_corruption() {
     let leader = leader(&[300, 1500, 40]);
     let mut follower = follower(7);
     take(&mut follower, &leader.frames);
@@ -547,7 +547,7 @@ fn a_log_start_moves_without_a_segment_to_delete() {
 /// Damage was found while a cut waited for a running sync. The log ran no more jobs, and the follower waited
 /// for the cut until the broker restarted.
 #[test]
-fn a_cut_that_waits_for_a_sync_comes_although_damage_is_found_meanwhile() {
+fn pending_truncation_completes_although_damage_is_found() {
     let leader = leader(&[100, 200, 300]);
     let mut follower = follower(2);
     take(&mut follower, &leader.frames);

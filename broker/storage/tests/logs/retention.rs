@@ -7,7 +7,7 @@ use quire_storage::disk::SimDisk;
 use quire_storage::{Retained, RetentionClocks, RetentionReason};
 
 use crate::harness::{Harness, SYNC, new_batch, options};
-use crate::upkeep::segments;
+use crate::maintenance::segments;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const WEEK: Duration = Duration::from_millis(7 * DAY_MS);
@@ -26,17 +26,17 @@ fn retain(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Option<Ret
 }
 
 #[test]
-fn what_was_deleted_is_told_with_its_reason() {
+fn deleted_range_is_reported_with_its_reason() {
     let mut harness = Harness::new(SimDisk::new(1), options());
     (0..3).for_each(|_| append(&mut harness));
-    let told = |from, to, reason| Some(Retained { from: Offset(from), to: Offset(to), reason });
+    let reported = |from, to, reason| Some(Retained { from: Offset(from), to: Offset(to), reason });
     assert_eq!(retain(&mut harness, 0, None), None);
-    assert_eq!(retain(&mut harness, 0, Some(5000)), told(0, 1, RetentionReason::Size));
+    assert_eq!(retain(&mut harness, 0, Some(5000)), reported(0, 1, RetentionReason::Size));
     harness.now.0 += 8 * DAY_MS as i64;
     append(&mut harness);
-    assert_eq!(retain(&mut harness, 8, None), told(1, 3, RetentionReason::Time));
+    assert_eq!(retain(&mut harness, 8, None), reported(1, 3, RetentionReason::Time));
     harness.log.advance_log_start(Offset(4));
-    assert_eq!(harness.log.run_jobs(SYNC).retained, told(3, 4, RetentionReason::LogStart));
+    assert_eq!(harness.log.run_jobs(SYNC).retained, reported(3, 4, RetentionReason::LogStart));
 }
 
 /// All records of a topic without retention were deleted on request, and its active segment stayed on the disk.
@@ -117,7 +117,7 @@ fn a_segment_ends_where_append_times_are_set_back() {
 
 /// A replica that was copied today kept records of last week for another week once it led.
 #[test]
-fn records_that_were_copied_are_as_old_as_they_say() {
+fn records_replicated_while_catching_up_age_by_append_time() {
     let mut harness = Harness::new(SimDisk::new(1), options());
     let clocks = |harness: &Harness, days_up: u64| {
         let uptime = Some(Duration::from_millis(days_up * DAY_MS));

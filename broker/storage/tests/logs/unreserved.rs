@@ -29,7 +29,7 @@ fn finds_room(harness: &mut Harness) -> bool {
 /// The log reported space right after a failed write, or after reopening its file, and its broker became
 /// leader again.
 #[test]
-fn a_log_whose_allocated_space_was_refused_has_room_only_once_that_could_be_filled() {
+fn unreserved_space_counts_only_after_it_is_filled_with_zeros() {
     for rests in [false, true] {
         let mut harness = refused();
         if rests {

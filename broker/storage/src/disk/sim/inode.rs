@@ -31,7 +31,7 @@ pub(super) struct Inode {
     /// Counts failed write-backs.
     failures: u64,
     /// Whether the last failed write-back was reported to any handle.
-    is_failure_told: bool,
+    is_failure_reported: bool,
     /// Unreadable byte ranges.
     unreadable: Vec<Range<u64>>,
 }
@@ -115,7 +115,7 @@ impl Inode {
     pub(super) fn fail_write_back(&mut self, rng: &mut SplitMix64) {
         self.is_diverged = true;
         self.failures += 1;
-        self.is_failure_told = false;
+        self.is_failure_reported = false;
         let dirty: Vec<u64> = self.dirty.iter().map(|version| version.number).collect();
         self.store_dirty(|versions| versions.last().filter(|_| rng.coin()).cloned());
         self.misplaced
@@ -124,17 +124,17 @@ impl Inode {
 
     /// The failure count that a new handle starts with: all failures, except a last one that no handle has
     /// received.
-    pub(super) fn failures_told_at_open(&self) -> u64 {
-        if self.is_failure_told { self.failures } else { self.failures.saturating_sub(1) }
+    pub(super) fn failures_reported_at_open(&self) -> u64 {
+        if self.is_failure_reported { self.failures } else { self.failures.saturating_sub(1) }
     }
 
-    /// Returns whether a write-back failed since the handle's count `told`, and updates that count. Each
+    /// Returns whether a write-back failed since the handle's count `reported`, and updates that count. Each
     /// handle receives a failure once.
-    pub(super) fn tell_failures(&mut self, told: &mut u64) -> bool {
-        let is_news = *told < self.failures;
-        *told = self.failures;
-        self.is_failure_told |= is_news;
-        is_news
+    pub(super) fn report_failures(&mut self, reported: &mut u64) -> bool {
+        let is_new = *reported < self.failures;
+        *reported = self.failures;
+        self.is_failure_reported |= is_new;
+        is_new
     }
 
     /// Evicts clean sectors from the page cache, so that reads see the device.

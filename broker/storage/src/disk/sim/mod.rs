@@ -56,7 +56,7 @@ struct State {
     open: BTreeMap<InodeId, u64>,
     next_inode: u64,
     /// The inode count at which unreachable inodes are next collected.
-    inodes_looked_at_from: usize,
+    collect_at_inode_count: usize,
     order: WriteOrder,
     locks: BTreeSet<PathBuf>,
     capacity: Option<u64>,
@@ -89,7 +89,7 @@ impl SimDisk {
             inodes: BTreeMap::new(),
             open: BTreeMap::new(),
             next_inode: 0,
-            inodes_looked_at_from: 0,
+            collect_at_inode_count: 0,
             order: WriteOrder::default(),
             locks: BTreeSet::new(),
             capacity: None,
@@ -240,9 +240,9 @@ impl SimDisk {
     fn handle(&self, state: &mut State, inode: InodeId, path: &Path, mode: OpenMode) -> Arc<dyn DiskFile> {
         *state.open.entry(inode).or_default() += 1;
         let is_writable = mode != OpenMode::Read;
-        let failures_told = AtomicU64::new(state.inode(inode).failures_told_at_open());
+        let failures_reported = AtomicU64::new(state.inode(inode).failures_reported_at_open());
         let (disk, path, process) = (self.clone(), path.to_owned(), state.process);
-        Arc::new(SimFile { disk, inode, path, is_writable, failures_told, process })
+        Arc::new(SimFile { disk, inode, path, is_writable, failures_reported, process })
     }
 }
 
@@ -411,9 +411,9 @@ impl State {
 
     /// Collects unreachable inodes whenever the inode count has doubled.
     fn forget_many_unreachable(&mut self) {
-        if self.inodes.len() >= self.inodes_looked_at_from {
+        if self.inodes.len() >= self.collect_at_inode_count {
             self.forget_unreachable();
-            self.inodes_looked_at_from = self.inodes.len() * 2 + 8;
+            self.collect_at_inode_count = self.inodes.len() * 2 + 8;
         }
     }
 
@@ -430,7 +430,7 @@ struct SimFile {
     path: PathBuf,
     is_writable: bool,
     /// The number of failed write-backs that were reported to this handle.
-    failures_told: AtomicU64,
+    failures_reported: AtomicU64,
     process: u64,
 }
 
@@ -514,9 +514,9 @@ impl DiskFile for SimFile {
                     state.fail_write_back(self.inode);
                 }
                 let inode = state.inode_mut(self.inode);
-                let mut told = self.failures_told.load(Ordering::Relaxed);
-                let has_failed = inode.tell_failures(&mut told);
-                self.failures_told.store(told, Ordering::Relaxed);
+                let mut reported = self.failures_reported.load(Ordering::Relaxed);
+                let has_failed = inode.report_failures(&mut reported);
+                self.failures_reported.store(reported, Ordering::Relaxed);
                 inode.sync();
                 match has_failed {
                     true if is_spaceless => Err(Errno::NOSPC.into()),
@@ -531,9 +531,9 @@ impl DiskFile for SimFile {
     /// Consumes a pending error report, as the kernel does, and makes nothing durable.
     fn write_back(&self, _range: std::ops::Range<u64>) -> io::Result<()> {
         let mut state = self.state()?;
-        let mut told = self.failures_told.load(Ordering::Relaxed);
-        let has_failed = state.inode_mut(self.inode).tell_failures(&mut told);
-        self.failures_told.store(told, Ordering::Relaxed);
+        let mut reported = self.failures_reported.load(Ordering::Relaxed);
+        let has_failed = state.inode_mut(self.inode).report_failures(&mut reported);
+        self.failures_reported.store(reported, Ordering::Relaxed);
         if has_failed { Err(Errno::IO.into()) } else { Ok(()) }
     }
 

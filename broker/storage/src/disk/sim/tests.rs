@@ -142,7 +142,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_synced_is_there_and_what_was_not_may_be() {
+fn synced_data_survives_and_unsynced_data_may() {
     let disk = SimDisk::new(7);
     let file = create(&disk, "/f");
     write(&*file, 0, &[1; 2048]).expect("room");
@@ -181,7 +181,7 @@ fn sectors_survive_in_any_order() {
 }
 
 #[test]
-fn a_failed_sync_loses_data_and_the_next_one_says_ok() {
+fn failed_sync_loses_data_and_the_next_one_succeeds() {
     let disk = SimDisk::new(7);
     let file = create(&disk, "/f");
     sync_root(&disk);
@@ -201,7 +201,7 @@ fn a_failed_sync_loses_data_and_the_next_one_says_ok() {
 /// The kernel reports a failure once per handle, and not to a handle that is opened later. So a log must sync
 /// with the handle that it writes with.
 #[test]
-fn a_failed_write_back_is_told_once_to_each_handle() {
+fn failed_write_back_is_reported_once_per_handle() {
     let disk = SimDisk::new(7);
     let [first, second] =
         [create(&disk, "/f"), disk.open(Path::new("/f"), OpenMode::ReadWrite).expect("there")];
@@ -217,7 +217,7 @@ fn a_failed_write_back_is_told_once_to_each_handle() {
 }
 
 #[test]
-fn a_failed_write_back_that_nobody_heard_of_is_told_to_the_next_handle() {
+fn unreported_write_back_failure_goes_to_the_next_handle() {
     let disk = SimDisk::new(7);
     write(&*create(&disk, "/f"), 0, &[1; 4096]).expect("room");
     disk.inject(Fault::WriteBackFails { path: "/f".into() });
@@ -333,7 +333,7 @@ fn a_process_stops_after_so_many_operations() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_has_room_again_after_a_removal() {
+fn full_disk_rejects_writes_until_a_file_is_removed() {
     let disk = SimDisk::new(7);
     disk.set_capacity(Some(1000));
     let file = create(&disk, "/f");
@@ -373,13 +373,13 @@ fn faults_happen_once_and_where_they_were_asked_for() {
 }
 
 #[test]
-fn the_trace_tells_everything_in_order() {
+fn trace_lists_every_operation_in_order() {
     let disk = SimDisk::new(7);
     let file = create(&disk, "/f");
     write(&*file, 3, b"abc").expect("room");
     file.sync_data().expect("no fault");
     assert!(disk.remove(Path::new("/g")).is_err());
-    let told: Vec<_> =
+    let reported: Vec<_> =
         disk.take_trace().into_iter().map(|event| (event.operation, event.succeeded)).collect();
     let expected = [
         (Operation::Create("/f".into()), true),
@@ -387,13 +387,13 @@ fn the_trace_tells_everything_in_order() {
         (Operation::Sync("/f".into()), true),
         (Operation::Remove("/g".into()), false),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
     let counters = disk.counters();
     assert_eq!((counters.operations, counters.writes, counters.bytes_written, counters.syncs), (4, 1, 3, 1));
 }
 
 #[test]
-fn files_that_nobody_can_reach_are_forgotten() {
+fn unreachable_inodes_are_freed() {
     let disk = SimDisk::new(7);
     let file = create(&disk, "/f");
     sync_root(&disk);

@@ -11,9 +11,9 @@ use quire_protocol::ids::Offset;
 
 /// The last offsets of keys.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct OffsetMap {
     hasher: KeyHasher,
-    last: HashMap<KeyHash, Offset, BuildHasherDefault<AsItIs>>,
+    last: HashMap<KeyHash, Offset, BuildHasherDefault<IdentityHasher>>,
     keys_max: usize,
 }
 
@@ -28,9 +28,9 @@ impl Hash for KeyHash {
 
 /// A hasher for values that are already hashes.
 #[derive(Debug, Default)]
-struct AsItIs(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -45,9 +45,9 @@ impl Hasher for AsItIs {
     }
 }
 
-impl Keys {
-    pub(super) fn new(keys_max: usize) -> Keys {
-        Keys { hasher: KeyHasher::new(seed()), last: HashMap::default(), keys_max }
+impl OffsetMap {
+    pub(super) fn new(keys_max: usize) -> OffsetMap {
+        OffsetMap { hasher: KeyHasher::new(seed()), last: HashMap::default(), keys_max }
     }
 
     /// Whether the keys of `records` more records might not fit. The first batch always fits.

@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use quire_protocol::frame::FrameHeader;
 
-use super::{Compaction, Failure, Place};
+use super::{Compaction, Cursor, Failure};
 
 impl Compaction {
     /// Skips building the offset map.
-    pub(super) fn begin_merge(&mut self) {
+    pub(super) fn start_merge(&mut self) {
         let first = &self.plan.sources[0];
         self.covered = Some(self.plan.sources.len());
-        self.place = Place::before(0, first);
-        self.outputs.begin_at(first.segment.base_offset());
+        self.cursor = Cursor::before(0, first);
+        self.outputs.start_at(first.segment.base_offset());
     }
 
     /// Writes a frame unchanged. Returns `false` if a new segment serial is needed first.
     pub(super) fn copy(&mut self, header: &FrameHeader, frame: Bytes) -> Result<bool, Failure> {
-        if !self.outputs.has_place(header, self.plan.compacted > 0)? {
+        if !self.outputs.ensure_segment(header, self.plan.compacted > 0)? {
             return Ok(false);
         }
         self.outputs.push(header, [frame, Bytes::new()])?;

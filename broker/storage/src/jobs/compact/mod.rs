@@ -39,9 +39,9 @@ use crate::manifest::{Sealed, SegmentEntry, SegmentName};
 use crate::output::{OutputOptions, Outputs};
 use crate::recovery::{self, FileBytes};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 
-use keys::Keys;
+use keys::OffsetMap;
 use producers::Producers;
 
 /// Bytes of segments that one step reads; the last frame may exceed it.
@@ -52,12 +52,12 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 /// The inputs and settings of one compaction or merge.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     /// Whether the sources are only merged.
     pub(crate) is_merge: bool,
     /// For a compaction, the log's first segments, the last of them not empty. For a merge, any adjacent
     /// segments.
-    pub(crate) sources: Vec<Source>,
+    pub(crate) sources: Vec<SourceSegment>,
     /// How many of them were compacted before.
     pub(crate) compacted: usize,
     pub(crate) log_start: Offset,
@@ -77,7 +77,7 @@ pub(crate) struct Plan {
 
 /// An input segment.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct SourceSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) sealed: Sealed,
 }
@@ -86,12 +86,12 @@ pub(crate) struct Source {
 #[derive(Debug)]
 pub(crate) struct Compaction {
     plan: Plan,
-    keys: Keys,
+    keys: OffsetMap,
     producers: Producers,
     /// The read position.
-    place: Place,
+    cursor: Cursor,
     /// The offset map covers the dirty records below this offset.
-    noted_to: Offset,
+    mapped_to: Offset,
     /// `None` while the offset map is built; then the number of sources to rewrite.
     covered: Option<usize>,
     outputs: Outputs,
@@ -103,7 +103,7 @@ pub(crate) struct Compaction {
 
 /// A position between two frames of the sources.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Cursor {
     source: usize,
     position: u64,
     /// The offset after the previous frame.
@@ -116,13 +116,13 @@ struct Place {
 
 /// The result of a step.
 #[derive(Debug)]
-pub(crate) enum Stepped {
+pub(crate) enum StepOutcome {
     /// More steps are needed.
     Again(Box<Compaction>),
     /// The output is durable, and waits for the manifest change.
     Written(Box<Written>),
     /// The compaction ended and left no files.
-    GivenUp,
+    Finished,
 }
 
 /// Output segments, and the sources that they replace.
@@ -145,9 +145,9 @@ pub(crate) enum StepError {
 }
 
 /// What compaction does with a frame.
-enum Fate {
-    Gone,
-    Stays,
+enum FrameAction {
+    Remove,
+    Keep,
     /// The frame is kept with this new batch.
     Changed(Vec<u8>),
 }
@@ -156,7 +156,7 @@ impl Compaction {
     pub(crate) fn new(plan: Plan) -> Compaction {
         let producers = Producers::new(plan.now);
         // Compacted segments that hold only expired producers need not be read.
-        let is_old = |source: &Source| producers.is_forgotten(source.sealed.last_append_time);
+        let is_old = |source: &SourceSegment| producers.is_expired(source.sealed.last_append_time);
         let old = plan.sources.iter().take_while(|source| is_old(source)).count();
         let first = old.min(plan.compacted).min(plan.sources.len() - 1);
         let outputs = Outputs::new(OutputOptions {
@@ -167,10 +167,10 @@ impl Compaction {
             index_interval: plan.index_interval,
         });
         let mut compaction = Compaction {
-            keys: Keys::new(plan.keys_max),
+            keys: OffsetMap::new(plan.keys_max),
             producers,
-            place: Place::before(first, &plan.sources[first]),
-            noted_to: Offset::ZERO,
+            cursor: Cursor::before(first, &plan.sources[first]),
+            mapped_to: Offset::ZERO,
             covered: None,
             outputs,
             next_horizon: None,
@@ -178,7 +178,7 @@ impl Compaction {
             plan,
         };
         if compaction.plan.is_merge {
-            compaction.begin_merge();
+            compaction.start_merge();
         }
         compaction
     }
@@ -199,17 +199,17 @@ impl Compaction {
     }
 
     /// Runs one step. Blocks on the disk.
-    pub(crate) fn step(mut self: Box<Self>) -> Result<Stepped, StepError> {
+    pub(crate) fn step(mut self: Box<Self>) -> Result<StepOutcome, StepError> {
         let done = match self.covered {
-            None => self.note_keys().map(|()| false),
+            None => self.build_offset_map().map(|()| false),
             Some(covered) if self.plan.is_merge => {
-                self.check_room(self.place.source).and_then(|()| self.write(covered))
+                self.check_room(self.cursor.source).and_then(|()| self.write(covered))
             }
             Some(covered) => self.write(covered),
         };
         match done {
-            Ok(false) => Ok(Stepped::Again(self)),
-            Ok(true) => Ok(Stepped::Written(Box::new(self.written()))),
+            Ok(false) => Ok(StepOutcome::Again(self)),
+            Ok(true) => Ok(StepOutcome::Written(Box::new(self.written()))),
             Err(error) => {
                 self.outputs.discard();
                 Err(error)
@@ -254,72 +254,72 @@ impl Compaction {
         Err(StepError::Failed(Failure { operation, error, kind: FailureKind::DiskFull }))
     }
 
-    fn note_keys(&mut self) -> Result<(), StepError> {
+    fn build_offset_map(&mut self) -> Result<(), StepError> {
         self.check_room(0)?;
         let mut left = STEP_BYTES;
         while left > 0 {
-            let at = self.place.source;
+            let at = self.cursor.source;
             let Some(bytes) = self.open(at, self.plan.sources.len())? else {
-                self.end_noting(None);
+                self.finish_offset_map(None);
                 return Ok(());
             };
             let end = self.plan.sources[at].sealed.len;
-            let mut walk = Walk::new(&bytes, self.place.position..end, WINDOW_BYTES);
-            while left > 0 && self.place.source == at {
-                let Some((header, frame, place)) = self.next_frame(&mut walk)? else { continue };
+            let mut walk = Walk::new(&bytes, self.cursor.position..end, WINDOW_BYTES);
+            while left > 0 && self.cursor.source == at {
+                let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
                 let Ok(batch) = BatchHeader::parse(&frame[frame::HEADER_LEN..]) else { unreachable_batch() };
                 if at >= self.plan.compacted {
                     if self.keys.is_full(batch.record_count) {
-                        self.end_noting(Some(header.base_offset));
+                        self.finish_offset_map(Some(header.base_offset));
                         return Ok(());
                     }
                     self.keys.note(&batch, &frame[frame::HEADER_LEN..]);
                 }
                 self.producers.note(&header, &batch);
                 left = left.saturating_sub(header.frame_len() as u64);
-                self.place = place;
+                self.cursor = cursor;
             }
         }
         Ok(())
     }
 
     /// Ends the first pass. `full_at` is the first frame whose keys did not fit into the offset map.
-    fn end_noting(&mut self, full_at: Option<Offset>) {
+    fn finish_offset_map(&mut self, full_at: Option<Offset>) {
         let sources = &self.plan.sources;
-        let (mut covered, noted_to) = match full_at {
+        let (mut covered, mapped_to) = match full_at {
             None => (sources.len(), sources[sources.len() - 1].sealed.end_offset),
             // If even the first dirty segment does not fit, it is compacted in several rounds.
-            Some(offset) if self.place.source == self.plan.compacted => (self.place.source + 1, offset),
-            Some(_) => (self.place.source, sources[self.place.source].segment.base_offset()),
+            Some(offset) if self.cursor.source == self.plan.compacted => (self.cursor.source + 1, offset),
+            Some(_) => (self.cursor.source, sources[self.cursor.source].segment.base_offset()),
         };
         while covered > 1 && sources[covered - 1].sealed.len == 0 {
             covered -= 1;
         }
         self.covered = Some(covered);
-        self.noted_to = noted_to;
-        self.place = Place::before(0, &sources[0]);
-        self.outputs.begin_at(sources[0].segment.base_offset());
+        self.mapped_to = mapped_to;
+        self.cursor = Cursor::before(0, &sources[0]);
+        self.outputs.start_at(sources[0].segment.base_offset());
     }
 
     /// Runs one step of the second pass, and returns whether the output is complete.
     fn write(&mut self, covered: usize) -> Result<bool, StepError> {
         let mut left = STEP_BYTES;
         while left > 0 {
-            let at = self.place.source;
+            let at = self.cursor.source;
             let Some(bytes) = self.open(at, covered)? else {
                 self.outputs.end().map_err(StepError::Failed)?;
                 return Ok(true);
             };
             let end = self.plan.sources[at].sealed.len;
-            let mut walk = Walk::new(&bytes, self.place.position..end, WINDOW_BYTES);
-            while left > 0 && self.place.source == at {
-                let Some((header, frame, place)) = self.next_frame(&mut walk)? else { continue };
-                let is_last = at + 1 == covered && place.position == end;
+            let mut walk = Walk::new(&bytes, self.cursor.position..end, WINDOW_BYTES);
+            while left > 0 && self.cursor.source == at {
+                let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
+                let is_last = at + 1 == covered && cursor.position == end;
                 if !self.put(&header, frame, is_last).map_err(StepError::Failed)? {
                     return Ok(false);
                 }
                 left = left.saturating_sub(header.frame_len() as u64);
-                self.place = place;
+                self.cursor = cursor;
             }
         }
         self.outputs.flush().map_err(StepError::Failed)?;
@@ -333,43 +333,48 @@ impl Compaction {
         }
         let batch = frame.slice(frame::HEADER_LEN..);
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
-        let is_noted = header.base_offset < self.noted_to;
+        let is_mapped = header.base_offset < self.mapped_to;
         let end = header.next_offset();
         // Tombstones stay until every replica has them, because a replica that missed one would keep the
         // deleted value.
-        let are_tombstones_due = is_noted
+        let are_tombstones_due = is_mapped
             && end <= self.plan.tombstones_to
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
         if are_tombstones_due {
             self.tombstones_gone_to = self.tombstones_gone_to.max(end);
         }
         let mut horizon = None;
-        let fate = match end <= self.plan.log_start && !is_last {
-            true => Fate::Gone,
+        let frame_action = match end <= self.plan.log_start && !is_last {
+            true => FrameAction::Remove,
             false => {
                 // Beyond the offset map, the producers are unknown too.
                 let must_stay = is_last
-                    || !is_noted
-                    || self.place.leader_epoch != Some(header.leader_epoch)
-                    || self.producers.remembers(header, &batch_header);
-                self.fate(&batch_header, &batch, [is_noted, are_tombstones_due, must_stay], &mut horizon)
+                    || !is_mapped
+                    || self.cursor.leader_epoch != Some(header.leader_epoch)
+                    || self.producers.needs_frame(header, &batch_header);
+                self.frame_action(
+                    &batch_header,
+                    &batch,
+                    [is_mapped, are_tombstones_due, must_stay],
+                    &mut horizon,
+                )
             }
         };
         let seed = self.plan.shared.seed;
-        let (header, frame) = match fate {
-            Fate::Gone => return Ok(true),
-            Fate::Stays if self.outputs.next == header.base_offset => (*header, [frame, Bytes::new()]),
-            Fate::Stays => {
+        let (header, frame) = match frame_action {
+            FrameAction::Remove => return Ok(true),
+            FrameAction::Keep if self.outputs.next == header.base_offset => (*header, [frame, Bytes::new()]),
+            FrameAction::Keep => {
                 let header = header.compacted(seed, &batch_header, &batch);
                 (header, [Bytes::copy_from_slice(&header.encode()), batch])
             }
-            Fate::Changed(batch) => {
+            FrameAction::Changed(batch) => {
                 let parsed = BatchHeader::parse(&batch).expect("it was just made");
                 let header = header.compacted(seed, &parsed, &batch);
                 (header, [Bytes::copy_from_slice(&header.encode()), batch.into()])
             }
         };
-        if !self.outputs.has_place(&header, is_noted)? {
+        if !self.outputs.ensure_segment(&header, is_mapped)? {
             return Ok(false);
         }
         self.outputs.push(&header, frame)?;
@@ -379,18 +384,18 @@ impl Compaction {
 
     /// Decides what to do with a batch. Sets `horizon` to the delete horizon of the tombstones that it keeps,
     /// if any.
-    fn fate(
+    fn frame_action(
         &self,
         header: &BatchHeader,
         batch: &[u8],
-        [is_noted, are_tombstones_due, must_stay]: [bool; 3],
+        [is_mapped, are_tombstones_due, must_stay]: [bool; 3],
         horizon: &mut Option<Timestamp>,
-    ) -> Fate {
+    ) -> FrameAction {
         if header.is_control || header.is_transactional {
-            return Fate::Stays;
+            return FrameAction::Keep;
         }
         // A batch with malformed records is kept unchanged.
-        let Ok(opened) = Compactable::open(header, batch) else { return Fate::Stays };
+        let Ok(opened) = Compactable::open(header, batch) else { return FrameAction::Keep };
         let (mut kept, mut tombstones) = (Vec::with_capacity(header.record_count as usize), 0);
         opened.each_key(|record| {
             let offset = Offset(header.base_offset.0 + u64::from(record.offset_delta));
@@ -402,22 +407,22 @@ impl Compaction {
         });
         if !kept.contains(&true) {
             return match must_stay {
-                false => Fate::Gone,
-                true if kept.is_empty() => Fate::Stays,
-                true => opened.retain(None, |_| false).map_or(Fate::Stays, Fate::Changed),
+                false => FrameAction::Remove,
+                true if kept.is_empty() => FrameAction::Keep,
+                true => opened.retain(None, |_| false).map_or(FrameAction::Keep, FrameAction::Changed),
             };
         }
         let new_horizon = Timestamp(self.plan.now.0.saturating_add(self.plan.delete_retention_ms));
-        let is_new = tombstones > 0 && is_noted && header.delete_horizon.is_none();
+        let is_new = tombstones > 0 && is_mapped && header.delete_horizon.is_none();
         if tombstones > 0 {
             *horizon = header.delete_horizon.or(is_new.then_some(new_horizon));
         }
         if !is_new && !kept.contains(&false) {
-            return Fate::Stays;
+            return FrameAction::Keep;
         }
         let mut kept = kept.into_iter();
         let is_kept = |_: &RecordKey<'_>| kept.next().unwrap_or(true);
-        opened.retain(is_new.then_some(new_horizon), is_kept).map_or(Fate::Stays, Fate::Changed)
+        opened.retain(is_new.then_some(new_horizon), is_kept).map_or(FrameAction::Keep, FrameAction::Changed)
     }
 
     /// Opens source `at`; `None` if it is not among the first `sources`.
@@ -433,16 +438,16 @@ impl Compaction {
     fn next_frame(
         &mut self,
         walk: &mut Walk<'_, FileBytes>,
-    ) -> Result<Option<(FrameHeader, Bytes, Place)>, StepError> {
-        let Place { source, next, chain, .. } = self.place;
+    ) -> Result<Option<(FrameHeader, Bytes, Cursor)>, StepError> {
+        let Cursor { source, next, chain, .. } = self.cursor;
         let (position, header, frame) = match walk.next_frame(self.plan.shared.seed) {
             Ok(Some(found)) => found,
             Ok(None) if next != self.plan.sources[source].sealed.end_offset => {
                 return Err(self.damaged("the segment ends before its last record"));
             }
             Ok(None) => {
-                self.place.source += 1;
-                self.place.position = 0;
+                self.cursor.source += 1;
+                self.cursor.position = 0;
                 return Ok(None);
             }
             Err(WalkError::Read(error)) => return Err(self.unreadable(error)),
@@ -455,18 +460,18 @@ impl Compaction {
             return Err(self.damaged("the frame there does not continue the one before"));
         }
         let is_in_log = header.next_offset() > self.plan.log_start;
-        let place = Place {
+        let cursor = Cursor {
             source,
             position: position + header.frame_len() as u64,
             next: header.next_offset(),
             chain: Some(header.chain),
             leader_epoch: if is_in_log { Some(header.leader_epoch) } else { None },
         };
-        Ok(Some((header, frame, place)))
+        Ok(Some((header, frame, cursor)))
     }
 
     fn damaged(&self, what: impl ToString) -> StepError {
-        let Place { source, position, next, .. } = self.place;
+        let Cursor { source, position, next, .. } = self.cursor;
         let segment = self.plan.sources[source].segment.file_name();
         StepError::Unreadable(ReadError::Corrupt { offset: next, segment, position, what: what.to_string() })
     }
@@ -479,24 +484,24 @@ impl Compaction {
                 StepError::Failed(Failure::of("reading a segment to compact it")(error))
             }
             _ => {
-                let segment = self.plan.sources[self.place.source].segment.file_name();
+                let segment = self.plan.sources[self.cursor.source].segment.file_name();
                 StepError::Unreadable(ReadError::Io { segment, source: error })
             }
         }
     }
 }
 
-impl Place {
-    fn before(at: usize, source: &Source) -> Place {
+impl Cursor {
+    fn before(at: usize, source: &SourceSegment) -> Cursor {
         let next = source.segment.base_offset();
-        Place { source: at, position: 0, next, chain: None, leader_epoch: None }
+        Cursor { source: at, position: 0, next, chain: None, leader_epoch: None }
     }
 }
 
 /// The inputs of the manifest change that replaces segments with their copies.
 #[derive(Debug)]
 pub(crate) struct SwapWork {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     /// The manifest with the new segments.
     pub(crate) manifest: crate::manifest::Manifest,
     pub(crate) segments: Vec<Arc<Segment>>,
@@ -506,8 +511,8 @@ pub(crate) struct SwapWork {
     pub(crate) replaced: Vec<SegmentName>,
 }
 
-impl super::Place {
-    pub(super) fn swap(&self, work: SwapWork) -> Result<super::UpkeepDone, Failure> {
+impl super::JobContext {
+    pub(super) fn swap(&self, work: SwapWork) -> Result<super::MaintenanceDone, Failure> {
         let SwapWork { shared, manifest, segments, first, replaced } = work;
         if let Err(failure) = self.replace_manifest(&manifest) {
             if failure.kind != FailureKind::Fatal {
@@ -519,7 +524,7 @@ impl super::Place {
         }
         // Before any file is deleted, so that a reader that misses one finds its replacement.
         shared.swap(first..first + replaced.len(), segments);
-        Ok(super::UpkeepDone::Compacted { manifest, replaced })
+        Ok(super::MaintenanceDone::Compacted { manifest, replaced })
     }
 }
 

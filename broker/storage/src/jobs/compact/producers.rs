@@ -26,14 +26,14 @@ impl Producers {
     }
 
     /// Whether a producer that last wrote at this time has expired.
-    pub(super) fn is_forgotten(&self, append_time: Timestamp) -> bool {
+    pub(super) fn is_expired(&self, append_time: Timestamp) -> bool {
         self.age_ms(append_time) >= limits::PRODUCER_EXPIRY.as_millis() as i64
     }
 
     /// Records the next frame.
     pub(super) fn note(&mut self, frame: &FrameHeader, batch: &BatchHeader) {
         let Ok(Some(numbering)) = batch.numbering() else { return };
-        if self.is_forgotten(frame.append_time) {
+        if self.is_expired(frame.append_time) {
             return;
         }
         let id = numbering.producer.id;
@@ -55,7 +55,7 @@ impl Producers {
     }
 
     /// Whether the frame is its producer's last, or recent enough to be retried.
-    pub(super) fn remembers(&self, frame: &FrameHeader, batch: &BatchHeader) -> bool {
+    pub(super) fn needs_frame(&self, frame: &FrameHeader, batch: &BatchHeader) -> bool {
         let Ok(Some(numbering)) = batch.numbering() else { return false };
         let Some(frames) = self.frames.get(&numbering.producer.id) else { return false };
         let is_last = frames.back() == Some(&frame.base_offset);

@@ -18,8 +18,8 @@ use crate::checkpoint::{CLEAN_FILE_NAME, Checkpoint};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, CloseError};
 use crate::jobs::{
-    CheckpointWork, CutTo, Failure, FailureKind, GrowWork, IndexToStore, Job, JobDone, OpenWork, Outcome,
-    Place, RetainWork, RollWork, SyncWork, UpkeepDone, UpkeepWork, Verdict,
+    CheckpointWork, CutTo, Failure, FailureKind, GrowWork, IndexToStore, Job, JobContext, JobDone,
+    MaintenanceDone, MaintenanceWork, OpenWork, Outcome, RetainWork, RollWork, SuspicionUpdate, SyncWork,
 };
 use crate::manifest::{Compacted, Manifest, Sealed, SegmentEntry, SegmentName};
 use crate::poison::PoisonReason;
@@ -74,7 +74,7 @@ pub struct Completed {
 /// The sync state of a log.
 #[derive(Debug, Default)]
 pub(super) struct Flush {
-    pub(super) is_under_way: bool,
+    pub(super) is_running: bool,
     pub(super) unsynced_bytes: u64,
     /// Moving average of the bytes that a sync covers; 0 before the first.
     average_bytes: u64,
@@ -99,7 +99,7 @@ impl Log {
     pub fn next_job(&mut self, want: Want) -> Option<Job> {
         // A reset replaces damaged files and those whose write or sync failed, so it runs on a poisoned log
         // too.
-        let begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
+        let begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
         if self.is_poisoned() && !begins_anew {
             // A compaction holds memory, and other logs wait for it to end.
             self.cancel_compaction();
@@ -110,7 +110,7 @@ impl Log {
         }
         // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_cutting() {
-            return self.next_verdict().or_else(|| self.next_compaction());
+            return self.next_suspicion_update().or_else(|| self.next_compaction());
         }
         if (want.sync || self.flush.written_back.is_some())
             && !self.is_cutting()
@@ -120,33 +120,33 @@ impl Log {
         }
         // A cut waits for the running sync and for a compaction to be cancelled. It syncs the remaining
         // frames itself.
-        let is_waiting = self.is_cutting() && (self.flush.is_under_way || self.compacting.is_busy());
+        let is_waiting = self.is_cutting() && (self.flush.is_running || self.compacting.is_busy());
         if self.maintenance.running.is_none()
             && !is_waiting
             && let Some(work) = self.next_maintenance()
         {
-            return Some(self.upkeep_job(work));
+            return Some(self.maintenance_job(work));
         }
         self.next_compaction()
     }
 
     /// Returns the only maintenance job that a corrupt log runs: storing the suspicion for the next open.
-    fn next_verdict(&mut self) -> Option<Job> {
+    fn next_suspicion_update(&mut self) -> Option<Job> {
         if self.maintenance.running.is_some() {
             return None;
         }
-        let verdict = self.maintenance.due.verdict.take()?;
-        Some(self.upkeep_job(UpkeepWork::Judge(verdict)))
+        let suspicion_update = self.maintenance.due.suspicion_update.take()?;
+        Some(self.maintenance_job(MaintenanceWork::UpdateSuspicion(suspicion_update)))
     }
 
-    fn upkeep_job(&mut self, work: UpkeepWork) -> Job {
-        let job = Job::upkeep(self.place(), work);
+    fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
+        let job = Job::maintenance(self.context(), work);
         self.maintenance.running = Some(job.kind());
         job
     }
 
-    pub(super) fn place(&self) -> Place {
-        Place {
+    pub(super) fn context(&self) -> JobContext {
+        JobContext {
             disk: Arc::clone(&self.shared.disk),
             dir: self.shared.dir.clone(),
             is_marked_clean: self.maintenance.directory == DirectoryState::MarkedClean,
@@ -158,7 +158,7 @@ impl Log {
         match done.outcome {
             Outcome::Synced { point, bytes, result } => self.synced(point, bytes, result),
             Outcome::WrittenBack { result } => self.sync_ended(result).unwrap_or_default(),
-            Outcome::Upkeep { result } => self.kept_up(result),
+            Outcome::Maintenance { result } => self.maintenance_ended(result),
             Outcome::Compacted { result } => self.compaction_stepped(result),
         }
     }
@@ -215,7 +215,7 @@ impl Log {
     }
 
     /// Records a check of record ages, and returns the uptime (ms) of the previous check.
-    pub(crate) fn looks_at_ages(&mut self, uptime_ms: u64) -> Option<u64> {
+    pub(crate) fn record_age_check(&mut self, uptime_ms: u64) -> Option<u64> {
         self.maintenance.ages_checked_at_ms.replace(uptime_ms)
     }
 
@@ -235,8 +235,8 @@ impl Log {
     }
 
     pub(super) fn finish(mut self) -> Result<(), CloseError> {
-        if let Some(verdict) = self.maintenance.due.verdict.take() {
-            self.upkeep_job(UpkeepWork::Judge(verdict)).run().into_result()?;
+        if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
+            self.maintenance_job(MaintenanceWork::UpdateSuspicion(suspicion_update)).run().into_result()?;
             self.maintenance.directory.leave(DirectoryState::MarkedClean);
         }
         let is_untouched = self.maintenance.directory == DirectoryState::MarkedClean
@@ -263,23 +263,23 @@ impl Log {
 
     /// Writes the checkpoint of a log that is synced to its end.
     fn store_end(&mut self) -> Result<Checkpoint, CloseError> {
-        let place = self.place();
+        let context = self.context();
         if self.maintenance.directory == DirectoryState::StaleManifest {
             self.manifest
-                .store(&*place.disk, &place.dir)
+                .store(&*context.disk, &context.dir)
                 .map_err(|source| CloseError::Io { operation: "replacing the manifest", source })?;
         }
         let work = self.checkpoint_work(false);
         let checkpoint = work.checkpoint;
-        Job::upkeep(place, UpkeepWork::Checkpoint(work)).run().into_result()?;
+        Job::maintenance(context, MaintenanceWork::Checkpoint(work)).run().into_result()?;
         Ok(checkpoint)
     }
 
     fn next_sync(&mut self) -> Option<SyncWork> {
-        if self.flush.is_under_way || self.flush.unsynced_bytes == 0 {
+        if self.flush.is_running || self.flush.unsynced_bytes == 0 {
             return None;
         }
-        self.flush.is_under_way = true;
+        self.flush.is_running = true;
         self.flush.written_back = None;
         let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
         let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
@@ -292,17 +292,17 @@ impl Log {
         })
     }
 
-    fn next_maintenance(&mut self) -> Option<UpkeepWork> {
+    fn next_maintenance(&mut self) -> Option<MaintenanceWork> {
         match self.maintenance.due.cut {
-            Some(CutTo::End(to)) if self.is_nothing_beyond(to) => return Some(UpkeepWork::CutNothing),
-            Some(to) => return Some(UpkeepWork::Cut(self.cut_work(to))),
+            Some(CutTo::End(to)) if self.is_nothing_beyond(to) => return Some(MaintenanceWork::CutNothing),
+            Some(to) => return Some(MaintenanceWork::Cut(self.cut_work(to))),
             None => {}
         }
-        if let Some(verdict) = self.maintenance.due.verdict.take() {
-            return Some(UpkeepWork::Judge(verdict));
+        if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
+            return Some(MaintenanceWork::UpdateSuspicion(suspicion_update));
         }
         if let Some(files) = self.aside.take_replaced(self.durable.next_offset) {
-            return Some(UpkeepWork::DeleteAside(files));
+            return Some(MaintenanceWork::DeleteAside(files));
         }
         let wanted = self.maintenance.due.space.take();
         self.maintenance.allocation.is_for_append = wanted.is_some();
@@ -316,14 +316,14 @@ impl Log {
         if self.maintenance.due.remove(Due::MarkCompacted) {
             self.maintenance.allocation.is_for_append = true;
             let compacted = self.manifest.compacted.or(Some(Compacted::default()));
-            return Some(UpkeepWork::Mark(Manifest { compacted, ..self.manifest.clone() }));
+            return Some(MaintenanceWork::Mark(Manifest { compacted, ..self.manifest.clone() }));
         }
         // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
             && self.maintenance.due.remove(Due::MarkBehind)
         {
             self.maintenance.allocation.is_for_append = true;
-            return Some(UpkeepWork::Checkpoint(self.checkpoint_work(true)));
+            return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(true)));
         }
         if self.maintenance.due.remove(Due::Seal) && self.has_active_frames() {
             return Some(self.roll_work(0));
@@ -332,7 +332,7 @@ impl Log {
             return self.grow_work(0);
         }
         if let Some(work) = self.swap_work() {
-            return Some(UpkeepWork::Swap(work));
+            return Some(MaintenanceWork::Swap(work));
         }
         // Deletion frees space, so it does not wait for a checkpoint that failed; recovery then just reads
         // more. It does wait for a running compaction.
@@ -348,7 +348,7 @@ impl Log {
             && self.maintenance.due.remove(Due::Checkpoint)
         {
             self.maintenance.checkpoint.is_overdue = true;
-            return Some(UpkeepWork::Checkpoint(self.checkpoint_work(false)));
+            return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(false)));
         }
         None
     }
@@ -373,9 +373,9 @@ impl Log {
         self.active.as_ref().is_some_and(|active| !active.segment.is_empty())
     }
 
-    fn open_work(&self) -> Option<UpkeepWork> {
+    fn open_work(&self) -> Option<MaintenanceWork> {
         let active = self.active.as_ref().filter(|active| active.file.is_none())?;
-        Some(UpkeepWork::Open(OpenWork {
+        Some(MaintenanceWork::Open(OpenWork {
             shared: Arc::clone(&self.shared),
             segment: Arc::clone(&active.segment),
         }))
@@ -392,37 +392,37 @@ impl Log {
     }
 
     /// Returns the job that extends the active segment by one step, and at least to `needed` (bytes).
-    fn grow_work(&self, needed: u64) -> Option<UpkeepWork> {
+    fn grow_work(&self, needed: u64) -> Option<MaintenanceWork> {
         let active = self.active.as_ref().filter(|active| active.writable < needed || needed == 0)?;
         let step = self.step(active.writable);
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
-        Some(UpkeepWork::Grow(GrowWork {
+        Some(MaintenanceWork::Grow(GrowWork {
             file_name: active.segment.file_name(),
             from: active.writable,
             needed,
             end,
-            is_zeroed: self.is_syncing_little() || self.maintenance.allocation.is_unreserved,
+            is_zeroed: self.has_small_syncs() || self.maintenance.allocation.is_unreserved,
         }))
     }
 
-    fn roll_work(&self, bytes: u64) -> UpkeepWork {
+    fn roll_work(&self, bytes: u64) -> MaintenanceWork {
         let size_limit = self.options.segment_bytes;
         // A log that filled a segment will fill the next; one that is sealed by age stays small.
         let filled = self.active.as_ref().map_or(0, |active| active.segment.position());
         let first = self.step(filled / 8).min(size_limit).max(bytes);
-        UpkeepWork::Roll(RollWork {
+        MaintenanceWork::Roll(RollWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
             active: self.active.as_ref().map(|active| Arc::clone(&active.segment)),
             base_offset: self.tail.next_offset,
             needed: bytes,
             end: first,
-            is_zeroed: self.is_syncing_little() || self.maintenance.allocation.is_unreserved,
+            is_zeroed: self.has_small_syncs() || self.maintenance.allocation.is_unreserved,
             is_first: self.maintenance.directory == DirectoryState::Unwritten,
         })
     }
 
-    fn retain_work(&self, from: Offset) -> Option<UpkeepWork> {
+    fn retain_work(&self, from: Offset) -> Option<MaintenanceWork> {
         let mut manifest = self.manifest.clone();
         let is_gone = |sealed: Option<Sealed>| sealed.is_some_and(|sealed| sealed.end_offset <= from);
         let gone = manifest.segments.iter().take_while(|entry| is_gone(entry.sealed)).count();
@@ -431,7 +431,7 @@ impl Log {
             return None;
         }
         manifest.log_start = manifest.log_start.max(from);
-        Some(UpkeepWork::Retain(RetainWork { shared: Arc::clone(&self.shared), manifest, removed }))
+        Some(MaintenanceWork::Retain(RetainWork { shared: Arc::clone(&self.shared), manifest, removed }))
     }
 
     pub(super) fn is_checkpoint_near(&self) -> bool {
@@ -481,7 +481,7 @@ impl Log {
 
     /// Ends a sync or a piece of one. On failure, poisons the log and returns that completion.
     fn sync_ended(&mut self, result: io::Result<()>) -> Option<Completed> {
-        self.flush.is_under_way = false;
+        self.flush.is_running = false;
         let reason = self.poison("sync", &result.err()?);
         Some(Completed { poisoned: Some((*reason).clone()), ..Completed::default() })
     }
@@ -509,23 +509,23 @@ impl Log {
         Completed { durable_end: Some(point.next_offset), ..Completed::default() }
     }
 
-    fn kept_up(&mut self, result: Result<UpkeepDone, Failure>) -> Completed {
+    fn maintenance_ended(&mut self, result: Result<MaintenanceDone, Failure>) -> Completed {
         let is_fatal = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal);
         self.maintenance.is_roll_abandoned = is_fatal && self.maintenance.is_rolling();
         self.maintenance.running = None;
         match result {
             Ok(done) => {
                 self.maintenance.directory.leave(DirectoryState::MarkedClean);
-                self.upkeep_done(done)
+                self.maintenance_done(done)
             }
-            Err(failure) => self.upkeep_failed(failure),
+            Err(failure) => self.maintenance_failed(failure),
         }
     }
 
-    fn upkeep_done(&mut self, done: UpkeepDone) -> Completed {
+    fn maintenance_done(&mut self, done: MaintenanceDone) -> Completed {
         let mut completed = Completed::default();
         match done {
-            UpkeepDone::Opened { file, writable } => {
+            MaintenanceDone::Opened { file, writable } => {
                 let active = self.active.as_mut().expect("the job opened it");
                 active.segment.set_file(&file);
                 // The file's length proves nothing once a write within it has hit a full disk.
@@ -538,12 +538,12 @@ impl Log {
                 self.maintenance.due.space = None;
                 completed.space = true;
             }
-            UpkeepDone::Grown { end } => {
-                self.active.as_mut().expect("the job let it grow").writable = end;
-                self.has_space();
+            MaintenanceDone::Grown { end } => {
+                self.active.as_mut().expect("the job grew the active segment").writable = end;
+                self.space_allocated();
                 completed.space = true;
             }
-            UpkeepDone::Rolled { manifest, name, file, writable } => {
+            MaintenanceDone::Rolled { manifest, name, file, writable } => {
                 self.manifest_stored(manifest);
                 // If a log acknowledges before it syncs, its checkpoint must say so from the first record on.
                 if self.maintenance.directory.leave(DirectoryState::Unwritten) && !self.options.is_synced {
@@ -551,21 +551,21 @@ impl Log {
                 }
                 self.maintenance.due.remove(Due::Seal);
                 self.rolled(name, file, writable);
-                self.has_space();
+                self.space_allocated();
                 completed.space = true;
             }
-            UpkeepDone::Retained { manifest, removed } => {
+            MaintenanceDone::Retained { manifest, removed } => {
                 let (from, to) = (self.manifest.log_start, manifest.log_start);
                 let reason = self.maintenance.retention_reason.unwrap_or(RetentionReason::LogStart);
                 completed.retained = (from < to).then_some(Retained { from, to, reason });
                 self.shared.drop_segments(removed, manifest.log_start);
                 if self.epochs.forget_before(manifest.log_start) {
-                    self.shared.show_epochs(&self.epochs);
+                    self.shared.publish_epochs(&self.epochs);
                 }
                 completed.log_start = Some(manifest.log_start);
                 self.manifest_stored(manifest);
             }
-            UpkeepDone::Compacted { manifest, replaced } => {
+            MaintenanceDone::Compacted { manifest, replaced } => {
                 self.manifest_stored(manifest);
                 self.compaction_listed(replaced);
                 // If no segment ends there any more, retention chooses again.
@@ -573,29 +573,33 @@ impl Log {
                     |offset| self.manifest.segments.iter().any(|entry| entry.name.base_offset == offset);
                 self.maintenance.due.deletion.take_if(|due| due.is_segment_end && !is_boundary(due.before));
             }
-            UpkeepDone::Marked { manifest } => {
+            MaintenanceDone::Marked { manifest } => {
                 self.manifest_stored(manifest);
                 completed.space = true;
             }
-            UpkeepDone::Cut(done) => {
-                completed.begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Anew(_)));
-                completed.cut = Some(self.was_cut(*done));
+            MaintenanceDone::Cut(done) => {
+                completed.begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
+                completed.cut = Some(self.apply_cut(*done));
                 completed.space = true;
             }
-            UpkeepDone::AsideDeleted => {}
-            UpkeepDone::CutNothing => {
+            MaintenanceDone::AsideDeleted => {}
+            MaintenanceDone::CutNothing => {
                 self.maintenance.due.cut = None;
                 completed.cut = Some(self.tail.next_offset);
                 completed.space = true;
             }
-            UpkeepDone::CutRefused => {
+            MaintenanceDone::CutRefused => {
                 self.maintenance.due.cut = None;
                 completed.is_cut_refused = true;
                 completed.space = true;
             }
-            UpkeepDone::Judged(Verdict::Suspect(why)) => self.suspicion = self.suspicion.and(why),
-            UpkeepDone::Judged(Verdict::Trusted) => self.suspicion = Suspicion::default(),
-            UpkeepDone::Checkpointed { checkpoint, stored } => {
+            MaintenanceDone::SuspicionUpdated(SuspicionUpdate::Suspect(why)) => {
+                self.suspicion = self.suspicion.and(why)
+            }
+            MaintenanceDone::SuspicionUpdated(SuspicionUpdate::Trusted) => {
+                self.suspicion = Suspicion::default()
+            }
+            MaintenanceDone::Checkpointed { checkpoint, stored } => {
                 stored.iter().for_each(|segment| segment.index_was_stored());
                 self.maintenance.checkpoint.offset = checkpoint.next_offset;
                 self.maintenance.checkpoint.high_watermark = checkpoint.high_watermark;
@@ -613,7 +617,7 @@ impl Log {
         self.maintenance.directory.leave(DirectoryState::StaleManifest);
     }
 
-    fn has_space(&mut self) {
+    fn space_allocated(&mut self) {
         // Waiting appends request space again if the new space is not enough.
         self.maintenance.due.space = None;
         let allocation = &mut self.maintenance.allocation;
@@ -643,12 +647,12 @@ impl Log {
         self.active = Some(Active { segment, file: Some(file), writable });
     }
 
-    fn upkeep_failed(&mut self, failure: Failure) -> Completed {
+    fn maintenance_failed(&mut self, failure: Failure) -> Completed {
         let Failure { operation, error, kind } = failure;
         let refusal = match kind {
             FailureKind::DiskFull => {
                 // Compaction needs space before it frees any.
-                self.put_off_compaction();
+                self.postpone_compaction();
                 AppendErrorKind::DiskFull
             }
             FailureKind::TooManySegments => AppendErrorKind::TooManySegments,
@@ -672,7 +676,7 @@ impl Log {
         Completed { space: true, ..Completed::default() }
     }
 
-    fn is_syncing_little(&self) -> bool {
+    fn has_small_syncs(&self) -> bool {
         // Unsynced bytes count too: a log that is rarely synced gains nothing from zeros.
         self.flush.average_bytes.max(self.flush.unsynced_bytes) < SMALL_SYNC_BYTES
     }
@@ -683,7 +687,7 @@ impl Log {
         if !self.options.is_synced && self.flush.unsynced_bytes > STEP_BYTES_MAX {
             return self.flush.unsynced_bytes.min(limits::SEGMENT_BYTES_DEFAULT);
         }
-        let step_max = if self.is_syncing_little() { ZERO_STEP_BYTES_MAX } else { STEP_BYTES_MAX };
+        let step_max = if self.has_small_syncs() { ZERO_STEP_BYTES_MAX } else { STEP_BYTES_MAX };
         wanted.clamp(FIRST_STEP_BYTES, step_max)
     }
 }

@@ -20,7 +20,7 @@ const PIECES_MAX: u64 = 64;
 impl Log {
     /// The next piece of the oldest unsynced segment, or the sync that completes a sealed one. `None` if an ordinary sync does the rest.
     pub(super) fn next_piece(&mut self) -> Option<Job> {
-        if self.options.is_synced || self.flush.is_under_way || self.flush.unsynced_bytes <= PIECE_BYTES {
+        if self.options.is_synced || self.flush.is_running || self.flush.unsynced_bytes <= PIECE_BYTES {
             return None;
         }
         let (file, end) = match self.flush.sealed.first() {
@@ -31,14 +31,14 @@ impl Log {
         let from = start + self.flush.written_back.unwrap_or(0);
         let to = from + PIECE_BYTES.max(self.flush.unsynced_bytes / PIECES_MAX);
         let (job, written_back) = if to < end.position {
-            (Job::write_back(self.place(), file, from..to), to - start)
+            (Job::write_back(self.context(), file, from..to), to - start)
         } else if end.next_offset < self.tail.next_offset {
             let shared = Arc::clone(&self.shared);
             (Job::sync(SyncWork { shared, files: vec![file], point: end, bytes: end.position - start }), 0)
         } else {
             return None;
         };
-        self.flush.is_under_way = true;
+        self.flush.is_running = true;
         self.flush.written_back = Some(written_back);
         Some(job)
     }

@@ -3,7 +3,7 @@
 use quire_protocol::ids::Offset;
 
 use crate::error::AppendErrorKind;
-use crate::jobs::{CutTo, JobKind, Verdict};
+use crate::jobs::{CutTo, JobKind, SuspicionUpdate};
 use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
 
@@ -41,7 +41,7 @@ impl Maintenance {
 pub(crate) struct DueJobs {
     /// Stays set, and blocks appends, until the cut is complete.
     pub(crate) cut: Option<CutTo>,
-    pub(crate) verdict: Option<Verdict>,
+    pub(crate) suspicion_update: Option<SuspicionUpdate>,
     pub(crate) space: Option<SpaceWanted>,
     pub(crate) deletion: Option<Deletion>,
     /// One bit for each [`Due`].

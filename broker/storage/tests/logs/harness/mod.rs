@@ -295,8 +295,8 @@ impl Harness {
     pub fn check_read(&self, from: Offset, max_bytes: usize, below: Offset) {
         let end = self.log.end_offset();
         match self.log.reader().read(from, max_bytes, below, Residency::Any) {
-            Err(ReadError::OutOfRange { log_start, end: told }) => {
-                assert_eq!((log_start, told), (self.log_start, end));
+            Err(ReadError::OutOfRange { log_start, end: reported }) => {
+                assert_eq!((log_start, reported), (self.log_start, end));
                 assert!(from < log_start || from > end);
             }
             Err(error) => panic!("reading {from}: {error}"),

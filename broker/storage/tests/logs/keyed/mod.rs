@@ -34,7 +34,7 @@ pub struct NewRecord {
 
 /// A batch to be appended.
 #[derive(Debug, Clone)]
-pub struct Sent {
+pub struct BatchSpec {
     pub records: Vec<NewRecord>,
     pub compression: Compression,
     pub producer: Option<u64>,
@@ -42,7 +42,7 @@ pub struct Sent {
 
 /// A record as it was appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct ModelRecord {
     pub offset: Offset,
     pub timestamp: Timestamp,
     pub key: Option<u8>,
@@ -50,13 +50,13 @@ pub struct Known {
     pub value: Option<Bytes>,
 }
 
-pub struct Keyed {
+pub struct KeyedLog {
     pub disk: SimDisk,
     pub log: Log,
     /// Jobs that were taken and not run yet.
     pub out: Vec<Job>,
     /// Every appended record that may be in the log, indexed by offset.
-    pub records: Vec<Known>,
+    pub records: Vec<ModelRecord>,
     /// Base offset and numbering of each batch of a producer.
     sent: Vec<(Offset, ProducerIdentity, Numbering)>,
     sequences: BTreeMap<u64, u32>,
@@ -73,18 +73,18 @@ fn keyed_options() -> LogOptions {
     options()
 }
 
-impl Keyed {
-    pub fn new(seed: u64) -> Keyed {
+impl KeyedLog {
+    pub fn new(seed: u64) -> KeyedLog {
         let disk = SimDisk::new(seed);
         disk.create_dir_all(Path::new("/topics")).expect("an empty disk");
         disk.sync_dir(Path::new("/")).expect("an empty disk");
         let (log, _) = open(&disk, &keyed_options()).expect("an empty directory");
-        Keyed::with(disk, log)
+        KeyedLog::with(disk, log)
     }
 
-    fn with(disk: SimDisk, mut log: Log) -> Keyed {
+    fn with(disk: SimDisk, mut log: Log) -> KeyedLog {
         log.tombstones_may_go_to(Offset::MAX);
-        Keyed {
+        KeyedLog {
             disk,
             log,
             out: Vec::new(),
@@ -101,15 +101,15 @@ impl Keyed {
     }
 
     /// Opens the log on a copy of the disk.
-    pub fn fork(&mut self) -> Keyed {
+    pub fn fork(&mut self) -> KeyedLog {
         let disk = self.disk.fork(1);
         let (log, _) = open(&disk, &keyed_options()).expect("intact");
-        Keyed::with(disk, log)
+        KeyedLog::with(disk, log)
     }
 
     /// Appends a batch. Does nothing once the disk has stopped, because the previous batch may be in the log
     /// after all.
-    pub fn append(&mut self, sent: &Sent) {
+    pub fn append(&mut self, sent: &BatchSpec) {
         if self.disk.is_stopped() {
             return;
         }
@@ -143,7 +143,7 @@ impl Keyed {
         self.starts.assign(frame.leader_epoch, frame.base_offset).expect("epochs and offsets increase");
     }
 
-    fn build(&mut self, sent: &Sent) -> NewBatch {
+    fn build(&mut self, sent: &BatchSpec) -> NewBatch {
         let mut builder = BatchBuilder::new(sent.compression);
         let base = self.log.end_offset();
         self.records.truncate(base.0 as usize);
@@ -151,7 +151,7 @@ impl Keyed {
         for record in &sent.records {
             self.appended += 1;
             let text = format!("{:06}{}", self.appended, "x".repeat(record.len));
-            let known = Known {
+            let known = ModelRecord {
                 offset: Offset(self.records.len() as u64),
                 timestamp: Timestamp(self.now.0 - (self.appended % 3) as i64),
                 key: record.key,
@@ -222,7 +222,7 @@ impl Keyed {
         self.compact_by_keys(compaction().keys_max);
     }
 
-    /// Like [`Keyed::compact_all`], in three rounds of at most `keys_max` keys.
+    /// Like [`KeyedLog::compact_all`], in three rounds of at most `keys_max` keys.
     pub fn compact_by_keys(&mut self, keys_max: usize) {
         self.commit();
         self.roll();
@@ -325,11 +325,11 @@ impl Keyed {
     }
 
     /// Every record in the log.
-    pub fn read(&self) -> Result<Vec<Known>, ReadError> {
+    pub fn read(&self) -> Result<Vec<ModelRecord>, ReadError> {
         self.read_with(&self.log.reader())
     }
 
-    pub fn read_with(&self, reader: &LogReader) -> Result<Vec<Known>, ReadError> {
+    pub fn read_with(&self, reader: &LogReader) -> Result<Vec<ModelRecord>, ReadError> {
         let (mut found, mut from) = (Vec::new(), reader.log_start());
         while from < reader.end_offset() {
             from = read_slice(reader, from, 500, &mut found)?;
@@ -340,7 +340,7 @@ impl Keyed {
     }
 
     /// Reads records from `from` up to the first damage, and returns whether that reached the end.
-    pub fn read_some(&self, mut from: Offset) -> (Vec<Known>, bool) {
+    pub fn read_some(&self, mut from: Offset) -> (Vec<ModelRecord>, bool) {
         let (reader, start, mut found) = (self.log.reader(), from, Vec::new());
         while from < reader.end_offset() {
             match read_slice(&reader, from, 5000, &mut found) {
@@ -376,7 +376,7 @@ impl Keyed {
         for (key, record) in last {
             let is_there = offsets.contains(&record.offset);
             assert!(is_there || record.offset < start || record.value.is_none(), "{record:?} is gone");
-            let is_left = |other: &Known| other.key == Some(key) && other.offset < record.offset;
+            let is_left = |other: &ModelRecord| other.key == Some(key) && other.offset < record.offset;
             assert!(is_there || !found.iter().any(is_left), "key {key} is back");
         }
         // A read from any offset finds the next record.
@@ -459,7 +459,7 @@ impl Keyed {
         follower.restart(SimDisk::kill);
         let mut next = follower.follow();
         next.check();
-        next.append(&Sent {
+        next.append(&BatchSpec {
             records: vec![NewRecord { key: Some(1), has_value: true, len: 3 }],
             compression: Compression::None,
             producer: None,
@@ -468,8 +468,8 @@ impl Keyed {
         next.check();
     }
 
-    fn follow(&self) -> Keyed {
-        let mut follower = Keyed::new(77);
+    fn follow(&self) -> KeyedLog {
+        let mut follower = KeyedLog::new(77);
         let start = self.log.start_offset();
         if start > Offset::ZERO {
             follower.log.restart_at(start);
@@ -513,13 +513,13 @@ pub fn tombstone(key: u8) -> NewRecord {
     NewRecord { key: Some(key), has_value: false, len: 0 }
 }
 
-pub fn plain(records: Vec<NewRecord>) -> Sent {
-    Sent { records, compression: Compression::None, producer: None }
+pub fn plain(records: Vec<NewRecord>) -> BatchSpec {
+    BatchSpec { records, compression: Compression::None, producer: None }
 }
 
 /// Segments with four batches of a few keys each, committed; the last is empty.
-pub fn filled(seed: u64, segments: usize) -> Keyed {
-    let mut log = Keyed::new(seed);
+pub fn filled(seed: u64, segments: usize) -> KeyedLog {
+    let mut log = KeyedLog::new(seed);
     for segment in 0..segments {
         for batch in 0..4 {
             let key = (segment + batch) as u8 % 5;
@@ -536,7 +536,7 @@ fn read_slice(
     reader: &LogReader,
     from: Offset,
     max_bytes: usize,
-    found: &mut Vec<Known>,
+    found: &mut Vec<ModelRecord>,
 ) -> Result<Offset, ReadError> {
     let slice = reader.read(from, max_bytes, reader.end_offset(), Residency::Any)?;
     for mut bytes in slice.frames {
@@ -546,7 +546,7 @@ fn read_slice(
             let header = BatchHeader::parse(&batch).expect("it was checked");
             for record in Records::open(&header, &batch).expect("it was checked") {
                 let record = record.expect("well formed");
-                found.push(Known {
+                found.push(ModelRecord {
                     offset: record.offset,
                     timestamp: record.timestamp,
                     key: record.key.map(|key| key[1]),

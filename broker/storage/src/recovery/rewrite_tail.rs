@@ -19,8 +19,8 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::Timestamp;
 use quire_protocol::limits;
 
-use super::Opening;
-use super::scan::Piece;
+use super::OpenContext;
+use super::scan::ScannedSegment;
 use super::unclean::Start;
 use crate::index::SegmentIndex;
 use crate::jobs::Failure;
@@ -28,7 +28,7 @@ use crate::manifest::{Manifest, SEGMENT_LEN_MAX, Sealed, SegmentEntry};
 use crate::output::{OutputOptions, Outputs};
 
 /// A copy in progress of the frames after the recovery point.
-pub(super) struct Anew {
+pub(super) struct TailRewrite {
     outputs: Outputs,
     /// The segments still to copy, starting with the one that holds the next frame.
     sources: VecDeque<SegmentEntry>,
@@ -39,14 +39,14 @@ pub(super) struct Anew {
     failure: Option<Failure>,
 }
 
-impl Anew {
+impl TailRewrite {
     /// Prepares the copy. Call it before `pieces` are scanned.
     pub(super) fn new(
-        opening: &Opening<'_>,
+        opening: &OpenContext<'_>,
         manifest: &Manifest,
         start: &Start,
-        pieces: &[Piece<'_>],
-    ) -> Anew {
+        pieces: &[ScannedSegment<'_>],
+    ) -> TailRewrite {
         let mut outputs = Outputs::new(OutputOptions {
             disk: opening.disk.clone(),
             dir: opening.dir.clone(),
@@ -54,7 +54,7 @@ impl Anew {
             span_ms_max: u64::MAX,
             index_interval: opening.options.index_interval_bytes,
         });
-        outputs.begin_at(start.point.next_offset);
+        outputs.start_at(start.point.next_offset);
         let front = pieces.first().filter(|piece| piece.position > 0).map(|piece| {
             let listed_time =
                 piece.entry.sealed.map_or(Timestamp(i64::MIN), |listed| listed.last_append_time);
@@ -67,7 +67,7 @@ impl Anew {
             };
             (SegmentEntry { sealed: Some(sealed), ..piece.entry }, piece.index.clone())
         });
-        Anew {
+        TailRewrite {
             outputs,
             sources: pieces.iter().map(|piece| piece.entry).collect(),
             next_serial: manifest.next_serial,
@@ -92,8 +92,8 @@ impl Anew {
             self.next_serial += 1;
         }
         let is_compacted = self.sources.front().is_some_and(|source| source.is_compacted);
-        let has_place = self.outputs.has_place(frame, is_compacted)?;
-        assert!(has_place, "a copy of a segment fits a segment");
+        let fits = self.outputs.ensure_segment(frame, is_compacted)?;
+        assert!(fits, "a copy of a segment fits a segment");
         self.outputs.push(frame, [Bytes::copy_from_slice(&frame.encode()), batch])
     }
 
@@ -116,7 +116,7 @@ impl Anew {
     /// stores it.
     pub(super) fn list(
         &mut self,
-        opening: &Opening<'_>,
+        opening: &OpenContext<'_>,
         manifest: &mut Manifest,
         start: usize,
     ) -> Result<(), Failure> {

@@ -47,7 +47,7 @@ fn segment_files(disk: &SimDisk) -> Vec<PathBuf> {
 
 /// A shard retries its append when a sync completes during a roll.
 #[test]
-fn appends_tried_again_during_a_roll_do_not_ask_for_another() {
+fn appends_retried_during_a_roll_cause_no_second_roll() {
     let mut harness = filled();
     for appended in 2..12 {
         let roll = want_space(&mut harness, 3000);
@@ -79,7 +79,7 @@ fn an_empty_segment_is_not_sealed() {
 }
 
 #[test]
-fn a_reader_of_what_is_being_deleted_learns_that_it_is_gone() {
+fn read_of_a_segment_being_deleted_is_out_of_range() {
     let mut harness = filled();
     for _ in 0..3 {
         harness.append(vec![new_batch(1, 3000, 2, Timestamp(500))]).expect("room");
@@ -113,7 +113,7 @@ fn list_empty_segment(disk: &SimDisk) {
 }
 
 #[test]
-fn an_empty_segment_is_in_nobodys_way() {
+fn empty_sealed_segment_does_not_block_retention() {
     let mut harness = filled();
     for _ in 0..2 {
         harness.append(vec![new_batch(1, 3000, 2, Timestamp(500))]).expect("room");
@@ -130,7 +130,7 @@ fn an_empty_segment_is_in_nobodys_way() {
 
 /// Only a checkpoint proves that the last frame was synced.
 #[test]
-fn what_a_requested_checkpoint_covers_is_not_cut_off() {
+fn damage_below_a_requested_checkpoint_is_not_truncated() {
     for is_resting in [false, true] {
         let mut harness = filled();
         if is_resting {
@@ -146,7 +146,7 @@ fn what_a_requested_checkpoint_covers_is_not_cut_off() {
         let Harness { disk, .. } = harness;
         disk.kill();
         disk.flip_bit(&segment_files(&disk)[0], 500, 2);
-        let (log, report) = open(&disk, &options()).expect("damage is no error of opening");
+        let (log, report) = open(&disk, &options()).expect("damage does not fail the open");
         assert_eq!((report.torn_tail, log.end_offset()), (None, Offset(1)));
         let read = log.reader().read(Offset(0), 1000, Offset(1), Residency::Any);
         assert!(matches!(read, Err(ReadError::Corrupt { offset: Offset(0), .. })), "{read:?}");
@@ -208,7 +208,7 @@ fn retention_frees_a_disk_on_which_not_a_byte_is_left() {
 }
 
 #[test]
-fn an_append_is_refused_for_want_of_space_only_after_space_was_looked_for() {
+fn append_gets_disk_full_only_after_its_own_allocation_attempt() {
     let mut harness = filled();
     harness.disk.set_capacity(Some(0));
     harness.log.request_checkpoint();
@@ -233,7 +233,7 @@ fn a_lack_of_descriptors_is_survived() {
     harness.commit();
     harness.disk.inject(Fault::FewDescriptors { count: 0 });
     harness.log.rest();
-    let refused = harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect_err("it can not be opened");
+    let refused = harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect_err("it cannot be opened");
     assert!(matches!(refused, AppendErrorKind::Exhausted(_)), "{refused}");
     harness.log.retain(harness.now, None, Some(0));
     harness.settle(NO_SYNC);
@@ -271,7 +271,7 @@ fn a_log_of_more_segments_than_descriptors_is_recovered() {
 }
 
 #[test]
-fn a_segment_cut_short_by_others_is_not_written_on() {
+fn externally_truncated_segment_is_not_appended_to() {
     let mut harness = filled();
     harness.settle(SYNC);
     harness.log.rest();
@@ -295,7 +295,7 @@ fn a_checkpoint_that_recovery_had_no_room_for_is_written_on_request() {
 
 /// A log under load always has a tail that is not durable. It asked for a snapshot after each append, and stored none of them.
 #[test]
-fn a_busy_log_asks_for_one_snapshot_of_its_producers_a_checkpoint_and_stores_it() {
+fn busy_log_takes_and_stores_one_producer_snapshot_per_checkpoint() {
     let options = LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 10_000, ..options() };
     let mut harness = Harness::new(SimDisk::new(1), options);
     let mut asked = 0;
@@ -332,7 +332,7 @@ fn ahead_of_the_disk(seed: u64) -> Harness {
 }
 
 #[test]
-fn a_large_sync_goes_on_in_pieces_until_everything_is_durable() {
+fn large_sync_continues_in_pieces_until_everything_is_durable() {
     let mut harness = ahead_of_the_disk(1);
     let mut ends = Vec::new();
     harness.hand_out(SYNC);
@@ -350,7 +350,7 @@ fn a_large_sync_goes_on_in_pieces_until_everything_is_durable() {
 }
 
 #[test]
-fn a_power_loss_between_pieces_keeps_what_was_called_durable() {
+fn power_loss_between_sync_pieces_keeps_durable_records() {
     for jobs in [1, 3, 4, 6] {
         let mut harness = ahead_of_the_disk(jobs);
         for _ in 0..jobs {
