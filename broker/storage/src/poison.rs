@@ -1,6 +1,6 @@
 //! After one failed write or sync, a log accepts no more appends.
 //!
-//! The kernel reports lost pages once and then returns success. The only safe reaction is to distrust
+//! The kernel reports lost pages once and then returns success. The only safe reaction is to stop trusting
 //! everything unsynced and recover from the disk.
 
 use std::fmt;

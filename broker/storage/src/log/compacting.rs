@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
-use super::work::Completed;
-use super::work::state::Due;
+use super::schedule::Completed;
+use super::schedule::state::Due;
 use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{

@@ -12,7 +12,7 @@ mod compacting;
 mod merging;
 mod replica;
 mod salvaging;
-mod work;
+mod schedule;
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -40,12 +40,12 @@ use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 
 use compacting::Compacting;
-use work::Flush;
-use work::state::{AllocationStatus, Due, Maintenance, SpaceWanted};
+use schedule::Flush;
+use schedule::state::{AllocationStatus, Due, Maintenance, SpaceWanted};
 
 pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
-pub use work::{Completed, Want};
+pub use schedule::{Completed, Want};
 
 /// After a full disk, the log counts as writable again once this much is allocated (bytes), or a segment if
 /// that is smaller.

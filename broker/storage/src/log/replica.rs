@@ -8,7 +8,7 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
 
 use super::Log;
-use super::work::state::{Due, Maintenance};
+use super::schedule::state::{Due, Maintenance};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, AppendFramesError, AppendFramesErrorKind};
 use crate::jobs::{CutDone, CutTo, CutWork};

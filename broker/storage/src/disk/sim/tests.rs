@@ -222,9 +222,9 @@ fn unreported_write_back_failure_goes_to_the_next_handle() {
     write(&*create(&disk, "/f"), 0, &[1; 4096]).expect("room");
     disk.inject(Fault::WriteBackFails { path: "/f".into() });
     disk.kill();
-    for is_told in [true, false] {
+    for is_reported in [true, false] {
         let file = disk.open(Path::new("/f"), OpenMode::ReadWrite).expect("there");
-        assert_eq!(is_io_error(file.sync_data()), is_told);
+        assert_eq!(is_io_error(file.sync_data()), is_reported);
     }
 }
 
