@@ -99,7 +99,7 @@ use quire_protocol::BrokerId;
 use quire_storage::disk::{Disk, OsDisk};
 use tokio::sync::watch;
 
-use config::{FirstStart, HostPort, KafkaListen};
+use config::{FirstStart, HostPort, KafkaListen, Settings};
 use running::{Handover, Running};
 
 pub use cluster::ClusterError;
@@ -206,7 +206,9 @@ impl Broker {
         disk: Arc<dyn Disk>,
         progress: StartProgress,
     ) -> BoxFuture<'static, Result<Broker, StartError>> {
-        Box::pin(async move { Ok(Broker { running: Running::start(config, disk, progress).await? }) })
+        Box::pin(async move {
+            Ok(Broker { running: Running::start(Settings::new(config), disk, progress).await? })
+        })
     }
 
     /// The UDP address that clients connect to.
@@ -404,14 +406,14 @@ impl Builder {
         let mut config = self.config.unwrap_or_else(|| {
             let mut config = Config::new(&data_dir);
             // A group does not wait for a second consumer on a developer's machine.
-            config.additions_mut().kafka.group_delay = Duration::ZERO;
+            config.kafka_mut().group_delay = Duration::ZERO;
             config
         });
         config.data_dir = data_dir;
         config.network.listen = self.listen.unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
-        config.additions_mut().sockets = self.sockets;
+        config.set_sockets(self.sockets);
         config.admin_listen = self.admin;
-        config.additions_mut().kafka.listen = self.kafka;
+        config.kafka_mut().listen = self.kafka;
         config.shards = self.shards.unwrap_or(config.shards).max(1);
         config.tls.names = self.names;
         config.tls.anonymous = self.anonymous;

@@ -18,7 +18,7 @@ use super::join::members::{self, JoinDecision};
 use super::peer_port::PeerPort;
 use super::stored_epoch::StoredEpoch;
 use crate::clock::{Clock, SystemClock};
-use crate::config::{Config, FirstStart, HostPort};
+use crate::config::{FirstStart, HostPort, Settings};
 use crate::controller::raft::standalone::{self, ConversionError};
 use crate::controller::raft::{self, FormatError, offline};
 use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
@@ -51,25 +51,25 @@ pub(crate) enum BootstrapError {
 
 /// Locks the data directory, and initializes or converts it if necessary.
 pub(crate) async fn open_data_directory(
-    config: &Config,
+    settings: &Settings,
     disk: Arc<dyn Disk>,
     names: Vec<String>,
     clock: &SystemClock,
 ) -> Result<DataDirectory, BootstrapError> {
-    let dir = config.data_dir.clone();
+    let dir = settings.broker.data_dir.clone();
     let locked = {
         let (disk, dir) = (Arc::clone(&disk), dir.clone());
         blocking(move || LockedDirectory::open(&*disk, &dir)).await?
     };
     let peer_port = PeerPort { disk: Arc::clone(&disk), dir: dir.clone() };
     // Such a broker would keep serving its own cluster beside the one that the first member creates.
-    if let (Some(identity), Some(members)) = (&locked.identity, &config.additions().members)
+    if let (Some(identity), Some(members)) = (&locked.identity, &settings.cluster.members)
         && !members.is_founder()
         && is_standalone(identity, &peer_port).await?
     {
         return Err(ClusterError::Alone { dir }.into());
     }
-    let identity = match (locked.identity.clone(), &config.first_start) {
+    let identity = match (locked.identity.clone(), &settings.cluster.first_start) {
         (Some(identity), FirstStart::Join { .. }) if is_founder(&identity, &peer_port).await? => {
             return Err(ClusterError::Alone { dir }.into());
         }
@@ -82,9 +82,9 @@ pub(crate) async fn open_data_directory(
             converted
         }
         (Some(identity), _) => identity,
-        (None, _) if let Some(members) = &config.additions().members => {
+        (None, _) if let Some(members) = &settings.cluster.members => {
             let keys = joining_keys(&dir).await?;
-            match members::wait(config, members, &keys, &names).await? {
+            match members::wait(settings, members, &keys, &names).await? {
                 JoinDecision::Join(admission) => store_admission(disk.clone(), &dir, admission).await?,
                 JoinDecision::Found => {
                     tracing::info!("no member has a cluster: this broker founds it");
@@ -94,11 +94,12 @@ pub(crate) async fn open_data_directory(
                 }
             }
         }
-        (None, FirstStart::Alone) if config.cluster.is_expected => {
+        (None, FirstStart::Alone) if settings.network.expects_peers => {
             return Err(ClusterError::NoIdentity { dir }.into());
         }
         (None, FirstStart::Alone | FirstStart::Found) => {
-            let is_explicit = config.first_start == FirstStart::Found || config.cluster.names_peer_listen();
+            let is_explicit = settings.cluster.first_start == FirstStart::Found
+                || settings.network.has_explicit_peer_listen();
             found(disk.clone(), &dir, names, (!is_explicit).then_some(peer_port)).await?
         }
         (None, FirstStart::Join { at, token }) => {
@@ -110,7 +111,7 @@ pub(crate) async fn open_data_directory(
                 client_key: keys.client,
                 names,
                 is_controller: true,
-                sockets: config.additions().sockets.clone(),
+                sockets: settings.network.sockets.clone(),
             };
             store_admission(disk.clone(), &dir, join_with_token(asked).await.map_err(ClusterError::Join)?)
                 .await?

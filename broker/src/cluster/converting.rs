@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
     use crate::clock::SystemClock;
-    use crate::config::Config;
+    use crate::config::Settings;
     use crate::controller::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.
@@ -87,11 +87,15 @@ mod tests {
 
     /// Runs the bootstrap, and returns the broker's identity.
     async fn open_data_directory(disk: &SimDisk, dir: &Path) -> Result<BrokerIdentity, BootstrapError> {
-        let config = Config::new(dir);
+        let settings = Settings::defaults(dir);
         let disk = Arc::new(disk.clone());
-        let entered =
-            bootstrap::open_data_directory(&config, disk, vec!["localhost".to_owned()], &SystemClock::new())
-                .await?;
+        let entered = bootstrap::open_data_directory(
+            &settings,
+            disk,
+            vec!["localhost".to_owned()],
+            &SystemClock::new(),
+        )
+        .await?;
         Ok(entered.identity.clone())
     }
 

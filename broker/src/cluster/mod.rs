@@ -48,7 +48,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::clock::{Clock, SystemClock};
-use crate::config::{Config, HostPort};
+use crate::config::{HostPort, Settings};
 use crate::controller::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing,
 };
@@ -144,7 +144,7 @@ pub enum ClusterError {
 
 /// The arguments of [`Cluster::start`].
 pub(crate) struct ClusterOptions<'a> {
-    pub(crate) config: &'a Config,
+    pub(crate) settings: &'a Settings,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: SystemClock,
     pub(crate) identity: &'a BrokerIdentity,
@@ -197,7 +197,7 @@ impl Cluster {
     /// Opens the metadata log and starts serving other brokers. Returns once this broker is a member of the
     /// log.
     pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
-        let ClusterOptions { config, disk, clock, identity, member, tls } = options;
+        let ClusterOptions { settings, disk, clock, identity, member, tls } = options;
         let control = ControlRuntime::start().map_err(ClusterError::Threads)?;
         let opening = |listen| {
             Peers::open(PeersOptions {
@@ -208,33 +208,33 @@ impl Cluster {
                 certificate: Arc::clone(&tls.certificate),
                 revoked: Arc::clone(&tls.revoked),
                 reset_key: member.reset_key.clone(),
-                sockets: config.additions().sockets.clone(),
+                sockets: settings.network.sockets.clone(),
                 control: control.handle().clone(),
             })
         };
-        let peers = open_peers(config, &disk, opening).await?;
-        peers.set_moved(&config.additions().moved_peers);
-        peers.set_candidates(&config.additions().peers);
-        let advertised = peer_address(config, peers.address());
-        let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: config.data_dir.clone() };
+        let peers = open_peers(settings, &disk, opening).await?;
+        peers.set_moved(&settings.network.moved_peers);
+        peers.set_candidates(&settings.network.peers);
+        let advertised = peer_address(settings, peers.address());
+        let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: settings.broker.data_dir.clone() };
         let open = || {
             let (host, port) = (advertised.host.clone(), advertised.port);
             let opening = RaftMetadata::open(RaftMetadataOptions {
                 disk: Arc::clone(&disk),
-                dir: config.data_dir.join("metadata"),
+                dir: settings.broker.data_dir.join("metadata"),
                 clock: Arc::new(clock.clone()),
                 seed: u64::from_le_bytes(random()),
                 member: LogMember { broker: identity.broker, host, port },
                 transport: Arc::new(PeerTransport::new(peers.clone())),
-                timing: Timing::for_round_trip(config.additions().round_trip_max),
-                session: config.session(),
-                leader_return: config.cluster.leader_return,
-                clock_offset_max: config.additions().clock_offset_max,
+                timing: Timing::for_round_trip(settings.cluster.round_trip_max),
+                session: settings.cluster.session,
+                leader_return: settings.cluster.leader_return,
+                clock_offset_max: settings.cluster.clock_offset_max,
             });
             await_task(control.handle().spawn(opening))
         };
         {
-            let (disk, dir) = (Arc::clone(&disk), config.data_dir.clone());
+            let (disk, dir) = (Arc::clone(&disk), settings.broker.data_dir.clone());
             blocking(move || bootstrap::finish_new_node(disk, &dir)).await?;
         }
         let mut metadata = open().await?;
@@ -243,7 +243,7 @@ impl Cluster {
         let check = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
             let (broker, duplicate_timeout) =
-                (identity.broker, registration::duplicate_timeout(config.session()));
+                (identity.broker, registration::duplicate_timeout(settings.cluster.session));
             let asking = async move {
                 metadata.allow_candidacy(false);
                 let check = startup_check::run(&peers, &metadata, (broker, &at), duplicate_timeout).await;
@@ -262,7 +262,7 @@ impl Cluster {
             // The log is about to be deleted, so an error does not matter.
             drop(await_task(control.handle().spawn(async move { closing.close().await })).await);
             let (disk, dir, stored_epoch) =
-                (Arc::clone(&disk), config.data_dir.clone(), stored_epoch.clone());
+                (Arc::clone(&disk), settings.broker.data_dir.clone(), stored_epoch.clone());
             blocking(move || bootstrap::begin_new_node(disk, &dir, seeds, &stored_epoch)).await?;
             metadata = open().await?;
         }
@@ -282,19 +282,19 @@ impl Cluster {
             metadata: metadata.clone(),
             certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
-            data_dir: config.data_dir.clone(),
+            data_dir: settings.broker.data_dir.clone(),
             surveys: Arc::new(elections::LocalSurveys::new()),
         });
         peers.serve(Arc::clone(&service) as _);
         let store =
             Arc::new(MetadataJoinStore { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
-        let secret = config.additions().members.as_ref().map(|members| members.secret.clone());
+        let secret = settings.cluster.members.as_ref().map(|members| members.secret.clone());
         let gate = JoinServer::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, store);
         let heartbeats = Heartbeats {
             metadata: metadata.clone(),
             peers: peers.clone(),
-            interval: config.cluster.heartbeat,
-            session: config.session(),
+            interval: settings.cluster.heartbeat,
+            session: settings.cluster.session,
             registration: registered,
             clock,
         };
@@ -308,14 +308,14 @@ impl Cluster {
         };
         let mut tasks = vec![
             control.handle().spawn(isolation::watch(view.clone())),
-            control.handle().spawn(view.clone().check_round_trips(config.additions().round_trip_max)),
+            control.handle().spawn(view.clone().check_round_trips(settings.cluster.round_trip_max)),
             control.handle().spawn(broken_links::watch(view.clone())),
             control.handle().spawn(removal::watch(view.clone())),
             control.handle().spawn(elections::run(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
             control.handle().spawn(peer_updates::follow(metadata.clone(), peers.clone(), tls.revoked)),
         ];
-        if let Some(delay) = config.additions().rebuild_after {
+        if let Some(delay) = settings.cluster.rebuild_after {
             tasks.push(control.handle().spawn(rebuilding::run(view.clone(), delay)));
         }
         let cluster = Cluster {
@@ -330,7 +330,7 @@ impl Cluster {
             tasks,
             control,
         };
-        cluster.join_metadata_log(config, disk, identity).await?;
+        cluster.join_metadata_log(settings, disk, identity).await?;
         Ok(cluster)
     }
 
@@ -343,8 +343,8 @@ impl Cluster {
     }
 
     /// Returns the address advertised to other brokers.
-    pub(crate) fn peer_address(&self, config: &Config) -> HostPort {
-        peer_address(config, self.peers.address())
+    pub(crate) fn peer_address(&self, settings: &Settings) -> HostPort {
+        peer_address(settings, self.peers.address())
     }
 
     /// Starts serving followers, and forwards the shards' requests to other brokers and the controller.
@@ -380,11 +380,11 @@ impl Cluster {
     /// Initializes the metadata log or joins it, unless an earlier start has done so.
     async fn join_metadata_log(
         &self,
-        config: &Config,
+        settings: &Settings,
         disk: Arc<dyn Disk>,
         identity: &BrokerIdentity,
     ) -> Result<(), ClusterError> {
-        let dir = config.data_dir.clone();
+        let dir = settings.broker.data_dir.clone();
         let seeds = bootstrap::load_seeds(&*disk, &dir)?;
         if seeds.is_empty() {
             if identity.broker == BrokerIdentity::FOUNDER {
@@ -454,7 +454,7 @@ impl Cluster {
     /// still has the key.
     pub(crate) async fn hand_over_authority(
         &self,
-        config: &Config,
+        settings: &Settings,
         identity: &BrokerIdentity,
         member: &Member,
     ) -> Result<(), ClusterError> {
@@ -462,7 +462,7 @@ impl Cluster {
         else {
             return Ok(());
         };
-        let path = config.data_dir.join("tls").join("authority.pem");
+        let path = settings.broker.data_dir.join("tls").join("authority.pem");
         let (pem, cluster_id) = (member.authority_pem.clone(), identity.cluster_id.clone());
         let sealing = move || -> Result<Arc<[u8]>, CertificatesError> {
             let authority = Authority::from_pem(pem, &key_pem)
@@ -479,19 +479,24 @@ impl Cluster {
                 Err(error) => wait_log.report(&error.to_string()),
             }
         }
-        let dir = config.data_dir.join("tls");
+        let dir = settings.broker.data_dir.join("tls");
         await_task(tokio::task::spawn_blocking(move || member::forget_authority_key(&dir))).await?;
         Ok(())
     }
 
     /// Renews the certificates that are due, and starts periodic renewal. `names` are the hosts in the
     /// broker's certificate.
-    pub(crate) async fn keep_certificates(&mut self, config: &Config, broker: BrokerId, names: Vec<String>) {
+    pub(crate) async fn keep_certificates(
+        &mut self,
+        settings: &Settings,
+        broker: BrokerId,
+        names: Vec<String>,
+    ) {
         let mut renewing = CertificateRenewal {
-            dir: tls_dir(&config.data_dir),
+            dir: tls_dir(&settings.broker.data_dir),
             broker,
             names,
-            external: config.additions().external_tls.clone(),
+            external: settings.tls.external.clone(),
             certificates: Arc::clone(&self.certificates),
             peers: self.peers.clone(),
             errors: Vec::new(),
@@ -518,15 +523,15 @@ impl Cluster {
 
 /// Binds the peer address. An automatically chosen port is replaced if another process now uses it.
 async fn open_peers(
-    config: &Config,
+    settings: &Settings,
     disk: &Arc<dyn Disk>,
     opening: impl Fn(SocketAddr) -> Result<Peers, PeersOpenError>,
 ) -> Result<Peers, ClusterError> {
-    let port = PeerPort { disk: Arc::clone(disk), dir: config.data_dir.clone() };
-    let failed = |source| ClusterError::File { path: config.data_dir.clone(), source };
-    let (kept, chosen) = (port.clone(), config.cluster.clone());
+    let port = PeerPort { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
+    let failed = |source| ClusterError::File { path: settings.broker.data_dir.clone(), source };
+    let (kept, chosen) = (port.clone(), settings.network.clone());
     let mut listen = blocking(move || kept.address(&chosen)).await.map_err(failed)?;
-    let mut attempts_left = if listen == config.cluster.peer_listen { 0 } else { PORTS_TRIED };
+    let mut attempts_left = if listen == settings.network.peer_listen { 0 } else { PORTS_TRIED };
     loop {
         match opening(listen) {
             Err(PeersOpenError::Listen { source, .. })
@@ -581,12 +586,12 @@ impl WaitLog {
 }
 
 /// Returns the address to advertise to other brokers, given the bound one.
-fn peer_address(config: &Config, bound: SocketAddr) -> HostPort {
-    if let Some(advertised) = &config.cluster.peer_advertise {
+fn peer_address(settings: &Settings, bound: SocketAddr) -> HostPort {
+    if let Some(advertised) = &settings.network.peer_advertise {
         return advertised.clone();
     }
     // The host advertised to clients also reaches this machine from other brokers.
-    let host = match (bound.ip().is_unspecified(), &config.network.advertise) {
+    let host = match (bound.ip().is_unspecified(), &settings.network.advertise) {
         (true, Some(advertised)) => advertised.host.clone(),
         _ => crate::config::reachable(bound).host,
     };

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
-use crate::config::ClusterConfig;
+use crate::config::NetworkSettings;
 
 const PEER_PORT: &str = "peer-port";
 const PORT_LEN: usize = 2;
@@ -29,15 +29,15 @@ pub(super) struct PeerPort {
 
 impl PeerPort {
     /// Returns the address to listen on. Blocking.
-    pub(super) fn address(&self, config: &ClusterConfig) -> io::Result<SocketAddr> {
-        if config.names_peer_listen() {
+    pub(super) fn address(&self, network: &NetworkSettings) -> io::Result<SocketAddr> {
+        if network.has_explicit_peer_listen() {
             small_file::remove(&*self.disk, &self.dir, PEER_PORT)?;
-            return Ok(config.peer_listen);
+            return Ok(network.peer_listen);
         }
         match self.load()? {
             Some(port) => Ok(SocketAddr::new(LOOPBACK, port)),
-            None if config.peer_listen == SocketAddr::new(LOOPBACK, 0) => self.pick_free(),
-            None => Ok(config.peer_listen),
+            None if network.peer_listen == SocketAddr::new(LOOPBACK, 0) => self.pick_free(),
+            None => Ok(network.peer_listen),
         }
     }
 
@@ -69,22 +69,22 @@ mod tests {
     use quire_storage::disk::SimDisk;
 
     use super::*;
-    use crate::config::Config;
+    use crate::config::Settings;
 
     #[test]
     fn stored_port_is_kept_until_an_address_is_configured() {
         let kept = PeerPort { disk: Arc::new(SimDisk::new(1)), dir: "/".into() };
-        let mut config = Config::new("data").cluster;
-        let default = config.peer_listen;
-        assert_eq!(kept.address(&config).expect("readable"), default, "it was founded on purpose");
+        let mut network = Settings::defaults("data").network;
+        let default = network.peer_listen;
+        assert_eq!(kept.address(&network).expect("readable"), default, "it was founded on purpose");
         let drawn = kept.pick_free().expect("a free port");
         assert!(drawn.ip().is_loopback() && drawn.port() != 0);
-        assert_eq!(kept.address(&config).expect("readable"), drawn);
-        config.peer_listen = SocketAddr::new(LOOPBACK, 0);
-        assert_eq!(kept.address(&config).expect("readable"), drawn, "any port will do");
-        config.peer_listen = SocketAddr::from(([10, 0, 0, 1], 9441));
-        assert_eq!(kept.address(&config).expect("readable"), config.peer_listen);
-        config.peer_listen = default;
-        assert_eq!(kept.address(&config).expect("readable"), default, "others may know it by that by now");
+        assert_eq!(kept.address(&network).expect("readable"), drawn);
+        network.peer_listen = SocketAddr::new(LOOPBACK, 0);
+        assert_eq!(kept.address(&network).expect("readable"), drawn, "any port will do");
+        network.peer_listen = SocketAddr::from(([10, 0, 0, 1], 9441));
+        assert_eq!(kept.address(&network).expect("readable"), network.peer_listen);
+        network.peer_listen = default;
+        assert_eq!(kept.address(&network).expect("readable"), default, "others may know it by that by now");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Budgets, Config, HostPort, KafkaSecurity, Members};
+use super::{Config, HostPort, KafkaSecurity, Members};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -97,28 +97,23 @@ impl Config {
         &self.network.sockets
     }
 
-    /// The sizes that follow from the memory limit.
-    pub(crate) fn budgets(&self) -> Budgets {
-        Budgets::within(self.additions().memory_limit_bytes)
-    }
-
-    /// The session of brokers. Over slow links it is at least the default one, grown in proportion.
-    pub(crate) fn session(&self) -> Duration {
-        match self.additions().round_trip_max.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT) {
-            ..=1.0 => self.cluster.session,
-            factor => self.cluster.session.max(limits::BROKER_SESSION_DEFAULT.mul_f64(factor)),
-        }
-    }
-
     /// To change the settings that are no fields of the configuration.
     pub fn additions_mut(&mut self) -> &mut Additions {
         &mut self.network.sockets
+    }
+
+    pub(crate) fn kafka_mut(&mut self) -> &mut KafkaConfig {
+        &mut self.additions_mut().kafka
+    }
+
+    pub(crate) fn set_sockets(&mut self, sockets: Sockets) {
+        self.additions_mut().sockets = sockets;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ClusterConfig, NetworkConfig};
+    use super::super::{ClusterConfig, NetworkConfig, Settings};
     use super::*;
 
     #[test]
@@ -127,7 +122,7 @@ mod tests {
             let mut config = Config::new("data");
             config.additions_mut().round_trip_max = Duration::from_millis(round_trip);
             config.cluster.session = Duration::from_millis(session);
-            assert_eq!(config.session().as_millis(), expected);
+            assert_eq!(Settings::new(config).cluster.session.as_millis(), expected);
         }
     }
 

@@ -17,8 +17,8 @@ pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
 /// The sizes that follow from a memory limit. Options override `produce_bytes`, `cold_read_bytes` and the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Budgets {
-    pub(super) produce_bytes: usize,
-    pub(super) cold_read_bytes: usize,
+    pub(crate) produce_bytes: usize,
+    pub(crate) cold_read_bytes: usize,
     /// Frames from leaders that are not appended yet.
     pub(crate) replica_bytes: usize,
     /// Each budget for requests and answers without records.

@@ -1,4 +1,11 @@
-//! What an operator may set: given (`raw.rs`), then checked ([`Config`]). Nothing later reads raw input.
+//! The broker's configuration, in three stages:
+//!
+//! 1. `raw.rs` holds the options as the file and the environment give them, and checks their ranges.
+//! 2. [`Config`] is the checked, public form, which programs may change.
+//! 3. `Settings` is built from it at startup, by section. The rest of the broker reads nothing else.
+//!
+//! To add an option, declare and check it in `raw.rs`, document it in `config/quire.toml`, and give it a field in [`Additions`]. The
+//! compiler then asks for its section in `settings.rs`. [`Config`] gets no new fields, because programs build it with struct literals.
 
 #[doc(hidden)]
 pub mod cgroup;
@@ -12,9 +19,10 @@ mod members;
 mod places;
 mod raw;
 mod security;
+mod settings;
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -29,6 +37,7 @@ pub use load::ConfigError;
 pub use members::{InvalidMembers, Members};
 pub use places::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;
+pub(crate) use settings::{NetworkSettings, Settings};
 
 /// A broker's checked configuration. `config/quire.toml` has every option with its default and its cost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,15 +92,6 @@ pub struct ClusterConfig {
 
 /// Where brokers of a cluster listen for each other unless told otherwise.
 pub(super) const PEER_LISTEN_DEFAULT: &str = "0.0.0.0:9441";
-
-impl ClusterConfig {
-    /// Whether an operator or a program chose where other brokers connect.
-    pub(crate) fn names_peer_listen(&self) -> bool {
-        let is_free_port = self.peer_listen == SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-        let is_default = listen_address(PEER_LISTEN_DEFAULT) == Ok(self.peer_listen);
-        self.is_expected || !(is_free_port || is_default)
-    }
-}
 
 /// How the logs are read again to find damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -46,6 +46,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.rotate(step).await?;
-    tokio::time::sleep(PROPAGATION_TIME + caller.context.config.session().min(10 * PROPAGATION_TIME)).await;
+    tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
+        .await;
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::JoinServer;
-use crate::config::{Budgets, Config};
+use crate::config::{Budgets, Settings};
 use crate::coordinator::Coordinators;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, Throttle};
@@ -24,7 +24,7 @@ use crate::shutdown::{Stopping, Underway};
 use crate::traces::Tracer;
 
 pub(crate) struct Context {
-    pub(crate) config: Config,
+    pub(crate) settings: Settings,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
     /// Throttles the topic changes that clients request.
@@ -82,11 +82,11 @@ impl Context {
 }
 
 impl Memory {
-    pub(crate) fn new(config: &Config) -> Memory {
-        let (produce, cold_read) = (config.memory.produce_bytes, config.memory.cold_read_bytes);
+    pub(crate) fn new(settings: &Settings) -> Memory {
+        let (produce, cold_read) = (settings.memory.produce_bytes, settings.memory.cold_read_bytes);
         // The largest batch must fit, or it could never be received.
         let produce_share = (produce / limits::PRODUCE_MEMORY_SHARES).max(limits::BATCH_BYTES_MAX);
-        let budgets = config.budgets();
+        let budgets = settings.memory;
         Memory {
             budgets,
             produce: Budget::new(produce, produce_share),

@@ -19,7 +19,7 @@ const USERS_NAMED: usize = 5;
 
 /// Returns the space on the data directory's file system.
 pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
-    let dir = context.config.data_dir.clone();
+    let dir = context.settings.broker.data_dir.clone();
     blocking(move || process::disk_space(&dir)).await
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
         quorum: context.metadata.quorum(),
         counts: count(&image),
         suspects: suspects(context, &image),
-        cannot_write: trouble.map(|why| format!("{why}: {}", context.config.data_dir.display())),
+        cannot_write: trouble.map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
         disk,
         findings: context.cluster.findings.all(),
@@ -80,7 +80,8 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
 
 /// Returns the path of the data directory. Only administrators may see it.
 pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf, RequestError> {
-    access::authorize(caller, Operation::Administer, "").map(|()| caller.context.config.data_dir.clone())
+    access::authorize(caller, Operation::Administer, "")
+        .map(|()| caller.context.settings.broker.data_dir.clone())
 }
 
 /// Returns why the next broker of a rolling restart may not stop yet, if so, and warnings about what any stop

@@ -12,7 +12,7 @@ use super::error::StartError;
 use crate::clock::SystemClock;
 use crate::cluster::certificates::Tls;
 use crate::cluster::{self, tls_dir};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::controller::raft::offline;
 use crate::identity::DataDirectory;
 use crate::threads::blocking;
@@ -75,14 +75,14 @@ impl fmt::Debug for ClientCredentials {
 
 /// Takes the data directory, and reads or makes the certificates in it.
 pub(super) async fn prepare(
-    config: &Config,
+    settings: &Settings,
     disk: Arc<dyn Disk>,
     clock: &SystemClock,
 ) -> Result<(DataDirectory, Member), StartError> {
-    let names = certificate_names(config);
-    let directory = cluster::open_data_directory(config, Arc::clone(&disk), names.clone(), clock).await?;
+    let names = certificate_names(settings);
+    let directory = cluster::open_data_directory(settings, Arc::clone(&disk), names.clone(), clock).await?;
     let (dir, passphrase, broker) =
-        (config.data_dir.clone(), config.cluster.passphrase.clone(), directory.identity.broker);
+        (settings.broker.data_dir.clone(), settings.tls.passphrase.clone(), directory.identity.broker);
     let member = blocking(move || {
         cluster::renew_authority(&*disk, &dir, broker, &names)?;
         warn_if_open_to_others(&dir);
@@ -96,13 +96,13 @@ pub(super) async fn prepare(
     Ok((directory, member.await?))
 }
 
-pub(super) fn certificate_names(config: &Config) -> Vec<String> {
+pub(super) fn certificate_names(settings: &Settings) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
-    names.extend(config.network.advertise.as_ref().map(|advertise| advertise.host.clone()));
-    let listen = config.network.listen.ip();
+    names.extend(settings.network.advertise.as_ref().map(|advertise| advertise.host.clone()));
+    let listen = settings.network.listen.ip();
     names.extend((!listen.is_unspecified()).then(|| listen.to_string()));
-    names.extend(config.tls.names.iter().cloned());
-    for kafka in config.additions().kafka.listen.iter().filter(|kafka| kafka.security.has_tls()) {
+    names.extend(settings.tls.names.iter().cloned());
+    for kafka in settings.kafka.listen.iter().filter(|kafka| kafka.security.has_tls()) {
         names.extend(kafka.advertise.as_ref().map(|advertise| advertise.host.clone()));
         names.extend(Some(kafka.address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
     }
@@ -111,8 +111,8 @@ pub(super) fn certificate_names(config: &Config) -> Vec<String> {
     names
 }
 
-pub(super) async fn set_up_tls(config: &Config, member: &Member) -> Result<Tls, StartError> {
-    let (tls, files) = (Tls::new(member)?, config.additions().external_tls.clone());
+pub(super) async fn set_up_tls(settings: &Settings, member: &Member) -> Result<Tls, StartError> {
+    let (tls, files) = (Tls::new(member)?, settings.tls.external.clone());
     let external =
         blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
     tls.trust.external.store(Arc::new(external));

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::clock::{Clock, SystemClock};
-use crate::config::{Config, reachable};
+use crate::config::{Settings, reachable};
 use crate::coordinator::Coordinators;
 use crate::handlers::context::{Context, Memory};
 use crate::handlers::login;
@@ -81,7 +81,7 @@ struct Parts {
 
 impl Running {
     pub(crate) async fn start(
-        config: Config,
+        settings: Settings,
         disk: Arc<dyn Disk>,
         progress: StartProgress,
     ) -> Result<Running, StartError> {
@@ -89,39 +89,39 @@ impl Running {
         descriptors::raise_limit();
         crate::controller::raft::prepare();
         let clock = SystemClock::of_member();
-        let (directory, member) = prepare(&config, Arc::clone(&disk), &clock).await?;
-        if config.tls.anonymous {
+        let (directory, member) = prepare(&settings, Arc::clone(&disk), &clock).await?;
+        if settings.tls.anonymous {
             tracing::warn!(
                 "clients without a certificate are accepted: everyone who reaches the port has the permissions of \"anonymous\""
             );
         }
-        if config.is_nameless() {
+        if settings.tls.is_nameless {
             tracing::warn!(
-                listen = %config.network.listen,
+                listen = %settings.network.listen,
                 "other machines cannot connect: the broker's certificate names only this one; set network.advertise to \
                  the host and port that clients use, or list the host in tls.names"
             );
         }
-        let tls = set_up_tls(&config, &member).await?;
+        let tls = set_up_tls(&settings, &member).await?;
         let server = clients::server_config(Arc::clone(&tls.trust), Arc::clone(&tls.certificate))?;
         let server = endpoint::server_config(server);
-        let listen = config.network.listen;
+        let listen = settings.network.listen;
         let listening = |source| StartError::Listen { address: listen, source };
         let (endpoint, socket) =
-            endpoint::open(listen, server.clone(), member.reset_key.clone(), &config.additions().sockets)
+            endpoint::open(listen, server.clone(), member.reset_key.clone(), &settings.network.sockets)
                 .map_err(listening)?;
         let address = endpoint.local_addr().map_err(listening)?;
-        let admin = bind_admin(config.admin_listen).await?;
+        let admin = bind_admin(settings.admin_listen).await?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
-        let kafka = bind_kafka(&config)?;
+        let kafka = bind_kafka(&settings)?;
         let kafka_address = kafka.first().map(|(_, address)| *address);
 
         let admin = admin.map(|(listener, _)| listener.serve(progress.clone()));
         let metrics = Metrics::new();
         metrics.start_time.set(clock.now().wall.0 as f64 / 1000.0);
-        let advertised = config.network.advertise.clone().unwrap_or_else(|| reachable(address));
+        let advertised = settings.network.advertise.clone().unwrap_or_else(|| reachable(address));
         let opening = Opening {
-            config: &config,
+            settings: &settings,
             disk: Arc::clone(&disk),
             directory,
             clock,
@@ -145,7 +145,7 @@ impl Running {
         let (stop, stopping) = StopSignal::new();
         let findings = logs.cluster.view.findings.clone();
         let (tracer, exporter) = Tracer::start(&logs.directory.identity, &metrics, findings).unzip();
-        let context = Arc::new(context(config, &logs, metrics, tracer, stopping));
+        let context = Arc::new(context(settings, &logs, metrics, tracer, stopping));
         progress.enter(StartPhase::OpeningLogs);
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
@@ -239,7 +239,7 @@ impl Running {
         let began = Instant::now();
         let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
             self.parts.take().expect("a broker is shut down once");
-        let budget = StopBudget::begin(context.config.drain);
+        let budget = StopBudget::begin(context.settings.broker.drain);
         let connections = context.connections.count();
         tracing::info!(connections, "shutting down");
         // Leaders move away while everything still works: clients follow them.
@@ -292,7 +292,7 @@ impl Drop for Running {
     /// Cuts clients off, and closes the logs on a thread: the runtime may be ending.
     fn drop(&mut self) {
         let Some(Parts { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
-        let budget = StopBudget::begin(context.config.drain);
+        let budget = StopBudget::begin(context.settings.broker.drain);
         stop.request();
         endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
         let close = move || {
@@ -313,7 +313,7 @@ impl fmt::Debug for Running {
 }
 
 fn context(
-    config: Config,
+    settings: Settings,
     logs: &Logs,
     metrics: Metrics,
     tracer: Option<Tracer>,
@@ -323,8 +323,8 @@ fn context(
     let partitions = logs.shards.partitions();
     let broker = logs.directory.identity.broker;
     let groups = GroupSettings {
-        offsets_retention: config.additions().offsets_retention,
-        first_rebalance_delay: config.additions().kafka.group_delay,
+        offsets_retention: settings.broker.offsets_retention,
+        first_rebalance_delay: settings.kafka.group_delay,
         ..GroupSettings::default()
     };
     let coordinators = Coordinators::start(
@@ -338,8 +338,8 @@ fn context(
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
         topic_changes: Throttle::new(limits::PROPOSE_TIME_MAX),
-        memory: Memory::new(&config),
-        config,
+        memory: Memory::new(&settings),
+        settings,
         identity: logs.directory.identity.clone(),
         metadata,
         partitions,

@@ -12,7 +12,7 @@ use super::error::StartError;
 use crate::clock::SystemClock;
 use crate::cluster::certificates::Tls;
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::config::{Config, HostPort};
+use crate::config::{HostPort, Settings};
 use crate::identity::DataDirectory;
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
@@ -43,7 +43,7 @@ pub(super) struct ClosedLogs {
 
 /// What the logs are opened with.
 pub(super) struct Opening<'a> {
-    pub(super) config: &'a Config,
+    pub(super) settings: &'a Settings,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: DataDirectory,
     pub(super) clock: SystemClock,
@@ -66,7 +66,7 @@ impl Opening<'_> {
             host: self.advertised.host.clone(),
             port: self.advertised.port,
             kafka: self.kafka.clone(),
-            rack: self.config.rack.clone(),
+            rack: self.settings.broker.rack.clone(),
             level: Level::CURRENT,
             ..RegisterBroker::default()
         }
@@ -76,7 +76,7 @@ impl Opening<'_> {
     pub(super) async fn open(self) -> Result<Logs, StartError> {
         let (clock, member) = (self.clock.clone(), self.member);
         let mut cluster = Cluster::start(ClusterOptions {
-            config: self.config,
+            settings: self.settings,
             disk: Arc::clone(&self.disk),
             clock: clock.clone(),
             identity: &self.directory.identity,
@@ -95,7 +95,7 @@ impl Opening<'_> {
         if !cluster.is_only_broker(broker) {
             partitions.all_opened().await;
         }
-        let peer = cluster.peer_address(self.config);
+        let peer = cluster.peer_address(self.settings);
         let registration = RegisterBroker {
             peer_host: peer.host,
             peer_port: peer.port,
@@ -104,9 +104,9 @@ impl Opening<'_> {
             ..self.registration()
         };
         self.progress.enter(StartPhase::Registering);
-        cluster.register(registration, &partitions, self.config.session()).await?;
-        cluster.hand_over_authority(self.config, &self.directory.identity, member).await?;
-        cluster.keep_certificates(self.config, broker, certificate_names(self.config)).await;
+        cluster.register(registration, &partitions, self.settings.cluster.session).await?;
+        cluster.hand_over_authority(self.settings, &self.directory.identity, member).await?;
+        cluster.keep_certificates(self.settings, broker, certificate_names(self.settings)).await;
         cluster.unfenced().await;
         Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
     }
@@ -121,16 +121,16 @@ impl Opening<'_> {
         let options = ShardsOptions {
             broker: self.directory.identity.broker,
             disk: Arc::clone(&self.disk),
-            dir: self.config.data_dir.join("topics"),
-            shards: self.config.shards,
+            dir: self.settings.broker.data_dir.join("topics"),
+            shards: self.settings.broker.shards,
             clock: Arc::new(clock),
             retention_interval: ShardsOptions::RETENTION_INTERVAL,
-            deletion_grace: self.config.deletion_grace,
-            replica_lag: self.config.cluster.replica_lag,
-            fetch_bytes: self.config.budgets().replica_bytes,
+            deletion_grace: self.settings.broker.deletion_grace,
+            replica_lag: self.settings.cluster.replica_lag,
+            fetch_bytes: self.settings.memory.replica_bytes,
             scrub: ScrubOptions {
-                bytes_per_second: self.config.scrub.bytes_per_second,
-                interval: self.config.scrub.interval,
+                bytes_per_second: self.settings.broker.scrub.bytes_per_second,
+                interval: self.settings.broker.scrub.interval,
             },
             registration,
             outgoing,

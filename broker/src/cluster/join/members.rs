@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::admit::{frame, read_frame, wrong_secret};
 use super::client::{JoinError, call, check_certificate, resolve};
 use crate::cluster::{BootstrapError, WaitLog};
-use crate::config::{Config, HostPort, Members};
+use crate::config::{HostPort, Members, Settings};
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
@@ -68,12 +68,12 @@ struct MemberClient<'a> {
 /// Waits until this broker is admitted or may create the cluster. The client port is free again when this
 /// returns.
 pub(crate) async fn wait(
-    config: &Config,
+    settings: &Settings,
     members: &Members,
     keys: &JoiningKeys,
     names: &[String],
 ) -> Result<JoinDecision, BootstrapError> {
-    let (address, sockets) = (config.network.listen, &config.additions().sockets);
+    let (address, sockets) = (settings.network.listen, &settings.network.sockets);
     let server = server_config()?;
     let (listening, socket) = endpoint::open(address, server.clone(), ResetKey(random()), sockets)
         .map_err(|source| BootstrapError::Listen { address, source })?;

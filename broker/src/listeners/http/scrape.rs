@@ -72,7 +72,7 @@ fn broker(page: &mut Page, context: &Context) {
         &[
             ("broker", &context.identity.broker),
             ("cluster_id", &context.identity.cluster_id),
-            ("rack", &context.config.rack),
+            ("rack", &context.settings.broker.rack),
             ("version", &env!("CARGO_PKG_VERSION")),
         ],
         1,
@@ -90,7 +90,7 @@ fn broker(page: &mut Page, context: &Context) {
     for (peer, time) in context.cluster.round_trips() {
         family.add(&[("peer", &peer)], time.as_secs_f64());
     }
-    let limit = context.config.additions().round_trip_max.as_secs_f64();
+    let limit = context.settings.cluster.round_trip_max.as_secs_f64();
     page.single("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
     let expiry = context.certificates.expiry();
     let mut family = page.family(
@@ -105,7 +105,7 @@ fn broker(page: &mut Page, context: &Context) {
 }
 
 fn resources(page: &mut Page, context: &Context) {
-    if let Some(disk) = process::disk_space(&context.config.data_dir) {
+    if let Some(disk) = process::disk_space(&context.settings.broker.data_dir) {
         page.single("quire_disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes);
         page.single(
             "quire_disk_free_bytes",

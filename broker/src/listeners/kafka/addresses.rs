@@ -12,7 +12,7 @@ use quire_protocol::{BrokerId, TopicPartition};
 use super::client::Client;
 use super::errors;
 use super::metadata::{node, text};
-use crate::config::{Config, FirstStart, HostPort, KafkaListen, reachable};
+use crate::config::{FirstStart, HostPort, KafkaListen, Settings, reachable};
 
 /// A broker's address as responses list it.
 #[derive(Debug, Clone)]
@@ -77,15 +77,17 @@ impl Client {
 pub(super) fn advertised(
     listen: &KafkaListen,
     bound: SocketAddr,
-    config: &Config,
+    settings: &Settings,
 ) -> Result<KafkaAddress, String> {
-    let (name, port, native) = (&listen.name, bound.port(), config.network.listen.ip());
-    let HostPort { host, port } = match (&listen.advertise, &config.network.advertise) {
+    let (name, port, native) = (&listen.name, bound.port(), settings.network.listen.ip());
+    let HostPort { host, port } = match (&listen.advertise, &settings.network.advertise) {
         (Some(advertised), _) => advertised.clone(),
         _ if !bound.ip().is_unspecified() => reachable(bound),
         (None, Some(native)) => HostPort { host: native.host.clone(), port },
         _ if !native.is_unspecified() && !native.is_loopback() => reachable(SocketAddr::new(native, port)),
-        _ if config.first_start == FirstStart::Alone && !config.cluster.is_expected => reachable(bound),
+        _ if settings.cluster.first_start == FirstStart::Alone && !settings.network.expects_peers => {
+            reachable(bound)
+        }
         _ => {
             return Err(format!(
                 "other brokers cannot send Kafka's clients to this address; add kafka.advertise = [\"{name}=HOST:{port}\"]"
@@ -102,19 +104,20 @@ mod tests {
     #[test]
     fn a_broker_of_a_cluster_registers_an_address_that_others_can_use() {
         let everywhere = SocketAddr::from(([0, 0, 0, 0], 9092));
-        let (mut listen, mut config) =
-            (KafkaListen::new("lan", everywhere, "anonymous"), Config::new("data"));
-        let shown = |listen: &KafkaListen, config: &Config| {
-            advertised(listen, everywhere, config).map(|at| format!("{}:{}", at.host, at.port))
+        let (mut listen, mut settings) =
+            (KafkaListen::new("lan", everywhere, "anonymous"), Settings::defaults("data"));
+        let shown = |listen: &KafkaListen, settings: &Settings| {
+            advertised(listen, everywhere, settings).map(|at| format!("{}:{}", at.host, at.port))
         };
-        assert_eq!(shown(&listen, &config).as_deref(), Ok("127.0.0.1:9092"));
-        config.first_start = FirstStart::Found;
+        assert_eq!(shown(&listen, &settings).as_deref(), Ok("127.0.0.1:9092"));
+        settings.cluster.first_start = FirstStart::Found;
         assert!(
-            shown(&listen, &config).is_err_and(|why| why.ends_with("kafka.advertise = [\"lan=HOST:9092\"]"))
+            shown(&listen, &settings)
+                .is_err_and(|why| why.ends_with("kafka.advertise = [\"lan=HOST:9092\"]"))
         );
-        config.network.advertise = "one.example:9440".parse().ok();
-        assert_eq!(shown(&listen, &config).as_deref(), Ok("one.example:9092"));
+        settings.network.advertise = "one.example:9440".parse().ok();
+        assert_eq!(shown(&listen, &settings).as_deref(), Ok("one.example:9092"));
         listen.advertise = "two.example:19092".parse().ok();
-        assert_eq!(shown(&listen, &config).as_deref(), Ok("two.example:19092"));
+        assert_eq!(shown(&listen, &settings).as_deref(), Ok("two.example:19092"));
     }
 }

@@ -156,7 +156,7 @@ async fn describe_one(
     if check_topic_name(&name).is_err() {
         return failed(errors::INVALID_TOPIC);
     }
-    let is_wanted = may_create && client.caller.context.config.additions().kafka.auto_create_topics;
+    let is_wanted = may_create && client.caller.context.settings.kafka.auto_create_topics;
     if !is_wanted || find_managed(&client.caller, &name).is_err() {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }

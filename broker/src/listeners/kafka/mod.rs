@@ -63,7 +63,7 @@ use tokio::task::JoinHandle;
 
 use super::slots::Slots;
 use crate::budget::Budget;
-use crate::config::{Config, KafkaListen, KafkaSecurity};
+use crate::config::{KafkaListen, KafkaSecurity, Settings};
 use crate::handlers::cluster;
 use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
@@ -88,12 +88,12 @@ pub(crate) struct KafkaServer(JoinHandle<()>);
 
 impl KafkaListener {
     /// Fails if the address cannot be bound, or no address can be advertised for it.
-    pub(crate) fn bind(listen: KafkaListen, config: &Config) -> io::Result<KafkaListener> {
+    pub(crate) fn bind(listen: KafkaListen, settings: &Settings) -> io::Result<KafkaListener> {
         let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(listen.address)?;
         let advertised =
-            addresses::advertised(&listen, socket.local_addr()?, config).map_err(io::Error::other)?;
+            addresses::advertised(&listen, socket.local_addr()?, settings).map_err(io::Error::other)?;
         Ok(KafkaListener { listener: socket.listen(BACKLOG)?, listen, advertised })
     }
 
@@ -118,7 +118,7 @@ pub(crate) fn serve(
     )];
     let (own, plain_checks) = (&context.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
     let connections_max =
-        descriptors::connections_max(context.config.additions().kafka.connections_max, listeners.len());
+        descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();

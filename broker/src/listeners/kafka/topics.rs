@@ -119,11 +119,7 @@ fn failure(error: RequestError, is_chosen: bool) -> Failure {
 /// Returns the cluster's default partition count, or else this broker's.
 pub(super) fn default_partitions(client: &Client) -> u32 {
     let context = &client.caller.context;
-    context
-        .image()
-        .topic_defaults()
-        .partitions()
-        .unwrap_or(context.config.additions().kafka.default_partitions)
+    context.image().topic_defaults().partitions().unwrap_or(context.settings.kafka.default_partitions)
 }
 
 /// Creates a topic, and returns when other brokers serve it too.

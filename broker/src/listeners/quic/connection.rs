@@ -40,7 +40,7 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context: Arc<Context>) {
     let server = Arc::new(server);
-    let slots = Slots::new(context.config.network.connections_max, limits::HANDSHAKES_MAX);
+    let slots = Slots::new(context.settings.network.connections_max, limits::HANDSHAKES_MAX);
     let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
     while let Some(incoming) = endpoint.accept().await {
         // Under load, validate addresses with a QUIC Retry, so that a forged address costs only one packet.
@@ -145,7 +145,7 @@ fn close_as_removed(connection: &Connection, context: &Context) {
 async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::chain(connection);
-    match chain.is_empty() && context.config.tls.anonymous {
+    match chain.is_empty() && context.settings.tls.anonymous {
         true => Ok(Login::without_credentials(clients::ANONYMOUS)),
         false => Login::by_certificate(context, &chain).await,
     }

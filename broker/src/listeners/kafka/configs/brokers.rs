@@ -5,7 +5,7 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, limits};
 
 use super::entry::{self, Entry, Kind, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -29,36 +29,36 @@ const DEFAULTS: &[(&str, &str)] = &[
 ];
 
 /// An option of `quire.toml`: Kafka's name, our name, its type, and a getter for its value.
-type FileOption = (&'static str, &'static str, Kind, fn(&Config) -> String);
+type FileOption = (&'static str, &'static str, Kind, fn(&Settings) -> String);
 
 const OPTIONS: &[FileOption] = &[
-    ("auto.create.topics.enable", "kafka.auto_create_topics", Kind::Flag, |config| {
-        config.additions().kafka.auto_create_topics.to_string()
+    ("auto.create.topics.enable", "kafka.auto_create_topics", Kind::Flag, |settings| {
+        settings.kafka.auto_create_topics.to_string()
     }),
-    ("broker.rack", "broker.rack", Kind::Text, |config| config.rack.clone()),
-    ("group.initial.rebalance.delay.ms", "kafka.group_delay_ms", Kind::Int, |config| {
-        config.additions().kafka.group_delay.as_millis().to_string()
+    ("broker.rack", "broker.rack", Kind::Text, |settings| settings.broker.rack.clone()),
+    ("group.initial.rebalance.delay.ms", "kafka.group_delay_ms", Kind::Int, |settings| {
+        settings.kafka.group_delay.as_millis().to_string()
     }),
-    ("max.connections", "kafka.connections_max", Kind::Int, |config| {
-        config.additions().kafka.connections_max.to_string()
+    ("max.connections", "kafka.connections_max", Kind::Int, |settings| {
+        settings.kafka.connections_max.to_string()
     }),
-    ("replica.lag.time.max.ms", "cluster.replica_lag_ms", Kind::Long, |config| {
-        config.cluster.replica_lag.as_millis().to_string()
+    ("replica.lag.time.max.ms", "cluster.replica_lag_ms", Kind::Long, |settings| {
+        settings.cluster.replica_lag.as_millis().to_string()
     }),
 ];
 
 /// Returns this broker's settings or, for the empty name, those set for the whole cluster.
 pub(super) fn entries(client: &Client, image: &Image, name: &str) -> Result<Vec<Entry>, Failure> {
     let context = &client.caller.context;
-    let (own, mut entries) = (context.identity.broker, defaults(image, &context.config));
+    let (own, mut entries) = (context.identity.broker, defaults(image, &context.settings));
     if name.is_empty() {
         entries.retain(|entry| entry.source == SOURCE_CLUSTER);
     } else if name == own.to_string() {
-        let built_in = Config::new("data");
+        let built_in = Settings::defaults("data");
         entries.extend(OPTIONS.iter().map(|(name, _, kind, value)| {
             let source =
-                if value(&context.config) == value(&built_in) { SOURCE_DEFAULT } else { SOURCE_FILE };
-            plain(name, value(&context.config), *kind, source, "An option of quire.toml.")
+                if value(&context.settings) == value(&built_in) { SOURCE_DEFAULT } else { SOURCE_FILE };
+            plain(name, value(&context.settings), *kind, source, "An option of quire.toml.")
         }));
         entries.extend(fixed(own));
     } else {
@@ -84,11 +84,11 @@ pub(super) fn rejection(name: &str) -> Failure {
     Failure::new(errors::INVALID_CONFIG, message)
 }
 
-fn defaults(image: &Image, config: &Config) -> Vec<Entry> {
+fn defaults(image: &Image, settings: &Settings) -> Vec<Entry> {
     let defaults = image.topic_defaults();
     let is_set = |name: &str| defaults.0.contains_key(name);
     let replicas = defaults.replicas(image.brokers().len());
-    let partitions = defaults.partitions().unwrap_or(config.additions().kafka.default_partitions);
+    let partitions = defaults.partitions().unwrap_or(settings.kafka.default_partitions);
     let settings = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
     let mut entries = entry::in_effect(&settings, SOURCE_CLUSTER, is_set);
     for (name, count) in [(TopicDefaults::PARTITIONS, partitions), (TopicDefaults::REPLICAS, replicas)] {

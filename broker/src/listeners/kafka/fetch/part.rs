@@ -198,7 +198,7 @@ fn is_sent(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
 /// Returns an in-sync replica in the client's rack, if this broker is in another rack.
 fn replica_in_rack(fetch: &FetchContext<'_, '_>, id: TopicPartition) -> Option<BrokerId> {
     let context = &fetch.client.caller.context;
-    if fetch.rack.is_empty() || fetch.rack == context.config.rack {
+    if fetch.rack.is_empty() || fetch.rack == context.settings.broker.rack {
         return None;
     }
     let image = context.image();
