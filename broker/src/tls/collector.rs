@@ -8,26 +8,21 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Where systems keep their trusted authorities.
-const BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
 /// Trusts the authorities in a file, or else the system's. `identity` names the files of a certificate and its key. Blocking.
 pub(crate) fn client_config(
     authority: Option<&str>,
     identity: Option<(String, String)>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let authority = authority.or_else(|| BUNDLES.into_iter().find(|path| Path::new(path).exists()));
-    let authority =
-        authority.ok_or("this system has no trusted authorities: set OTEL_EXPORTER_OTLP_CERTIFICATE")?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(authority)?);
+    roots.add_parsable_certificates(match authority {
+        Some(path) => certificates(path)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
     if roots.is_empty() {
-        return Err(format!("{authority} holds no certificate"));
+        return Err(match authority {
+            Some(path) => format!("{path} holds no certificate"),
+            None => "this system has no trusted authorities: set OTEL_EXPORTER_OTLP_CERTIFICATE".to_owned(),
+        });
     }
     let builder = ClientConfig::builder_with_provider(super::tcp::provider())
         .with_safe_default_protocol_versions()

@@ -3,23 +3,12 @@
 //!
 //! Certificates are matched by names and key identifiers. Signatures are left to the client that verifies the chain.
 
-use std::path::PathBuf;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quire_protocol::limits;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-/// Where systems keep their roots, unless `SSL_CERT_FILE` names a file.
-const SYSTEM_FILES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// Certificates in any order. Those that cannot be read are left out.
 #[derive(Debug, Clone, Default)]
@@ -49,13 +38,7 @@ impl Bundle {
 
     /// The roots that this machine trusts. Blocking.
     pub(crate) fn of_system() -> Bundle {
-        let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-        let mut files = named.into_iter().chain(SYSTEM_FILES.map(PathBuf::from));
-        Bundle::from_pem(
-            &files
-                .find_map(|file| crate::whole_file::read_text(&file, limits::PEM_FILE_BYTES_MAX).ok())
-                .unwrap_or_default(),
-        )
+        Bundle::from_der(&rustls_native_certs::load_native_certs().certs)
     }
 
     /// The issuer at which this chain breaks off, if it leads to no root in `trusted`. The server's certificate is the first.

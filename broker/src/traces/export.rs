@@ -162,6 +162,7 @@ mod tests {
 
     /// Keeps the connection open until the client leaves.
     async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
+        let _ = stream.read_u8().await;
         let _ = stream.write_all(answer.as_bytes()).await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
@@ -194,6 +195,29 @@ mod tests {
                 export_three(&variables).await.err(),
                 expected.map(|(spans, why)| Loss { spans, why: why.into() })
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn grpc_port_and_closed_connection_are_explained() {
+        let grpc_settings = &b"\0\0\0\x04\0\0\0\0\0"[..];
+        for (reply, expected) in [(grpc_settings, "use its HTTP port"), (b"", "it closed the connection")] {
+            for waits_for_request in [false, true] {
+                let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+                let variables = format!("~ENDPOINT=http://{}", listener.local_addr().expect("bound"));
+                tokio::spawn(async move {
+                    let (mut stream, _) = listener.accept().await?;
+                    if waits_for_request {
+                        stream.read_u8().await?;
+                    }
+                    stream.write_all(reply).await?;
+                    stream.shutdown().await?;
+                    stream.read_to_end(&mut Vec::new()).await
+                });
+                let response = read(&variables).expect("valid").expect("on").collector.post(b"").await;
+                let error = response.err().expect("no response").to_string();
+                assert!(error.contains(expected), "{error}");
+            }
         }
     }
 

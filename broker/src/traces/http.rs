@@ -1,21 +1,25 @@
 //! One POST to a collector: HTTP/1.1 on a connection of its own. Redirects and proxies are not followed.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper::{Request, header};
+use hyper_util::rt::TokioIo;
 use quire_protocol::batch::Compression;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use tokio::io::{
-    AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// No more of an answer is read.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+/// The limit for the head of a response, and for its body.
+const ANSWER_BYTES_MAX: usize = 64 * 1024;
 const NOT_HTTP: &str =
     "it does not answer in HTTP/1.1; gRPC (port 4317) is not supported, use its HTTP port (4318)";
 
@@ -36,11 +40,10 @@ pub(super) struct Url {
     pub(super) target: String,
 }
 
-#[derive(Default)]
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) retry_after: Duration,
-    pub(super) body: Vec<u8>,
+    pub(super) body: Bytes,
 }
 
 impl Url {
@@ -74,86 +77,62 @@ impl Collector {
         let request = self.request(message)?;
         let stream = TcpStream::connect((&*self.url.host.to_str(), self.url.port)).await?;
         stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return exchange(stream, &request).await };
-        exchange(TlsConnector::from(Arc::clone(tls)).connect(self.url.host.clone(), stream).await?, &request)
+        let Some(tls) = &self.tls else { return exchange(stream, request).await };
+        exchange(TlsConnector::from(Arc::clone(tls)).connect(self.url.host.clone(), stream).await?, request)
             .await
     }
 
-    fn request(&self, message: &[u8]) -> io::Result<Vec<u8>> {
+    fn request(&self, message: &[u8]) -> io::Result<Request<Full<Bytes>>> {
         let mut body = Vec::new();
         let compression = if self.is_gzip { Compression::Gzip } else { Compression::None };
         compression.compress(message, &mut body).map_err(io::Error::other)?;
-        let mut lines = vec![
-            format!("POST {} HTTP/1.1", self.url.target),
-            format!("Host: {}", self.url.authority),
-            format!("User-Agent: quire/{}", env!("CARGO_PKG_VERSION")),
-            format!("Content-Length: {}", body.len()),
-            "Content-Type: application/x-protobuf".to_owned(),
-            "Connection: close".to_owned(),
-        ];
-        lines.extend(self.is_gzip.then(|| "Content-Encoding: gzip".to_owned()));
-        lines.extend(self.headers.iter().map(|(name, value)| format!("{name}: {value}")));
-        Ok([lines.join("\r\n").as_bytes(), b"\r\n\r\n", &body].concat())
+        let mut request = Request::post(&self.url.target)
+            .header(header::HOST, &self.url.authority)
+            .header(header::USER_AGENT, concat!("quire/", env!("CARGO_PKG_VERSION")))
+            .header(header::CONTENT_TYPE, "application/x-protobuf")
+            .header(header::CONNECTION, "close");
+        if self.is_gzip {
+            request = request.header(header::CONTENT_ENCODING, "gzip");
+        }
+        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        request.body(Full::from(body)).map_err(io::Error::other)
     }
 }
 
 async fn exchange(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    request: &[u8],
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    request: Request<Full<Bytes>>,
 ) -> io::Result<Answer> {
-    stream.write_all(request).await?;
-    stream.flush().await?;
-    let mut stream = BufReader::new(stream.take(ANSWER_BYTES_MAX));
-    loop {
-        let answer = read_answer(&mut stream).await?;
-        if answer.status >= 200 {
-            return Ok(answer);
+    let handshake = http1::Builder::new().max_buf_size(ANSWER_BYTES_MAX).handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(explain)?;
+    let sent = sender.send_request(request);
+    let mut response = std::pin::pin!(async {
+        let (head, body) = sent.await.map_err(explain)?.into_parts();
+        let seconds =
+            head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
+        // The status counts even if the body is truncated or too long.
+        let body = match head.status.is_success() {
+            true => Limited::new(body, ANSWER_BYTES_MAX).collect().await.unwrap_or_default().to_bytes(),
+            false => Bytes::new(),
+        };
+        Ok(Answer { status, retry_after, body })
+    });
+    tokio::select! {
+        response = &mut response => response,
+        // A failed connection also fails the request.
+        _ = connection => response.await,
+    }
+}
+
+fn explain(error: hyper::Error) -> io::Error {
+    // An error that comes before the request is written, such as a gRPC server's first frame, is wrapped in a cancellation.
+    let error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>()).unwrap_or(&error);
+    match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
+        Some(source) => io::Error::new(source.kind(), source.to_string()),
+        None if error.is_incomplete_message() || error.is_canceled() => {
+            io::Error::other("it closed the connection without a whole answer")
         }
-    }
-}
-
-type Source<'a> = &'a mut (dyn AsyncBufRead + Unpin + Send);
-
-async fn read_answer(from: Source<'_>) -> io::Result<Answer> {
-    // A server of gRPC begins with a binary frame, and may never end a line.
-    if from.fill_buf().await?.first().is_some_and(|first| *first != b'H') {
-        return Err(io::Error::other(NOT_HTTP));
-    }
-    let first = line(from).await?;
-    let status = first.strip_prefix("http/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
-    let mut answer =
-        Answer { status: status.ok_or_else(|| io::Error::other(NOT_HTTP))?, ..Answer::default() };
-    let (mut length, mut is_chunked) = (0, false);
-    while let Some((name, value)) = line(from).await?.split_once(':') {
-        let number = value.trim().parse().unwrap_or(0);
-        match name {
-            "content-length" => length = number,
-            "transfer-encoding" => is_chunked = value.contains("chunked"),
-            "retry-after" => answer.retry_after = Duration::from_secs(number),
-            _ => {}
-        }
-    }
-    // The status counts also if the body is cut short.
-    let _ = match is_chunked {
-        true => read_chunks(from, &mut answer.body).await,
-        false => from.take(length).read_to_end(&mut answer.body).await.map(drop),
-    };
-    Ok(answer)
-}
-
-async fn read_chunks(from: Source<'_>, body: &mut Vec<u8>) -> io::Result<()> {
-    while let Ok(length @ 1..) = u64::from_str_radix(&line(from).await?, 16) {
-        (&mut *from).take(length).read_to_end(body).await?;
-        line(from).await?;
-    }
-    Ok(())
-}
-
-/// In lower case.
-async fn line(from: Source<'_>) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    match from.read_until(b'\n', &mut bytes).await? {
-        0 => Err(io::Error::other("it closed the connection without a whole answer")),
-        _ => Ok(String::from_utf8_lossy(bytes.trim_ascii()).to_ascii_lowercase()),
+        None => io::Error::other(NOT_HTTP),
     }
 }

@@ -36,7 +36,7 @@ async fn collect(mut stream: BufReader<TcpStream>, spans: &Spans) -> Result<()> 
     let mut head = String::new();
     while stream.read_line(&mut head).await? > 2 {}
     ensure!(head.starts_with("POST /v1/traces ") && head.contains("\nkey: a b\r"), "{head}");
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")).context("no length")?;
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?;
     let mut body = vec![0; length.parse()?];
     stream.read_exact(&mut body).await?;
     let mut request = Request::decode(&Compression::Gzip.decompress(&body)?[..])?;

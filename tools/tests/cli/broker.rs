@@ -170,6 +170,7 @@ fn dev_logs_the_end_of_a_warning() -> std::io::Result<()> {
     for status in ["400 Bad Request", "200 OK", "200 OK"] {
         home.stdout(&["produce", "orders", "value", "--trace"]);
         let (mut export, _) = collector.accept()?;
+        export.read_exact(&mut [0])?;
         write!(export, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n")?;
         export.shutdown(std::net::Shutdown::Write)?;
         export.read_to_end(&mut Vec::new())?;
