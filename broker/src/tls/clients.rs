@@ -17,7 +17,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificates::Identity;
 use super::issuers::{TlsError, provider};
-use super::trust::{Trust, Verifier};
+use super::trust::Trust;
+use super::verifier::Verifier;
 
 /// Who a client without a certificate is, where such are let in.
 pub(crate) const ANONYMOUS: &str = "anonymous";
@@ -52,10 +53,8 @@ pub(crate) fn chain(connection: &quinn::Connection) -> Vec<CertificateDer<'stati
 
 /// Verifies a client's certificate.
 pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
-    Arc::new(Verifier {
-        provider: provider(),
-        is_mandatory,
-        check: Box::new(move |leaf, rest, now| trust.identify(leaf, rest, now).map(drop)),
+    Verifier::new(is_mandatory, move |chain| {
+        trust.identify(chain.leaf, chain.intermediates, chain.now).map(drop)
     })
 }
 

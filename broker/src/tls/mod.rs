@@ -19,3 +19,4 @@ pub(crate) mod signer;
 pub(crate) mod tcp;
 pub(crate) mod token;
 pub(crate) mod trust;
+pub(crate) mod verifier;

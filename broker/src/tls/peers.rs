@@ -14,18 +14,15 @@ use quire_engine::controller::logins::Series;
 use quire_protocol::BrokerId;
 use quire_protocol::stream::ALPN_PEER;
 use rcgen::ExtendedKeyUsagePurpose;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CertificateError, Error};
+use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::authority::Subject;
 use super::clients::BrokerCertificate;
 use super::issuers::{TlsError, provider};
-use super::trust::{Trust, Verifier};
+use super::trust::Trust;
+use super::verifier::{PresentedChain, Verifier};
 
 const NAME_PREFIX: &str = "broker-";
 
@@ -120,33 +117,34 @@ impl PeerTls {
         certificate: &Arc<BrokerCertificate>,
         revoked: &Arc<Revoked>,
     ) -> Result<PeerTls, TlsError> {
-        let (provider, trusted, void) = (provider(), Arc::clone(trust), Arc::clone(revoked));
-        let callers = Verifier {
-            provider: Arc::clone(&provider),
-            is_mandatory: true,
-            check: Box::new(move |leaf, rest, now| {
-                trusted.of_brokers.load().verifier.verify_client_cert(leaf, rest, now)?;
-                identify(leaf, &void).map(drop)
-            }),
-        };
+        let (provider, trusted, serials) = (provider(), Arc::clone(trust), Arc::clone(revoked));
+        let client_verifier =
+            Verifier::new(true, move |PresentedChain { leaf, intermediates, now, .. }| {
+                trusted.of_brokers.load().verifier.verify_client_cert(leaf, intermediates, now)?;
+                identify(leaf, &serials).map(drop)
+            });
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(Arc::new(callers))
+            .with_client_cert_verifier(client_verifier)
             .with_cert_resolver(Arc::clone(certificate) as _);
         server.alpn_protocols = vec![ALPN_PEER.to_vec()];
         server.max_early_data_size = 0;
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
 
-        let called = Called {
-            provider: Arc::clone(&provider),
-            trust: Arc::clone(trust),
-            revoked: Arc::clone(revoked),
-        };
+        let (trusted, serials) = (Arc::clone(trust), Arc::clone(revoked));
+        let server_verifier = Verifier::new(true, move |chain| {
+            chain.verify_server(&trusted.of_brokers.load().roots)?;
+            let name = broker_name(identify(chain.leaf, &serials)?);
+            match chain.server_name.is_some_and(|expected| expected.to_str() == name) {
+                true => Ok(()),
+                false => Err(Error::General(format!("by its certificate it is {name}"))),
+            }
+        });
         let mut client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(called))
+            .with_custom_certificate_verifier(server_verifier)
             .with_client_cert_resolver(Arc::clone(certificate) as _);
         client.alpn_protocols = vec![ALPN_PEER.to_vec()];
         client.enable_early_data = false;
@@ -164,62 +162,6 @@ fn identify(certificate: &CertificateDer<'_>, revoked: &Revoked) -> Result<Broke
     match revoked.contains(&identity.serial) {
         true => Err(Error::InvalidCertificate(CertificateError::Revoked)),
         false => Ok(identity.broker),
-    }
-}
-
-/// Verifies brokers that are called: by the name of the broker that is meant.
-#[derive(Debug)]
-struct Called {
-    provider: Arc<CryptoProvider>,
-    trust: Arc<Trust>,
-    revoked: Arc<Revoked>,
-}
-
-impl ServerCertVerifier for Called {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.trust.of_brokers.load().roots,
-            intermediates,
-            now,
-            algorithms,
-        )?;
-        let broker = identify(end_entity, &self.revoked)?;
-        match server_name.to_str() == broker_name(broker) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(Error::General(format!("by its certificate it is {}", broker_name(broker)))),
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -11,13 +11,9 @@ use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
 use quire_protocol::stream::ALPN_JOIN;
 use quire_protocol::{BrokerId, ErrorCode, limits};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, Error, RootCertStore};
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -31,6 +27,7 @@ use crate::tls::authority::PublicKey;
 use crate::tls::issuers;
 use crate::tls::peers::PeerIdentity;
 use crate::tls::token::{Fingerprint, JoinToken};
+use crate::tls::verifier::{PresentedChain, Verifier};
 
 /// The connection timeout.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -160,11 +157,7 @@ pub(super) async fn call(
     };
     let endpoint = endpoint::open_to_connect(from, ResetKey(random()), sockets)
         .map_err(|e| unreachable(e.to_string()))?;
-    let pinned = Arc::new(PinnedVerifier {
-        provider: issuers::provider(),
-        expected: authority,
-        found: Mutex::default(),
-    });
+    let pinned = Arc::new(PinnedVerifier { expected: authority, found: Mutex::default() });
     let config = client_config(&pinned, address).map_err(JoinError::Answer)?;
     let connecting =
         endpoint.connect_with(config, address, "quire").map_err(|e| unreachable(e.to_string()))?;
@@ -208,11 +201,12 @@ pub(super) fn check_certificate(admission: Admission) -> Result<Admission, Strin
 }
 
 fn client_config(pinned: &Arc<PinnedVerifier>, address: SocketAddr) -> Result<ClientConfig, String> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&pinned.provider))
+    let pinned = Arc::clone(pinned);
+    let mut tls = rustls::ClientConfig::builder_with_provider(issuers::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::clone(pinned) as _)
+        .with_custom_certificate_verifier(Verifier::new(true, move |chain| pinned.verify(chain)))
         .with_no_client_auth();
     tls.alpn_protocols = vec![ALPN_JOIN.to_vec()];
     tls.enable_early_data = false;
@@ -226,7 +220,6 @@ fn client_config(pinned: &Arc<PinnedVerifier>, address: SocketAddr) -> Result<Cl
 /// Accepts only broker certificates signed by the certificate authority with this fingerprint.
 #[derive(Debug)]
 struct PinnedVerifier {
-    provider: Arc<CryptoProvider>,
     /// `None` accepts every certificate: see [`call`].
     expected: Option<Fingerprint>,
     /// The authority that the server presented instead of the expected one.
@@ -250,53 +243,20 @@ impl PinnedVerifier {
             error => JoinError::Unreachable { at, why: error.to_string() },
         }
     }
-}
 
-impl ServerCertVerifier for PinnedVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(expected) = self.expected else { return Ok(ServerCertVerified::assertion()) };
-        let Some(authority) = intermediates.iter().find(|shown| Fingerprint::of(shown) == expected) else {
-            let found = intermediates.last().map(Fingerprint::of);
+    fn verify(&self, chain: PresentedChain<'_>) -> Result<(), Error> {
+        let Some(expected) = self.expected else { return Ok(()) };
+        let Some(authority) = chain.intermediates.iter().find(|der| Fingerprint::of(der) == expected) else {
+            let found = chain.intermediates.last().map(Fingerprint::of);
             *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
             return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         };
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], now, algorithms)?;
-        match PeerIdentity::of(end_entity) {
-            Some(_) => Ok(ServerCertVerified::assertion()),
+        PresentedChain { intermediates: &[], ..chain }.verify_server(&roots)?;
+        match PeerIdentity::of(chain.leaf) {
+            Some(_) => Ok(()),
             None => Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

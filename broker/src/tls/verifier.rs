@@ -1,0 +1,124 @@
+//! A certificate verifier for rustls that delegates to a closure, so that each handshake uses the current trust.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::issuers::provider;
+
+/// The certificates that the other side presents in a handshake.
+pub(crate) struct PresentedChain<'a> {
+    pub(crate) leaf: &'a CertificateDer<'a>,
+    pub(crate) intermediates: &'a [CertificateDer<'a>],
+    /// The name that was connected to; `None` if the other side is the client.
+    pub(crate) server_name: Option<&'a ServerName<'a>>,
+    pub(crate) now: UnixTime,
+}
+
+impl PresentedChain<'_> {
+    /// Verifies that a server's chain leads to one of `roots`. Does not check its names.
+    pub(crate) fn verify_server(&self, roots: &RootCertStore) -> Result<(), Error> {
+        let leaf = ParsedCertificate::try_from(self.leaf)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&leaf, roots, self.intermediates, self.now, algorithms)
+    }
+}
+
+type Check = dyn Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync;
+
+/// Verifies a server or a client. The closure checks the chain; rustls checks the handshake's signature.
+pub(crate) struct Verifier {
+    algorithms: WebPkiSupportedAlgorithms,
+    is_mandatory: bool,
+    check: Box<Check>,
+}
+
+impl Verifier {
+    /// `is_mandatory` rejects clients without a certificate. Servers always present one.
+    pub(crate) fn new(
+        is_mandatory: bool,
+        check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> Arc<Verifier> {
+        let algorithms = provider().signature_verification_algorithms;
+        Arc::new(Verifier { algorithms, is_mandatory, check: Box::new(check) })
+    }
+}
+
+/// The methods that both of rustls's verifier traits require.
+macro_rules! signature_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            dss: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, cert, dss, &self.algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            dss: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, cert, dss, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ClientCertVerifier for Verifier {
+    signature_methods!();
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    /// Returns no hints, so that clients send whichever certificate they have.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        (self.check)(PresentedChain { leaf, intermediates, server_name: None, now })?;
+        Ok(ClientCertVerified::assertion())
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    signature_methods!();
+
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        (self.check)(PresentedChain { leaf, intermediates, server_name: Some(server_name), now })?;
+        Ok(ServerCertVerified::assertion())
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
