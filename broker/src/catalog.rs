@@ -1,5 +1,5 @@
-//! What a data directory's metadata log says of the logs beside it: whose they are, and which must be there. Offline: for
-//! tools that look at the directory of a broker that is not running.
+//! Reads the metadata log of a stopped broker, so that tools can map partition directories to topics and find
+//! missing ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,27 +14,28 @@ use quire_storage::inspect::{InspectError, each_batch};
 use crate::controller::raft::offline::{self, OfflineError};
 use crate::identity::{BrokerIdentity, Membership};
 
-/// The metadata log of a broker.
+/// The partition id of the metadata log.
 pub const METADATA: TopicPartition =
     TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
-/// Topics, as far as the metadata log can be read.
+/// The topics found in the readable part of the metadata log.
 #[derive(Debug, Default)]
 pub struct Catalog {
     image: Arc<Image>,
-    /// Whose directory it is, if the metadata itself does not tell.
+    /// The broker that owns the directory, if the identity file names it.
     broker: Option<BrokerId>,
-    /// Whether all of the metadata was read: only then does an absence mean anything.
+    /// Whether the whole log was read. Otherwise a missing topic proves nothing.
     is_whole: bool,
 }
 
 impl Catalog {
-    /// Reads the metadata in `dir`, also that of a standalone broker of an earlier version.
+    /// Reads the metadata in `dir`, including that of a standalone broker of an earlier version.
     ///
     /// # Errors
-    /// If the directory or a file in it can not be read. Damage is no error: what comes before it is known.
+    /// If the directory or a file cannot be read. Damage is not an error: the records before it are used.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Catalog, InspectError> {
-        // An interrupted conversion leaves files of a node beside the log of a standalone broker, which counts.
+        // An interrupted conversion leaves Raft files beside the standalone log, which is still
+        // authoritative.
         let identity = dir.parent().and_then(|data| BrokerIdentity::peek(disk, data));
         let is_converted = identity.is_none_or(|found| found.membership == Membership::Cluster);
         if is_converted && offline::is_node(disk, dir) {
@@ -57,39 +58,39 @@ impl Catalog {
         }
     }
 
-    /// How many partitions the topic with this id has; none if it was deleted.
+    /// Returns the topic's partition count, or 0 if it was deleted.
     pub fn partitions(&self, id: TopicId) -> u32 {
         self.image.topic(id).map_or(0, |topic| topic.partitions.len() as u32)
     }
 
-    /// The topic that has this name now.
+    /// Returns the id of the topic that currently has this name.
     pub fn topic_named(&self, name: &str) -> Option<TopicId> {
         self.image.topic_named(name).map(|topic| topic.id)
     }
 
-    /// The existing name closest to a mistyped one, if any is close.
+    /// Returns the topic name closest to a mistyped one, if any is close.
     pub fn nearest_name(&self, name: &str) -> Option<String> {
         self.image.nearest_name(name).map(|name| name.to_string())
     }
 
-    /// The name of the topic with this id; of one that is being deleted, the name it had.
+    /// Returns the name of a topic, even one that is being deleted.
     pub fn topic(&self, id: TopicId) -> Option<&str> {
         let deleted = || self.image.deleted_topic(id).map(|topic| &*topic.name);
         self.image.topic(id).map(|topic| &*topic.name).or_else(deleted)
     }
 
-    /// Whether no topic owns a directory of this id.
+    /// Returns whether this partition's directory belongs to no topic.
     pub fn is_orphan(&self, id: TopicPartition) -> bool {
         let is_deleted = self.image.deleted_topic(id.topic).is_some();
         self.is_whole && !is_deleted && self.image.partition(id).is_none()
     }
 
-    /// Whether the broker noted that it has the log of this partition on disk: then it must be there.
+    /// Returns whether the metadata records that this broker has the partition's log on disk.
     pub fn is_held(&self, id: TopicPartition) -> bool {
         self.held().any(|held| held == id)
     }
 
-    /// Every partition whose log must be there.
+    /// Returns the partitions whose logs must be on disk.
     pub fn held(&self) -> impl Iterator<Item = TopicPartition> + '_ {
         let broker = self.broker();
         self.image.topics().flat_map(move |topic| {
@@ -104,7 +105,8 @@ impl Catalog {
         })
     }
 
-    /// Whose data directory it is. Of several brokers the metadata does not tell which.
+    /// Returns the broker that owns the directory. The metadata identifies it only if it lists a single
+    /// broker.
     fn broker(&self) -> Option<BrokerId> {
         if self.broker.is_some() {
             return self.broker;

@@ -1,4 +1,4 @@
-//! The time, as the edge of the broker's loops sees it.
+//! The monotonic and wall clocks that the broker's event loops read.
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -11,71 +11,74 @@ use quire_engine::wall_clock::{TimestampFloor, WallClock};
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 
-/// One look at both clocks, taken once a round.
+/// A reading of both clocks, taken once per loop iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// For deadlines: never goes back.
+    /// Monotonic time, for deadlines.
     pub time: Time,
-    /// For users, and for what is written: the wall clock, but it does not jump back before it is trusted again.
+    /// The time for record timestamps: the wall clock, except that it does not jump back while it is
+    /// untrusted.
     pub timestamp: Timestamp,
-    /// What the wall clock shows, right or wrong.
+    /// The raw wall clock, which may be wrong.
     pub wall: Timestamp,
-    /// Whether records that are old by the wall clock may be deleted.
+    /// Whether the wall clock is trusted enough for time-based retention to delete records.
     pub is_trusted: bool,
-    /// Whether append times may go back to it where the last record lies well ahead. The clock is trusted, so that record's was
-    /// wrong, and every broker of the cluster reads such logs.
+    /// Whether append times may go back when the last record's is far in the future. True if this clock is
+    /// trusted, so that the record's clock was wrong, and every broker can read such logs.
     pub may_set_back: bool,
-    /// Whether records must wait, because the wall clock was not yet compared with the other brokers' clocks.
+    /// Whether appends must wait, because the wall clock has not been compared with the other brokers' clocks
+    /// yet.
     pub awaits_verdict: bool,
 }
 
-/// Where the time comes from.
+/// A source of time.
 pub trait Clock: Debug + Send + Sync + 'static {
-    /// The time now.
+    /// Returns the current time.
     fn now(&self) -> Now;
 
-    /// Compares the wall clock with what it showed when the metadata last changed, before this start.
+    /// Checks the wall clock against the time of the last metadata change before this start.
     fn remember(&self, _earlier: Timestamp) {}
 }
 
-/// The operating system's clocks. Copies share what is known about the wall clock.
+/// The operating system's clocks. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct SystemClock {
     origin: Instant,
     known: Arc<Known>,
-    /// Changes with each jump of the wall clock.
+    /// Signals each jump of the wall clock.
     jumps: watch::Sender<()>,
 }
 
 #[derive(Debug)]
 struct Known {
     wall: Mutex<WallClock>,
-    /// Whether the wall clock was trusted at the last look, and how far it was ahead of the clock that never jumps (ms). All shards
-    /// ask for the time in each round, and must not wait for each other while nothing changes.
+    /// Whether the wall clock was trusted at the last sample, and its offset from the monotonic clock (ms).
+    /// Atomics, because every shard reads the time in each iteration and must not contend for the lock.
     is_trusted: AtomicBool,
     ahead_ms: AtomicI64,
-    /// Set to false after `lead_ms` has its value by the verdict.
+    /// Cleared only after `lead_ms` has been updated from the verdict.
     awaits_verdict: AtomicBool,
-    /// The [`TimestampFloor`] of what is written.
+    /// The [`TimestampFloor`] for new records.
     lead_ms: AtomicI64,
-    /// When it is looked at again even if it does not jump (ms since the origin): a clock may be trusted after a rest.
+    /// When to sample again even without a jump (ms since the origin), because a stable clock becomes trusted
+    /// over time.
     next_look_ms: AtomicI64,
     /// Whether every broker can read logs whose append times decrease.
     allows_set_back: AtomicBool,
 }
 
-/// Where the wall clock went on by more than this (ms) more or less than the other clock, it may have jumped.
+/// A larger change of the offset between the two clocks may be a jump (ms).
 const SAME_MS_MAX: u64 = 1000;
-/// How often a clock that is not trusted is looked at (ms).
+/// How often an untrusted clock is sampled (ms).
 const LOOK_INTERVAL_MS: i64 = 1000;
 
 impl SystemClock {
-    /// The clock of a standalone broker. Its time begins now.
+    /// Creates the clock of a standalone broker. Its monotonic time starts now.
     pub fn new() -> SystemClock {
         SystemClock::judged_as(ClockVerdict::Alone)
     }
 
-    /// The clock of a cluster's broker, which was compared with no other yet.
+    /// Creates the clock of a cluster member, not yet compared with other brokers' clocks.
     pub(crate) fn of_member() -> SystemClock {
         SystemClock::judged_as(ClockVerdict::Pending)
     }
@@ -93,19 +96,19 @@ impl SystemClock {
         SystemClock { origin: Instant::now(), known: Arc::new(known), jumps: watch::Sender::new(()) }
     }
 
-    /// Changes with each jump of the wall clock, as soon as the broker looks at the clock.
+    /// Returns a receiver that signals each detected jump of the wall clock.
     pub(crate) fn jumps(&self) -> watch::Receiver<()> {
         self.jumps.subscribe()
     }
 
-    /// Takes the controller's verdict on the time that this clock showed.
+    /// Applies the controller's verdict on an earlier reading of this clock.
     pub(crate) fn on_verdict(&self, shown: Now, verdict: ClockVerdict) {
         let mut wall = self.wall();
         wall.on_verdict(shown.time, verdict);
         self.note_trust(&wall, shown.time);
     }
 
-    /// Waits until records may be stamped by this clock: see [`Now::awaits_verdict`].
+    /// Waits until this clock may timestamp records: see [`Now::awaits_verdict`].
     pub(crate) async fn first_verdict(&self) {
         while self.now().awaits_verdict {
             tokio::time::sleep(limits::CLOCK_VERDICT_LOOK_INTERVAL).await;
@@ -117,7 +120,8 @@ impl SystemClock {
         self.known.allows_set_back.store(is_allowed, Ordering::Relaxed);
     }
 
-    /// How far the wall clock is ahead of the other brokers' clocks (ms), if it is wrong; less than 0 if it is behind.
+    /// Returns how far a wrong wall clock is ahead of the other brokers' clocks (ms); negative if it is
+    /// behind.
     pub(crate) fn wrong_by_ms(&self) -> Option<i64> {
         match self.wall().verdict() {
             ClockVerdict::Wrong { ahead_ms } => Some(ahead_ms),
@@ -131,7 +135,7 @@ impl SystemClock {
         self.known.wall.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps for all shards whether the wall clock is trusted, and returns it.
+    /// Publishes to all shards whether the wall clock is trusted, and returns it.
     fn note_trust(&self, wall: &WallClock, time: Time) -> bool {
         let is_trusted = wall.is_trusted(time);
         let next_look_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + LOOK_INTERVAL_MS };
@@ -142,7 +146,7 @@ impl SystemClock {
         is_trusted
     }
 
-    /// Looks for a jump of the wall clock; whether it is trusted.
+    /// Checks the wall clock for a jump, and returns whether it is trusted.
     fn sample(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
         let mut wall = self.wall();
         let jump = wall.sample(time, shown);
@@ -165,7 +169,7 @@ fn elapsed_ms(time: Time) -> i64 {
     i64::try_from(time.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX - LOOK_INTERVAL_MS)
 }
 
-/// How far a wall clock is ahead of others (ms), or behind them, as text.
+/// Displays how far a wall clock is ahead of other clocks, or behind them (ms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WrongBy(pub(crate) i64);
 
@@ -228,12 +232,12 @@ mod tests {
 
     use super::*;
 
-    /// All shards waited for each other in each round while the clock was not trusted.
+    /// Regression: all shards took the same lock in each iteration while the clock was untrusted.
     #[test]
     fn shards_do_not_wait_for_each_other_while_the_clock_is_not_trusted() {
         let clock = SystemClock::of_member();
         assert!(!clock.now().is_trusted);
-        // However slow this machine is.
+        // Prevents a new sample, however slow this machine is.
         clock.known.next_look_ms.fetch_add(3_600_000, Ordering::Relaxed);
         let (shard, (sender, answer)) = (clock.clone(), std::sync::mpsc::channel());
         let held = clock.wall();

@@ -1,5 +1,5 @@
-//! File descriptors: a log that is in use has one, and so has each TCP connection. What most systems give a process at first is far
-//! below what they let it have. Half of the limit is reserved for the logs.
+//! The file descriptor limit. Each active log and each TCP connection needs a descriptor, and most systems
+//! set the soft limit far below the hard one. Half of the limit is reserved for logs.
 
 use quire_protocol::limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -7,10 +7,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The soft limit where the hard one is unlimited, as on macOS: its `OPEN_MAX`. A higher one may be refused, or accepted and not honored.
 const OPEN_MAX: u64 = 10_240;
 
-/// Lets this process open as many files as it may, and warns if that is few.
+/// Raises the soft limit of open files to the hard one, and warns if it is still low.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // No limit is no number.
+    // `None` means unlimited.
     let Some(mut soft) = limit.current else { return };
     let hard = highest(limit);
     if soft < hard {
@@ -29,12 +29,12 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// The highest soft limit to ask for.
+/// Returns the highest soft limit to request.
 fn highest(limit: Rlimit) -> u64 {
     limit.maximum.unwrap_or(OPEN_MAX)
 }
 
-/// How many connections each of so many Kafka listeners may hold. Logs it if that is less than `configured`.
+/// Returns how many connections each Kafka listener may hold. Logs it if that is less than `configured`.
 pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     let possible = limit.map_or(usize::MAX, |limit| per_listener(limit, listeners));

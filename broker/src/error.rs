@@ -1,4 +1,4 @@
-//! What a client is told when its request fails: the one place where internal errors become codes of the protocol.
+//! Maps internal errors to the protocol's error codes. No other module does.
 
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
@@ -13,40 +13,41 @@ use crate::metadata_log::ProposeError;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct RequestError {
-    /// What went wrong, by number.
+    /// The error code.
     pub code: ErrorCode,
-    /// What went wrong, in a sentence.
+    /// The error message.
     pub message: String,
-    /// The partition's log start offset, where the code is about a range.
+    /// The partition's log start offset, for errors about a range of offsets.
     pub log_start: Offset,
-    /// The partition's high watermark, where the code is about a range.
+    /// The partition's high watermark, for errors about a range of offsets.
     pub high_watermark: Offset,
 }
 
 impl RequestError {
-    /// A request that makes no sense.
+    /// Returns the error for an invalid request.
     pub(crate) fn invalid(message: impl Into<String>) -> RequestError {
         RequestError::new(ErrorCode::InvalidRequest, message)
     }
 
-    /// Something that is not ready yet.
+    /// Returns the error for something that is not ready yet.
     pub fn unavailable(message: &str) -> RequestError {
         RequestError::new(ErrorCode::Unavailable, message)
     }
 
-    /// An error that is not about a range of offsets. The message is cut at [`limits::ERROR_TEXT_BYTES_MAX`].
+    /// Creates an error without an offset range. The message is truncated to
+    /// [`limits::ERROR_TEXT_BYTES_MAX`].
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RequestError {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
         RequestError { code, message, log_start: Offset::ZERO, high_watermark: Offset::ZERO }
     }
 
-    /// The same error, naming the offsets that can be read.
+    /// Adds the range of readable offsets.
     pub fn with_range(self, log_start: Offset, high_watermark: Offset) -> RequestError {
         RequestError { log_start, high_watermark, ..self }
     }
 
-    /// An offset that can not be read.
+    /// Returns the error for an offset outside the readable range.
     pub fn out_of_range(asked: Offset, log_start: Offset, high_watermark: Offset) -> RequestError {
         let message = format!(
             "offset {asked} is out of range: offsets {log_start} to {high_watermark} can be asked for"
@@ -54,17 +55,17 @@ impl RequestError {
         RequestError::new(ErrorCode::OffsetOutOfRange, message).with_range(log_start, high_watermark)
     }
 
-    /// The broker is stopping.
+    /// Returns the error for a broker that is shutting down.
     pub fn shutting_down() -> RequestError {
         RequestError::new(ErrorCode::ShuttingDown, "the broker is shutting down")
     }
 
-    /// The partition's log could not be trusted any more; whether what was in flight was kept is unknown.
+    /// Returns the error for a failed log. Appends in flight may or may not have been stored.
     pub fn storage_failed(what: &str) -> RequestError {
         RequestError::new(ErrorCode::StorageFailed, format!("the partition's log failed: {what}"))
     }
 
-    /// The partition's log is damaged.
+    /// Returns the error for a damaged log.
     pub fn corrupt_log(what: &str) -> RequestError {
         RequestError::new(
             ErrorCode::CorruptLog,
@@ -121,7 +122,7 @@ impl From<ReadError> for RequestError {
                 let error = RequestError::new(ErrorCode::OffsetOutOfRange, error.to_string());
                 return error.with_range(log_start, end);
             }
-            // A caller that may not block asks again on a thread that may; if it answers this instead, a retry helps.
+            // Callers normally repeat the read on a blocking thread. If this reaches a client, a retry helps.
             ReadError::NotResident => ErrorCode::Unavailable,
             ReadError::Corrupt { .. } => ErrorCode::CorruptLog,
             ReadError::Io { .. } => ErrorCode::StorageFailed,

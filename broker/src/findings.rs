@@ -1,5 +1,5 @@
-//! Conditions that an operator should know about. Each is logged when it begins and when it ends, and shown by
-//! `quire cluster status` in between.
+//! Conditions that an operator should know about. Each is logged when it starts and when it ends, and shown
+//! by `quire cluster status` in between.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,18 +9,18 @@ use std::time::Duration;
 /// The log target of lines that end a warning or an error. `quire dev` shows them, although it hides other INFO lines.
 pub(crate) const RESOLVED: &str = "quire_broker::findings";
 
-/// One condition.
+/// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     /// A short sentence that stays the same while the condition lasts.
     pub(crate) summary: String,
     /// Current figures, and what to do.
     pub(crate) detail: String,
-    /// The cluster is harmed unless a person acts.
+    /// Whether the cluster is harmed unless an operator acts.
     pub(crate) needs_action: bool,
 }
 
-/// Which check made a finding.
+/// The check that reported a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Check {
     Links,

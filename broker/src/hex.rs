@@ -1,11 +1,10 @@
-//! Bytes as hexadecimal digits.
+//! Hexadecimal encoding.
 
-/// Bytes as hexadecimal digits.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes that hexadecimal digits stand for, if they stand for so many.
+/// Decodes exactly `N` bytes.
 pub(crate) fn unhex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     let digits = digits.as_bytes();

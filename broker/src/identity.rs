@@ -1,5 +1,5 @@
-//! Who this broker is: a number in a cluster with a name of its own, drawn at the first start and kept in one small
-//! file; and the lock that keeps a second broker out of the same data directory.
+//! The broker's identity file, written at the first start, and the lock that keeps a second broker out of the
+//! data directory.
 
 use std::fmt;
 use std::io;
@@ -18,73 +18,72 @@ const CLUSTER_ID_LEN: usize = 16;
 const DIRECTORY_ID_LEN: usize = 16;
 const BODY_LEN: usize = 4 + CLUSTER_ID_LEN + DIRECTORY_ID_LEN + 1;
 const FORMAT: Format = Format { magic: *b"QBRK", version: 2, body_len_max: BODY_LEN };
-/// Before there were clusters: without the directory's id and what the broker belongs to.
+/// The format of standalone brokers, without directory id and membership.
 const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, ..FORMAT };
 
-/// Who a broker is.
+/// The ids of a broker, its cluster and its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BrokerIdentity {
     pub(crate) broker: BrokerId,
     /// 32 hexadecimal digits.
     pub(crate) cluster_id: String,
-    /// Drawn with the directory: a broker that comes back in another one has lost what it held.
+    /// Generated with the directory. A broker that returns with another directory id has lost its data.
     pub(crate) directory: DirectoryId,
     pub(crate) membership: Membership,
 }
 
-/// Tells data directories apart.
+/// The random id of a data directory.
 pub(crate) type DirectoryId = [u8; DIRECTORY_ID_LEN];
 
-/// What a broker belongs to.
+/// Whether a broker belongs to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Membership {
-    /// It is a standalone broker of an earlier version, and becomes a cluster of one at its next start.
+    /// A standalone broker of an earlier version. It becomes a one-broker cluster at its next start.
     Alone = 0,
-    /// It is one of a cluster's brokers, perhaps the only one.
+    /// A member of a cluster, perhaps the only one.
     Cluster = 1,
 }
 
-/// How long a broker that starts waits for another to let go of the data directory: one that was killed takes a moment to
-/// be gone, one that runs does not go.
+/// How long a starting broker waits for the data directory's lock. A killed process takes a moment to release
+/// it.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
-/// How often it tries meanwhile.
 const LOCK_TRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirectoryError {
-    /// Another broker has it.
+    /// Another broker holds its lock.
     #[error("the data directory {} is in use by another broker; stop it, or choose another directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// It could not be made or locked.
+    /// It could not be created or locked.
     #[error("cannot use the data directory {}: {source}", path.display())]
     Io {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The file that says who the broker is cannot be used.
+    /// The broker's identity file cannot be used.
     #[error("{} cannot be used ({what}); restore it from a backup: without it the broker is not the one its data belongs to", path.display())]
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The defect.
         what: String,
     },
 }
 
-/// A data directory that is this process's own until it is dropped.
+/// A data directory that this process has locked. Dropping it releases the lock.
 pub(crate) struct DataDirectory {
     pub(crate) identity: BrokerIdentity,
     _lock: Box<dyn Send + Sync>,
 }
 
-/// A data directory that is this process's own, and may be nobody's yet.
+/// A locked data directory that may have no identity yet.
 pub(crate) struct LockedDirectory {
     /// `None` at the first start.
     pub(crate) identity: Option<BrokerIdentity>,
@@ -98,7 +97,7 @@ impl fmt::Debug for DataDirectory {
 }
 
 impl LockedDirectory {
-    /// Makes the directory if there is none, locks it, and reads the broker's identity. Blocking.
+    /// Creates the directory if needed, locks it, and reads the broker's identity. Blocking.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<LockedDirectory, DataDirectoryError> {
         let failed = |source| DataDirectoryError::Io { path: dir.to_owned(), source };
         create_durably(disk, dir).map_err(failed)?;
@@ -127,8 +126,8 @@ impl LockedDirectory {
         Ok(LockedDirectory { identity, lock })
     }
 
-    /// The directory of the broker that it is, or becomes now. Everything that this identity rests on must be durable in
-    /// it already. Blocking.
+    /// Stores `identity` unless the directory has it already. All files that the identity depends on must be
+    /// durable first. Blocking.
     pub(crate) fn claim(
         self,
         disk: &dyn Disk,
@@ -143,8 +142,8 @@ impl LockedDirectory {
     }
 }
 
-/// Tries for so long to get a lock that another has: a process that was killed holds its locks until all of it is gone,
-/// which takes a moment after whoever killed it was told that it is dead. `waits` is called once, before waiting. Blocking.
+/// Retries `lock` for up to `time`, because a killed process holds its locks until it has fully exited. Calls
+/// `on_wait` once, before waiting. Blocking.
 fn lock_within<L>(
     time: Duration,
     mut lock: impl FnMut() -> io::Result<L>,
@@ -164,7 +163,8 @@ fn lock_within<L>(
     }
 }
 
-/// Makes the directory with its missing parents, all of them durable: what is synced in a directory that is lost is lost.
+/// Creates the directory and its missing parents, and syncs them. Synced files are lost if their directory
+/// is.
 fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &Path| match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
@@ -184,15 +184,15 @@ fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 impl BrokerIdentity {
-    /// Whose directory it is, where that can be read; nothing is changed.
+    /// Reads the identity without locking or changing anything.
     pub(crate) fn peek(disk: &dyn Disk, dir: &Path) -> Option<BrokerIdentity> {
         BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY, FORMAT).ok()?)
     }
 
-    /// The number of a broker that founds its cluster.
+    /// The id of the broker that founds a cluster.
     pub(crate) const FOUNDER: BrokerId = BrokerId(1);
 
-    /// The founder of a cluster of its own.
+    /// Generates the identity of a new cluster's first broker.
     pub(crate) fn draw() -> BrokerIdentity {
         BrokerIdentity {
             broker: BrokerIdentity::FOUNDER,
@@ -229,7 +229,7 @@ impl BrokerIdentity {
         Some(BrokerIdentity { broker, cluster_id: hex(cluster), directory: *directory, membership })
     }
 
-    /// Reads the first version's file, and writes this one's in its place; says what is wrong with it, if something is.
+    /// Rewrites a version 1 identity file in the current format. The inner error describes a damaged file.
     fn upgrade(disk: &dyn Disk, dir: &Path) -> io::Result<Result<BrokerIdentity, String>> {
         let body = match small_file::load(disk, dir, IDENTITY, FORMAT_1) {
             Ok(body) => body,
@@ -252,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    /// Opens the directory of a founder.
+    /// Opens the directory as a cluster's first broker.
     fn open(disk: &dyn Disk, dir: &Path) -> Result<DataDirectory, DataDirectoryError> {
         let locked = LockedDirectory::open(disk, dir)?;
         let identity = locked.identity.clone().unwrap_or_else(BrokerIdentity::draw);
@@ -271,7 +271,7 @@ mod tests {
         assert!(unhex::<2>("0aF").is_none() && unhex::<2>("0aFg").is_none());
     }
 
-    /// A broker that was killed and started again at once found its directory in use, and gave up.
+    /// Regression: a broker that was killed and restarted at once found its directory locked, and gave up.
     #[test]
     fn a_lock_whose_holder_is_going_is_waited_for() {
         let (mut attempts, mut said) = (0, 0);

@@ -1,6 +1,6 @@
 //! A running Quire broker, as a library.
 //!
-//! A broker keeps partitions of append-only logs, takes batches of records over QUIC and serves them again. The `quire`
+//! A broker keeps partitions of append-only logs, and lets clients produce and consume over QUIC. The `quire`
 //! binary runs one from a configuration file; the same one runs inside any process:
 //!
 //! ```
@@ -13,7 +13,7 @@
 //!     .await?;
 //! println!("ready in {:?} on {}", broker.ready_in(), broker.address());
 //!
-//! // What a client needs beside the address: the authority, and a certificate it signed.
+//! // Beside the address, a client needs the certificate authority and a certificate that it signed.
 //! let credentials = broker.credentials();
 //! assert!(credentials.authority_pem.starts_with("-----BEGIN CERTIFICATE-----"));
 //!
@@ -24,9 +24,8 @@
 //! # tokio::runtime::Runtime::new().expect("a runtime").block_on(run()).expect("the example works");
 //! ```
 //!
-//! Several brokers in one process do not touch each other: nothing here is global, but that a start raises the process's
-//! limit of open files as far as it may. The network runs on the tokio
-//! runtime that [`Builder::start`] is called on, partitions and their files on threads of the broker's own.
+//! Brokers in one process share no state, except that each raises the process's limit of open files. Network
+//! I/O runs on the tokio runtime that calls [`Builder::start`]; partitions run on the broker's own threads.
 #![forbid(unsafe_code)]
 
 pub mod catalog;
@@ -68,8 +67,7 @@ mod tls;
 #[global_allocator]
 static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
 
-/// What a simulation drives by hand, without a thread, a network or a clock: events in, jobs run when it says so, what
-/// goes to other brokers out.
+/// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {
     pub use crate::clock::Now;
@@ -117,30 +115,31 @@ pub use tls::certificates::CertificatesError;
 pub use tls::issuers::TlsError;
 pub use tls::token::{Fingerprint, InvalidToken, JoinToken};
 
-/// A broker that serves.
+/// A running broker.
 ///
-/// [`Broker::shutdown`] stops it in order. Dropping it stops it too: clients are cut off and the logs are closed in the
-/// background, which the end of the process may cut short; then the next start has more to recover, and loses nothing
-/// that was acknowledged.
+/// [`Broker::shutdown`] stops it gracefully. Dropping it disconnects clients and closes the logs in the
+/// background. If the process exits before that ends, the next start has more to recover, but loses no
+/// acknowledged record.
 #[derive(Debug)]
 pub struct Broker {
     running: Running,
 }
 
-/// Where clients reach the brokers of a cluster.
+/// The advertised client addresses of a cluster's brokers.
 #[derive(Debug, Clone)]
 pub struct ClientAddresses {
     changes: watch::Receiver<Arc<Image>>,
 }
 
 impl ClientAddresses {
-    /// Of each registered broker, by number.
+    /// Returns the address of each registered broker, ordered by broker id.
     pub fn now(&self) -> Vec<HostPort> {
         let image = Arc::clone(&self.changes.borrow());
         image.brokers().map(|broker| HostPort { host: broker.host.clone(), port: broker.port }).collect()
     }
 
-    /// Waits until they are others than these. For ever, once the broker has stopped. Dropping the future loses nothing.
+    /// Waits until the addresses differ from `known`, and returns them. Waits forever once the broker has
+    /// stopped. Cancel-safe.
     pub async fn others_than(&mut self, known: &[HostPort]) -> Vec<HostPort> {
         loop {
             self.changes.mark_unchanged();
@@ -155,7 +154,7 @@ impl ClientAddresses {
     }
 }
 
-/// Options of a [`Broker`] inside a process of its own.
+/// Configures and starts an embedded [`Broker`].
 #[derive(Debug, Clone, Default)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
@@ -176,12 +175,12 @@ pub struct Builder {
 }
 
 impl Broker {
-    /// Options for a broker that listens on a free port of loopback, and serves no admin HTTP, unless told otherwise.
+    /// Returns a builder. By default the broker listens on a free loopback port and has no admin HTTP server.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// Starts a broker as configured; returns when it serves.
+    /// Starts a broker, and returns once it serves clients.
     ///
     /// # Errors
     /// If the data directory, the certificates or an address cannot be used.
@@ -189,7 +188,7 @@ impl Broker {
         Broker::from_config_with_progress(config, StartProgress::default()).await
     }
 
-    /// As [`Broker::from_config`]; a clone of `progress` shows meanwhile how far the start has come.
+    /// Like [`Broker::from_config`], and reports the startup phase to the clones of `progress`.
     ///
     /// # Errors
     /// As [`Broker::from_config`].
@@ -200,7 +199,8 @@ impl Broker {
         Broker::start(config, Arc::new(OsDisk), progress).await
     }
 
-    /// Boxed, so that all that a broker runs is compiled with this crate, and not again with each program that starts one.
+    /// Boxes the future, so that the broker is compiled with this crate, and not again with each program that
+    /// starts one.
     fn start(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -226,7 +226,7 @@ impl Broker {
         self.running.kafka_address()
     }
 
-    /// What a first client needs; it is kept in the data directory, and renewed there.
+    /// Returns an administrator's credentials. They are stored and renewed in the data directory.
     pub fn credentials(&self) -> ClientCredentials {
         self.running.credentials()
     }
@@ -236,41 +236,42 @@ impl Broker {
         self.running.cluster_id()
     }
 
-    /// This broker's number in its cluster.
+    /// Returns this broker's id.
     pub fn id(&self) -> BrokerId {
         self.running.id()
     }
 
-    /// The UDP address that other brokers of the cluster connect to. There always is one.
+    /// Returns the UDP address that other brokers connect to. Never `None`.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.running.peer_address()
     }
 
-    /// Where clients reach the brokers of the cluster, as it is now and as it changes.
+    /// Returns a handle that follows the client addresses of the cluster's brokers.
     pub fn client_addresses(&self) -> ClientAddresses {
         ClientAddresses { changes: self.running.changes() }
     }
 
-    /// Makes a token with which one broker can join this broker's cluster in the time given.
+    /// Creates a token with which one broker can join this cluster within `age`.
     ///
     /// # Errors
-    /// If the cluster can not keep the token now.
+    /// If the cluster cannot store the token now.
     pub async fn join_token(&self, age: Duration) -> Result<JoinToken, TokenError> {
         self.running.join_token(age).await
     }
 
-    /// From the start until it served.
+    /// Returns how long startup took.
     pub fn ready_in(&self) -> Duration {
         self.running.ready_in()
     }
 
-    /// Returns the reason once the metadata log has failed. The broker then follows no change of the cluster: shut it down and
-    /// start it again. Cancel-safe.
+    /// Waits until the metadata log fails, and returns the reason. The broker then receives no more metadata
+    /// updates: restart it. Cancel-safe.
     pub async fn failed(&self) -> String {
         self.running.failed().await
     }
 
-    /// Stops: takes no new work, answers what was taken, tells clients, and closes every log.
+    /// Shuts down gracefully: rejects new requests, finishes accepted ones, notifies clients, and closes
+    /// every log.
     pub async fn shutdown(self) -> ShutdownReport {
         let stopped: BoxFuture<'static, ShutdownReport> =
             Box::pin(self.running.shutdown(Handover::Leaderships));
@@ -296,13 +297,13 @@ impl Builder {
         self
     }
 
-    /// Where everything is kept; made if it does not exist. Must be given.
+    /// Sets the data directory, which is created if needed. Required.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Builder {
         self.data_dir = Some(dir.into());
         self
     }
 
-    /// The UDP address that clients connect to; port 0 takes a free one. Default: a free port of loopback.
+    /// The UDP address that clients connect to; port 0 picks a free one. Default: a free loopback port.
     pub fn listen(mut self, address: SocketAddr) -> Builder {
         self.listen = Some(address);
         self
@@ -314,30 +315,31 @@ impl Builder {
         self
     }
 
-    /// The TCP address that Kafka's clients connect to, without encryption; port 0 takes a free one. Whoever reaches it is an
-    /// administrator, so it has to be on loopback. Default: none.
+    /// The TCP address for Kafka clients, without encryption; port 0 picks a free one. Every client is an
+    /// administrator, so it must be on loopback. Default: none.
     pub fn kafka(mut self, address: Option<SocketAddr>) -> Builder {
         self.kafka =
             Vec::from_iter(address.map(|address| KafkaListen::new("kafka", address, Acl::ADMINISTRATOR)));
         self
     }
 
-    /// As [`Builder::kafka`], but the broker starts without it where another program has the address.
+    /// Like [`Builder::kafka`], but the broker starts without the listener if the address is in use.
     pub fn kafka_if_free(mut self, address: SocketAddr) -> Builder {
         self.kafka =
             vec![KafkaListen { is_optional: true, ..KafkaListen::new("kafka", address, Acl::ADMINISTRATOR) }];
         self
     }
 
-    /// Adds a listener for Kafka's clients, or replaces the one with this name. It has no encryption, and everybody who reaches it is
-    /// an administrator. Its clients are sent to `advertise`, and to the listeners of the same name on other brokers.
+    /// Adds a Kafka listener, or replaces the one with this name. It has no encryption, and every client is
+    /// an administrator. Its clients are directed to `advertise`, and to the listeners of the same name on
+    /// other brokers.
     pub fn kafka_listener(mut self, name: &str, address: SocketAddr, advertise: Option<HostPort>) -> Builder {
         self.kafka.retain(|listener| listener.name != name);
         self.kafka.push(KafkaListen { advertise, ..KafkaListen::new(name, address, Acl::ADMINISTRATOR) });
         self
     }
 
-    /// Threads that own partitions. Default: one a core.
+    /// The number of threads that own partitions. Default: one per core.
     pub fn shards(mut self, shards: usize) -> Builder {
         self.shards = Some(shards);
         self
@@ -349,55 +351,54 @@ impl Builder {
         self
     }
 
-    /// Lets clients in that have no certificate, with the rights that were given to the principal `anonymous`
-    /// or to everybody.
+    /// Accepts clients without a certificate. They get the permissions granted to the principal `anonymous`
+    /// or to all users.
     pub fn anonymous(mut self, anonymous: bool) -> Builder {
         self.anonymous = anonymous;
         self
     }
 
-    /// The file system that logs and metadata are kept on; certificates are always on the operating system's. Default:
-    /// the operating system's.
+    /// The file system for logs and metadata. Default: the operating system's, where certificates always are.
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Builder {
         self.disk = Some(disk);
         self
     }
 
-    /// The UDP address that other brokers of the cluster connect to; port 0 takes a free one. Default: a port of loopback that is free
-    /// at the first start.
+    /// The UDP address that other brokers connect to; port 0 picks a free one. Default: a loopback port that
+    /// is free at the first start.
     pub fn peer_listen(mut self, address: SocketAddr) -> Builder {
         self.peer_listen = Some(address);
         self
     }
 
-    /// What the broker becomes if its data directory is new. Default: a cluster of one, which others can join.
+    /// Whether a broker with a new data directory founds or joins a cluster. Default: a one-broker cluster,
+    /// which others can join.
     pub fn first_start(mut self, first_start: FirstStart) -> Builder {
         self.first_start = first_start;
         self
     }
 
-    /// The failure domain that the broker stands in: replicas are placed in different ones, and consumers may ask for one.
-    /// Default: none.
+    /// The broker's rack. Replicas are spread across racks, and consumers may prefer one. Default: none.
     pub fn rack(mut self, rack: impl Into<String>) -> Builder {
         self.rack = rack.into();
         self
     }
 
-    /// After how long a broker that came back leads again what it is the preferred leader of, while this one is the
-    /// active controller. Default: a minute.
+    /// The delay before a returned broker gets its preferred leaderships back. It applies while this broker
+    /// is the active controller. Default: a minute.
     pub fn leader_return(mut self, rest: Duration) -> Builder {
         self.leader_return = Some(rest);
         self
     }
 
-    /// Where UDP sockets come from, for tests with a network of their own. Default: the operating system.
+    /// The source of UDP sockets, for tests with a simulated network. Default: the operating system.
     #[doc(hidden)]
     pub fn sockets(mut self, sockets: Sockets) -> Builder {
         self.sockets = sockets;
         self
     }
 
-    /// Starts the broker; returns when it serves.
+    /// Starts the broker, and returns once it serves clients.
     ///
     /// # Errors
     /// If no data directory was given, or it, the certificates or an address cannot be used.
@@ -405,7 +406,7 @@ impl Builder {
         let data_dir = self.data_dir.ok_or(StartError::NoDataDirectory)?;
         let mut config = self.config.unwrap_or_else(|| {
             let mut config = Config::new(&data_dir);
-            // A group does not wait for a second consumer on a developer's machine.
+            // No initial rebalance delay on a developer's machine.
             config.kafka_mut().group_delay = Duration::ZERO;
             config
         });

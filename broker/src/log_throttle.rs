@@ -1,16 +1,16 @@
-//! Limits a log line that others can cause at any rate to one a minute.
+//! Limits a log line that clients or peers can trigger to one per minute.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// When one kind of line was last logged, and how many were left out since.
+/// When the line was last logged, and how often it was suppressed since.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle(Mutex<(Option<Instant>, u64)>);
 
 impl LogThrottle {
-    /// If the line is to be logged, returns how many were left out before it.
+    /// If the line may be logged now, returns how many were suppressed before it.
     pub(crate) fn admit(&self) -> Option<u64> {
         self.admit_at(Instant::now())
     }

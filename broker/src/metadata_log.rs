@@ -1,4 +1,4 @@
-//! The cluster's metadata as the broker uses it: ask for a change, look at the image, follow it.
+//! The broker's interface to the cluster's metadata: propose changes, and read or watch the image.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use tokio::time::timeout;
 
 /// The cluster's metadata.
 pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
-    /// Asks for a change, wherever it is decided. The answer comes once the change is committed and this node's
-    /// [`Metadata::image`] shows it; a change that was refused or failed before that is not in the image, except after
+    /// Proposes a change to the active controller. Resolves once the change is committed and visible in this
+    /// node's [`Metadata::image`]. After an error the change is not in the image, except after
     /// [`ProposeError::Unknown`].
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>>;
 
-    /// The cluster after everything committed so far. Cheap.
+    /// Returns the image of all committed metadata. Cheap.
     fn image(&self) -> Arc<Image>;
 
-    /// Follows the image; a receiver that falls behind sees only the newest.
+    /// Watches the image. A receiver that falls behind sees only the newest.
     fn changes(&self) -> watch::Receiver<Arc<Image>>;
 
-    /// Who keeps the metadata, as far as this node knows. Cheap.
+    /// Returns this node's view of the metadata quorum. Cheap.
     fn quorum(&self) -> Quorum;
 
     /// Whether every broker of the cluster can read the feature. Cheap.
@@ -32,7 +32,8 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Bounds the proposals of one kind that are under way, so that thousands of topics leave room for heartbeats and elections.
+/// Limits concurrent proposals of one kind, so that thousands of topic changes leave room for heartbeats and
+/// elections.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     turns: Semaphore,
@@ -40,13 +41,13 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// A proposal fails if it has waited `wait_max` for its turn. Without a controller each turn lasts until its proposal times out,
-    /// so a queue without that limit would grow for as long as clients retry.
+    /// A proposal fails after waiting `wait_max` for a permit. Without a controller each permit is held until
+    /// its proposal times out, so the queue would otherwise grow for as long as clients retry.
     pub(crate) fn new(wait_max: Duration) -> Throttle {
         Throttle { turns: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE), wait_max }
     }
 
-    /// Waits for its turn, and then calls [`Metadata::propose`].
+    /// Waits for a permit, and then calls [`Metadata::propose`].
     pub(crate) async fn propose(
         &self,
         metadata: &dyn Metadata,
@@ -62,57 +63,57 @@ impl Throttle {
     }
 }
 
-/// Who keeps the metadata: the nodes of its log.
+/// The state of the metadata log's Raft quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quorum {
-    /// This node.
+    /// This node's id.
     pub node: u64,
-    /// The node that decides, and its broker; `None` while there is none or it is not known.
+    /// The Raft leader's node id and broker; `None` if there is none or it is unknown.
     pub leader: Option<(u64, BrokerId)>,
-    /// Counts leaderships.
+    /// The Raft term.
     pub term: u64,
-    /// The nodes that elect and commit, by number.
+    /// The voters, by node id.
     pub voters: BTreeMap<u64, BrokerId>,
-    /// The nodes that only follow, by number.
+    /// The non-voting nodes, by node id.
     pub learners: BTreeMap<u64, BrokerId>,
-    /// Entries of the log that this node has applied.
+    /// The number of log entries that this node has applied.
     pub applied: u64,
-    /// This node's log failed: it follows no change until the broker is started again.
+    /// Whether this node's log has failed. It then applies nothing until the broker restarts.
     pub has_failed: bool,
 }
 
 impl Quorum {
-    /// Whether this node is the one that decides.
+    /// Returns whether this node is the Raft leader.
     pub fn is_leader(&self) -> bool {
         self.leader.is_some_and(|(node, _)| node == self.node)
     }
 }
 
-/// Why a change was not made.
+/// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The controller refused it.
+    /// The controller rejected it.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The metadata log has no room. Retriable.
+    /// The metadata log's disk is full. Retriable.
     #[error("the disk is full: the cluster's metadata cannot change")]
     DiskFull,
-    /// The operating system is short of something else. Retriable.
+    /// Another resource, or the controller, is unavailable. Retriable.
     #[error("the cluster's metadata cannot change for now: {what}")]
     Unavailable {
-        /// What is lacking.
+        /// The reason.
         what: String,
     },
-    /// The metadata log failed; whether the change was kept shows when the broker is started again.
+    /// The metadata log failed. Only a restart shows whether the change was stored.
     #[error("the metadata log failed: {what}")]
     Failed {
-        /// What failed.
+        /// The reason.
         what: String,
     },
-    /// The change may have been made, or may still be made: look at the image before asking again.
+    /// The change may have been committed, or may still be. Check the image before retrying.
     #[error("it is not known whether the cluster's metadata changed: {what}")]
     Unknown {
-        /// Why no answer arrived.
+        /// Why no response arrived.
         what: String,
     },
     /// The broker is shutting down.
@@ -130,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts proposals, and answers none.
+    /// Counts proposals, and completes none.
     #[derive(Debug)]
     struct Stalled(Quorum, AtomicUsize);
 
@@ -166,7 +167,8 @@ mod tests {
         }
     }
 
-    /// Without a controller, Metadata requests that create topics queued up and blocked their connections without limit.
+    /// Regression: without a controller, Metadata requests that create topics queued up and blocked their
+    /// connections indefinitely.
     #[tokio::test(start_paused = true)]
     async fn a_proposal_that_gets_no_turn_fails_as_not_made() {
         let metadata = Stalled(Quorum::default(), AtomicUsize::new(0));

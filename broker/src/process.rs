@@ -1,4 +1,4 @@
-//! What the system says of this process: processor time, memory, files and disk space, for dashboards and benchmarks.
+//! Reads this process's CPU time, memory, open files and disk space, for metrics.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,40 +7,41 @@ use quire_engine::controller::usage::DiskSpace;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-/// What the process used so far (seconds, user and system).
+/// Returns the CPU time used so far (seconds, user and system).
 pub(crate) fn cpu_seconds() -> f64 {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }
 
-/// What the process holds (bytes).
+/// The resident memory of the process (bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Memory {
-    /// All of it, mapped files included.
+    /// Including mapped files.
     pub(crate) resident: u64,
-    /// Without files.
+    /// Excluding mapped files.
     pub(crate) anonymous: u64,
 }
 
-/// What the process holds; `None` where the system does not tell.
+/// Returns `None` on systems without `/proc`.
 pub(crate) fn memory() -> Option<Memory> {
     parse(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// The file system that holds `dir`; `None` if it reports no size. Blocking.
+/// Returns the size and free space of the file system that holds `dir`; `None` if it reports no size.
+/// Blocking.
 pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Some(DiskSpace { size_bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
 }
 
-/// File descriptors in use, and their limit.
+/// Returns the number of open file descriptors, and their limit.
 pub(crate) fn open_files() -> Option<(usize, u64)> {
     let listed = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
     Some((std::fs::read_dir(listed).ok()?.count(), getrlimit(Resource::Nofile).current?))
 }
 
-/// Processor time of the threads whose names start with `prefix`, by the rest of the name.
+/// Returns the CPU time of the threads whose names start with `prefix`, keyed by the rest of the name.
 pub(crate) fn thread_seconds(prefix: &str) -> BTreeMap<String, f64> {
     let mut threads = BTreeMap::new();
     for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {

@@ -1,15 +1,15 @@
-//! How far a start has come, for health checks and service managers.
+//! Reports startup progress to health checks and service managers.
 
 use std::fmt;
 
 use tokio::sync::watch;
 
-/// Shows the phase of a start: see [`Broker::from_config_with_progress`](super::Broker::from_config_with_progress). Clones show the
-/// same start.
+/// The phase of a broker's startup: see
+/// [`Broker::from_config_with_progress`](super::Broker::from_config_with_progress). Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct StartProgress(watch::Sender<StartPhase>);
 
-/// What a starting broker is doing. `Display` gives it as a phrase.
+/// A phase of a broker's startup. `Display` describes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartPhase {

@@ -2,7 +2,7 @@
 
 use rustls::crypto::aws_lc_rs;
 
-/// `N` random bytes from a generator fit for keys.
+/// Returns `N` cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     let filled = aws_lc_rs::default_provider().secure_random.fill(&mut bytes);

@@ -1,4 +1,5 @@
-//! Makes one broker the whole cluster after the others were lost. Works on the data directory of a stopped broker.
+//! Disaster recovery: turns one surviving broker into the whole cluster. Works on the data directory of a
+//! stopped broker.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use crate::random::random;
 
 pub use quire_engine::controller::recovery::RecoveredTopic;
 
-/// This broker cannot become the cluster.
+/// Why a recovery cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
-    /// The directory is no broker's, or its identity cannot be read.
+    /// The directory has no readable broker identity.
     #[error("{} holds no broker: name the data directory of a broker of the cluster", .0.display())]
     NoBroker(PathBuf),
     /// The broker never was in a cluster.
@@ -32,9 +33,9 @@ pub enum RecoveryError {
     /// Its metadata cannot be read.
     #[error("the metadata in {} cannot be read: {what}", path.display())]
     Metadata {
-        /// Which directory.
+        /// The metadata directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         what: String,
     },
     /// It is the only broker of its cluster.
@@ -43,26 +44,27 @@ pub enum RecoveryError {
     /// The new metadata cannot be written.
     #[error("the metadata in {} cannot be written: {what}; nothing is lost, run the recovery again", path.display())]
     Write {
-        /// Which directory.
+        /// The metadata directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         what: String,
     },
 }
 
-/// A broker that is removed.
+/// A broker that the recovery removes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LostBroker {
-    /// Its number.
+    /// Its id.
     pub id: BrokerId,
-    /// Where clients reached it.
+    /// Its advertised host.
     pub host: String,
-    /// Where clients reached it.
+    /// Its advertised port.
     pub port: u16,
 }
 
-/// A planned recovery. Nothing changes before [`Recovery::carry_out`]. Until it is dropped no broker starts in the directory.
+/// A planned recovery. Nothing changes before [`Recovery::carry_out`]. It locks the data directory until it
+/// is dropped.
 pub struct Recovery {
     disk: Arc<dyn Disk>,
     metadata_dir: PathBuf,
@@ -73,9 +75,9 @@ pub struct Recovery {
 }
 
 enum Plan {
-    /// The cluster's metadata from then on, and what is lost.
+    /// A new recovery: the resulting metadata, and the brokers and data that are lost.
     Begin { image: Box<Image>, lost: Vec<LostBroker>, topics: Vec<RecoveredTopic> },
-    /// An interrupted recovery is finished, for this node.
+    /// Finishes an interrupted recovery, with this Raft node id.
     Finish { node: u64 },
 }
 
@@ -86,10 +88,10 @@ impl std::fmt::Debug for Recovery {
 }
 
 impl Recovery {
-    /// Reads the metadata in `data_dir`, and computes what would be lost. Blocks on the disk.
+    /// Reads the metadata in `data_dir`, and computes the losses. Blocking.
     ///
     /// # Errors
-    /// If the directory is not a cluster's, or in use, or there is nothing to recover.
+    /// If the directory belongs to no cluster, is in use, or needs no recovery.
     pub fn plan(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Recovery, RecoveryError> {
         let dir = data_dir.to_owned();
         // Before locking, which creates missing files.
@@ -129,7 +131,7 @@ impl Recovery {
         self.identity.broker
     }
 
-    /// The cluster, which keeps its id.
+    /// Returns the cluster's id, which does not change.
     pub fn cluster_id(&self) -> &str {
         &self.identity.cluster_id
     }
@@ -173,7 +175,7 @@ impl Recovery {
         let (disk, dir, broker) = (Arc::clone(&self.disk), &self.metadata_dir, self.identity.broker);
         let done = match self.plan {
             Plan::Begin { image, .. } => {
-                // 0 stands for none.
+                // 0 means no node.
                 let node = u64::from_le_bytes(random()).max(1);
                 let known = image.broker(broker).expect("the plan names it");
                 let member = Member { broker, host: known.peer_host.clone(), port: known.peer_port };

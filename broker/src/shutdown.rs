@@ -1,4 +1,5 @@
-//! Stopping in order: no new work, answers to what was taken, then the connections, then the logs.
+//! Helpers for a graceful shutdown: reject new requests, finish accepted ones, close the connections, then
+//! the logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How a broker stopped.
+/// The outcome of a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShutdownReport {
-    /// Connections that were open when it began.
+    /// Connections that were open when it started.
     pub connections: usize,
     /// Partitions that were closed.
     pub partitions: usize,
@@ -19,7 +20,8 @@ pub struct ShutdownReport {
     pub took: Duration,
 }
 
-/// The waits of one stop. They all count from its beginning, and leave a part of `broker.drain_ms` for closing the logs.
+/// The deadlines of one shutdown. All count from its start, and leave a part of `broker.drain_ms` for closing
+/// the logs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StopBudget {
     began: Instant,
@@ -27,7 +29,8 @@ pub(crate) struct StopBudget {
 }
 
 impl StopBudget {
-    /// A farewell gets this long even when no time is left: a peer that misses it waits for a timeout.
+    /// A closing message gets this long even when no time is left, because a peer that misses it waits for a
+    /// timeout.
     const FAREWELL_MIN: Duration = Duration::from_millis(100);
     const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
@@ -35,17 +38,17 @@ impl StopBudget {
         StopBudget { began: Instant::now(), whole }
     }
 
-    /// The time left to hand over leaderships.
+    /// Returns the time left to hand over leaderships.
     pub(crate) fn handover(self) -> Duration {
         self.until(self.whole / 2)
     }
 
-    /// The time left for clients to receive their answers.
+    /// Returns the time left for clients to receive their responses.
     pub(crate) fn answers(self) -> Duration {
         self.until(self.whole / 4 * 3)
     }
 
-    /// The time for one last message and its answer.
+    /// Returns the time for one closing message and its response.
     pub(crate) fn farewell(self) -> Duration {
         (self.until(self.whole) / 3).clamp(StopBudget::FAREWELL_MIN, StopBudget::FAREWELL_MAX)
     }
@@ -55,11 +58,11 @@ impl StopBudget {
     }
 }
 
-/// Tells everything that runs to come to an end.
+/// Lets a task wait for the shutdown signal.
 #[derive(Debug, Clone)]
 pub(crate) struct Stopping(watch::Receiver<bool>);
 
-/// Gives the word to stop; dropping it does too.
+/// Signals the shutdown, on request or when dropped.
 #[derive(Debug)]
 pub(crate) struct StopSignal(watch::Sender<bool>);
 
@@ -85,11 +88,11 @@ impl Stopping {
     }
 }
 
-/// Counts what is under way, so that a shutdown can wait for it.
+/// Counts operations in progress, so that a shutdown can wait for them.
 #[derive(Debug, Clone)]
 pub(crate) struct Underway(Arc<watch::Sender<usize>>);
 
-/// One thing under way; ends when dropped.
+/// One operation in progress; it ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct UnderwayGuard(Arc<watch::Sender<usize>>);
 
@@ -107,7 +110,7 @@ impl Underway {
         *self.0.borrow()
     }
 
-    /// Returns once nothing is under way.
+    /// Waits until no operation is in progress.
     pub(crate) async fn idle(&self) {
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }

@@ -1,7 +1,7 @@
-//! Threads and tasks that the broker can not do without.
+//! Spawns the threads and tasks that the broker cannot run without.
 //!
-//! If one of them panics, what waits for it waits for ever, while everything else looks alive. So the process ends at
-//! once: the next start recovers, and nothing that was acknowledged is lost.
+//! If one panicked, its callers would wait forever while the broker looks healthy. So a panic aborts the
+//! process. The next start recovers, and no acknowledged record is lost.
 
 use std::any::Any;
 use std::io;
@@ -10,15 +10,15 @@ use std::thread::{Builder, JoinHandle};
 
 use futures_util::FutureExt;
 
-/// Starts a thread whose panic ends the process.
+/// Starts a thread whose panic aborts the process.
 ///
 /// # Errors
-/// If the operating system gives no more threads.
+/// If the operating system cannot create the thread.
 pub(crate) fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let guarded = {
         let name = name.clone();
         move || {
-            // Nothing is looked at after the panic, so nothing half-changed is seen.
+            // Unwind safety does not matter, because the process aborts.
             if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
                 end_process(&name, &*panic);
             }
@@ -27,7 +27,7 @@ pub(crate) fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::R
     Builder::new().name(name).spawn(guarded)
 }
 
-/// Starts a task whose panic ends the process. Must be called on a tokio runtime.
+/// Starts a task whose panic aborts the process. Must be called on a tokio runtime.
 pub(crate) fn spawn_task(
     name: &'static str,
     body: impl Future<Output = ()> + Send + 'static,
@@ -49,7 +49,7 @@ fn message(panic: &(dyn Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
-/// Runs what waits for the disk on a thread that may.
+/// Runs blocking work on tokio's blocking pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work)
         .await

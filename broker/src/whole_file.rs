@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The file's bytes. A regular file is refused by its size, a pipe or device once it exceeds `bytes_max`, a multiple of 1 MiB.
+/// Reads a whole file of at most `bytes_max`, a multiple of 1 MiB. A larger regular file is rejected unread,
+/// a pipe or device once it exceeds the limit.
 ///
 /// # Errors
-/// [`io::ErrorKind::FileTooLarge`], or those of the system.
+/// [`io::ErrorKind::FileTooLarge`], or the system's.
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let mut bytes = Vec::new();

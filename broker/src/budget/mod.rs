@@ -1,11 +1,11 @@
 //! A resource that clients share, such as memory, and the rules that keep one client from taking all of it.
 //!
-//! - A connection holds at most the budget's limit for one connection.
+//! - A connection holds at most the budget's per-connection limit.
 //! - A user holds at most three quarters of what other users leave, so another user always finds some.
-//! - Waiters are served in order. A waiter is overtaken only by users that hold less. One that waits for its own connection's limit
-//!   delays only that connection.
-//! - While others wait, a client that keeps its part without sending or reading loses it ([`Pace`]).
-//! - A message that is still arriving takes memory as its bytes do ([`Upload`]).
+//! - Waiters are served in order. A waiter is overtaken only by users that hold less. One that waits for its
+//!   own connection's limit delays only that connection.
+//! - While others wait, a client that neither sends nor reads loses its reservation ([`Pace`]).
+//! - A message that is still arriving reserves memory as its bytes arrive ([`Upload`]).
 
 mod pace;
 mod upload;
@@ -19,13 +19,13 @@ use tokio::sync::oneshot;
 pub(crate) use pace::{Pace, Stalled};
 pub(crate) use upload::{Upload, UploadError};
 
-/// Uploads get memory for their whole announced length while all of them together hold at most one part in so many.
+/// Uploads reserve their whole announced length while together they hold at most the budget divided by this.
 const ANNOUNCED_DIVISOR: usize = 8;
-/// They get memory step by step while they hold at most one part in so many. Beyond that an upload waits for all its remaining memory
-/// at once, and can then finish. So uploads that wait never hold so much that none of them can go on.
+/// Uploads reserve step by step while together they hold at most the budget divided by this. Beyond that, an
+/// upload waits for all its remaining memory at once, so that partial uploads cannot deadlock.
 const STEPWISE_DIVISOR: usize = 4;
 
-/// One shared resource. No single amount may exceed half of it.
+/// One shared resource. No single reservation may exceed half of it.
 #[derive(Debug)]
 pub(crate) struct Budget {
     size: usize,
@@ -37,18 +37,18 @@ pub(crate) struct Budget {
 #[derive(Debug, Clone)]
 pub(crate) struct Account(Arc<Balance>);
 
-/// A part of a budget. It is returned when this is dropped.
+/// A reservation from a budget. Dropping it releases the amount.
 #[derive(Debug)]
 pub(crate) struct Held {
     account: Account,
     amount: usize,
     /// Whether it counts as memory of a message that is still arriving.
     is_upload: bool,
-    /// Its place in the queue, while it waits for more.
+    /// Its ticket in the queue, while it waits for more.
     waiting: Option<(u64, oneshot::Receiver<usize>)>,
 }
 
-/// The counters change only while the budget's state is locked.
+/// The amounts that a connection and its user hold. They change only under the budget's lock.
 #[derive(Debug)]
 struct Balance {
     budget: Arc<Budget>,
@@ -78,7 +78,7 @@ struct Waiter {
 
 #[derive(Debug, Clone, Copy)]
 struct Want {
-    /// The amount that the holder has already.
+    /// The amount already reserved.
     held: usize,
     rest: usize,
     /// The part of `rest` that an upload needs next.
@@ -90,7 +90,7 @@ impl Budget {
         Arc::new(Budget { size, connection_max, state: Mutex::default() })
     }
 
-    /// For a new connection of this user. Before a login, the client's address stands for the user.
+    /// Opens an account for a new connection. Before a login, `user` is the client's address.
     pub(crate) fn account(self: &Arc<Budget>, user: &str) -> Account {
         let users = &mut self.state().users;
         let of_user = users.get(user).cloned().unwrap_or_else(|| {
@@ -118,14 +118,14 @@ impl Budget {
 }
 
 impl Account {
-    /// Waits for this amount, or for half of the budget if that is less.
+    /// Waits for this amount, capped at half of the budget.
     pub(crate) async fn take(&self, amount: usize) -> Held {
         let mut held = Held::empty(self, false);
         held.grow(amount.min(self.0.budget.size.div_ceil(2)), None).await;
         held
     }
 
-    /// As [`Account::take`], if that needs no waiting.
+    /// Like [`Account::take`], but returns `None` instead of waiting.
     pub(crate) fn try_take(&self, amount: usize) -> Option<Held> {
         futures_util::FutureExt::now_or_never(self.take(amount))
     }
@@ -134,7 +134,7 @@ impl Account {
         self.0.of_connection.load(Relaxed)
     }
 
-    /// Whether it holds a part of a budget that others wait for.
+    /// Returns whether this account holds a reservation while other clients wait.
     fn blocks_others(&self) -> bool {
         self.held() > 0 && self.0.budget.state().is_contended
     }
@@ -145,7 +145,7 @@ impl Held {
         Held { account: account.clone(), amount: 0, is_upload, waiting: None }
     }
 
-    /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call goes on with the same wait.
+    /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call resumes the same wait.
     async fn grow(&mut self, rest: usize, step: Option<usize>) {
         if self.waiting.is_none() {
             let want = Want { held: self.amount, rest, step };
@@ -167,14 +167,14 @@ impl Held {
             self.waiting = Some((ticket, receiver));
         }
         if let Some((_, receiver)) = &mut self.waiting {
-            // Unconstrained, so that a grant that is there already is never reported as pending.
+            // Unconstrained, so that tokio's cooperative scheduling never reports a ready grant as pending.
             self.amount +=
                 tokio::task::unconstrained(receiver).await.expect("a waiter leaves the queue with its grant");
             self.waiting = None;
         }
     }
 
-    /// The message has arrived.
+    /// Stops counting the reservation as an upload.
     fn end_upload(&mut self) {
         if std::mem::take(&mut self.is_upload) {
             let mut state = self.account.0.budget.state();
@@ -201,7 +201,7 @@ impl Drop for Held {
 }
 
 impl State {
-    /// How much a holder gets next.
+    /// Returns how much to grant next.
     fn amount(&self, balance: &Balance, want: Want) -> usize {
         let size = balance.budget.size;
         let is_announced = want.held == 0 && self.uploading + want.rest <= size / ANNOUNCED_DIVISOR;
@@ -224,7 +224,7 @@ impl State {
 
     /// Grants the amounts that fit now.
     fn serve(&mut self) {
-        // The least that a user with a blocked waiter holds.
+        // The smallest amount held by a user with a blocked waiter.
         let mut blocked_at: Option<usize> = None;
         // Connections with a waiter that exceeds their limit.
         let mut full = HashSet::new();
@@ -242,7 +242,7 @@ impl State {
                 (blocked_at, at) = (Some(of_user), at + 1);
             } else if let Some(Waiter { account, want, granted, .. }) = self.queue.remove(at) {
                 self.add(&account.0, amount, want.step.is_some());
-                // A holder takes its waiter out of the queue before it drops the receiver.
+                // Cannot fail: a reservation dequeues its waiter before it drops the receiver.
                 let _ = granted.send(amount);
             }
         }
@@ -250,7 +250,8 @@ impl State {
     }
 }
 
-/// Whether the amount is within the connection's limit. The limit does not apply while the connection has no other holder.
+/// Returns whether the amount is within the connection's limit. The limit does not apply to a connection's
+/// only reservation.
 fn fits_connection(balance: &Balance, want: Want, amount: usize) -> bool {
     let held = balance.of_connection.load(Relaxed);
     held == want.held || held + amount <= balance.budget.connection_max

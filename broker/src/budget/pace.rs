@@ -1,4 +1,5 @@
-//! Notices a client that holds a part of a budget and sends or reads too slowly. That is allowed while no other client waits.
+//! Detects a client that holds a reservation and sends or reads too slowly. That is allowed while no other
+//! client waits.
 
 use std::future::{Future, pending};
 
@@ -10,14 +11,14 @@ use super::Account;
 /// The progress of one transfer.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// Bytes that count as progress.
+    /// How many bytes count as progress.
     step: usize,
     /// Bytes since the last progress.
     moved: usize,
     since: Instant,
 }
 
-/// The client must give up what it holds.
+/// The client is too slow, and must release its reservation.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client sends or reads too slowly while other clients wait for the memory that it holds")]
 pub(crate) struct Stalled;
@@ -38,7 +39,7 @@ impl Pace {
     /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is.
     ///
     /// # Errors
-    /// If the transfer is [stalled](Pace::stalled) before.
+    /// If the transfer [stalls](Pace::stalled) first.
     pub(crate) async fn watch<T>(
         &self,
         accounts: &[&Account],
@@ -51,13 +52,14 @@ impl Pace {
         }
     }
 
-    /// Returns once there was no progress for too long, and others wait for what one of the accounts holds.
+    /// Returns once there was no progress for too long, and other clients wait for a budget in which one of
+    /// the accounts holds a part.
     pub(crate) async fn stalled(&self, accounts: &[&Account]) {
         if accounts.is_empty() {
             return pending().await;
         }
         loop {
-            // Never at once: the broker may have been busy, and not the client.
+            // Always wait one interval, because the delay may have been the broker's and not the client's.
             let next_check = Instant::now() + limits::STALL_CHECK_INTERVAL;
             sleep_until(next_check.max(self.since + limits::STALL_TIME_MAX)).await;
             if accounts.iter().any(|account| account.blocks_others()) {

@@ -16,7 +16,7 @@ fn budget() -> Arc<Budget> {
     Budget::new(SIZE, SIZE / 4)
 }
 
-/// Takes this amount on one new connection after another, for as long as that needs no waiting.
+/// Reserves this amount on one new connection after another, until that would wait.
 fn fill(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Held> {
     std::iter::from_fn(|| budget.account(user).try_take(amount)).collect()
 }
@@ -62,7 +62,7 @@ fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
     }
 }
 
-/// The small reads and batches of a connection's other streams kept a large one waiting forever.
+/// Regression: small reads and batches on a connection's other streams kept a large one waiting forever.
 #[test]
 fn a_large_amount_is_not_starved_by_small_ones_of_its_connection() {
     let account = budget().account("a");
@@ -150,7 +150,7 @@ async fn half_received_uploads_never_wait_for_each_other_forever() {
     }
 }
 
-/// The outcome of an upload whose client sends so many bytes a second, and its duration in seconds.
+/// Runs an upload at `rate` bytes per second, and returns its outcome and its duration in seconds.
 async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
     let (budget, began) = (budget(), Instant::now());
     let (mut client, mut socket) = duplex(SIZE);
@@ -173,7 +173,7 @@ async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
     assert_eq!(upload_at(8 * KIB, true).await, (Ok(()), 15));
 }
 
-/// As the budgets of lookups by time, by connection, and of password checks, by address.
+/// Uses the sizes of the budgets for timestamp lookups (per connection) and password checks (per address).
 #[test]
 fn a_backlog_for_a_few_turns_does_not_delay_another_client_by_its_length() {
     let lookups = Budget::new(limits::TIME_LOOKUPS_MAX, 1);

@@ -1,7 +1,7 @@
-//! Receives a message of an announced length into the memory of a budget.
+//! Receives a message of an announced length into memory reserved from a budget.
 //!
-//! Usually it gets all its memory at once, and is never copied. If other uploads hold much already, an announcement is not trusted:
-//! the buffer starts small, and grows each time that it is full.
+//! Usually it gets all its memory at once, and is never copied. If other uploads already hold much, the
+//! announced length is not trusted: the buffer starts small, and grows whenever it is full.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{Account, Held, Pace, Stalled};
 
 /// The first buffer of an upload that grows (bytes).
 const FIRST_STEP_BYTES: usize = 4096;
-/// Each buffer is so many times as large as the one before.
+/// The factor by which the buffer grows.
 const GROWTH: usize = 4;
 
 /// A message that is arriving.
@@ -60,7 +60,7 @@ impl Upload {
     /// Reads until the message is complete. Cancel-safe.
     ///
     /// # Errors
-    /// If the client has left or is too slow, or no memory became free.
+    /// If the client disconnects or is too slow, or no memory became free.
     pub(crate) async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
         while self.bytes.len() < self.len {
             if self.bytes.len() == self.memory.amount {
@@ -77,7 +77,7 @@ impl Upload {
         Ok(())
     }
 
-    /// The received message, and its memory.
+    /// Returns the received message, and its reservation.
     pub(crate) fn finish(mut self) -> (BytesMut, Held) {
         self.memory.end_upload();
         (self.bytes, self.memory)

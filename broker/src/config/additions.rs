@@ -1,5 +1,5 @@
-//! Settings that came after the first release. Programs build [`Config`] and its parts whole, so that a new field there would break
-//! them.
+//! The extensible part of [`Config`]. Programs build `Config` and its sections with struct literals, so a new
+//! field there would break them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,62 +14,63 @@ use crate::tls::external::ExternalTls;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Additions {
-    /// Where UDP sockets come from; no file can say it.
+    /// The source of UDP sockets. Only tests set it.
     #[doc(hidden)]
     pub sockets: Sockets,
     /// How long the committed offsets of a group without members are kept; `None`: as long as their topics.
     pub offsets_retention: Option<Duration>,
-    /// Wall clocks of brokers that differ by no more than this show the same time.
+    /// The largest tolerated difference between brokers' wall clocks.
     pub clock_offset_max: Duration,
-    /// Certificates of an authority outside the cluster.
+    /// Certificates from an external certificate authority.
     pub external_tls: ExternalTls,
-    /// How clients that speak Kafka's protocol are served.
+    /// The settings for Kafka clients.
     pub kafka: KafkaConfig,
-    /// New addresses of other brokers of the cluster that moved while no broker ran.
+    /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
-    /// Where other brokers are looked for when they do not answer at their known addresses.
+    /// Addresses to try when other brokers are unreachable at their known ones.
     pub peers: Vec<HostPort>,
     /// The longest round trip between brokers that the metadata quorum must work with.
     pub round_trip_max: Duration,
-    /// The replicas of a broker that is fenced for so long are rebuilt on other brokers; `None`: never.
+    /// The replicas of a broker that stays fenced this long are rebuilt on other brokers; `None`: never.
     pub rebuild_after: Option<Duration>,
     /// The option `memory.limit_bytes`, or else the cgroup's limit. It sizes the buffers that have no option of their own.
     pub memory_limit_bytes: Option<usize>,
-    /// The brokers with which a new data directory founds or joins a cluster: see [`Config::set_members`].
+    /// The static member list, with which a new broker founds or joins a cluster: see
+    /// [`Config::set_members`].
     pub members: Option<Members>,
 }
 
-/// How clients that speak Kafka's protocol are served.
+/// The settings for Kafka clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaConfig {
-    /// Where they connect; empty: nowhere.
+    /// The Kafka listeners; may be empty.
     pub listen: Vec<KafkaListen>,
     /// Whether a topic that a client names is created if it does not exist.
     pub auto_create_topics: bool,
-    /// Partitions of a topic where the client gives no count, and the cluster has no default.
+    /// The partition count of a new topic, if neither the client nor the cluster's defaults give one.
     pub default_partitions: u32,
-    /// How long a group without members waits for more after its first one joined.
+    /// How long an empty group waits for more members after its first one joins.
     pub group_delay: Duration,
-    /// Connections held at once, by each listener.
+    /// The connection limit of each listener.
     pub connections_max: usize,
 }
 
-/// One address for them.
+/// One Kafka listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaListen {
-    /// What the configuration calls it.
+    /// The listener's name.
     pub name: String,
-    /// TCP address; port 0 takes a free one.
+    /// The TCP address; port 0 picks a free one.
     pub address: SocketAddr,
-    /// What clients are told to connect to; `None` tells them the address that they connected to.
+    /// The advertised address; `None` advertises the address that the client connected to.
     pub advertise: Option<HostPort>,
-    /// How its clients are protected and identified.
+    /// Its encryption and authentication.
     pub security: KafkaSecurity,
-    /// Who its clients are, unless they show a certificate or a password.
+    /// The principal of clients that present no certificate or password.
     pub principal: String,
-    /// Whether the broker starts without it where another program has the address.
+    /// Whether the broker starts without this listener if the address is in use.
     pub is_optional: bool,
 }
 
@@ -92,12 +93,12 @@ impl Default for Additions {
 }
 
 impl Config {
-    /// The settings that are no fields of the configuration.
+    /// Returns the settings that are not fields of `Config`.
     pub fn additions(&self) -> &Additions {
         &self.network.sockets
     }
 
-    /// To change the settings that are no fields of the configuration.
+    /// Returns the settings that are not fields of `Config`, to change them.
     pub fn additions_mut(&mut self) -> &mut Additions {
         &mut self.network.sockets
     }
@@ -126,7 +127,7 @@ mod tests {
         }
     }
 
-    /// Programs name every released field, as this does: it does not compile with another one.
+    /// Programs may name every released field, as this test does. It stops compiling if a field is added.
     #[test]
     fn released_parts_have_the_fields_that_they_had() {
         let Config {

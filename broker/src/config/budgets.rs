@@ -1,7 +1,8 @@
 //! Sizes a broker's buffers and threads by its memory limit.
 //!
-//! From [`AMPLE_BYTES`] on every budget has its full size. Below that all shrink in proportion, each to a floor.
-//! Most of the limit stays free, because the page cache, the sockets and the partitions count against it too.
+//! At [`AMPLE_BYTES`] or more, every budget has its full size. Below that all shrink in proportion, each to a
+//! floor. Most of the limit stays free, because the page cache, the sockets and the partitions count against
+//! it too.
 
 use std::num::NonZero;
 
@@ -9,9 +10,10 @@ use quire_protocol::limits;
 
 /// The smallest limit at which all budgets have their full size (bytes).
 const AMPLE_BYTES: usize = 2 * 1024 * 1024 * 1024;
-/// The memory that justifies one shard or one checking thread: each may hold a compaction's keys or decompressed records (bytes).
+/// The memory needed per shard or validation thread, each of which may hold a compaction's keys or
+/// decompressed records (bytes).
 const THREAD_BYTES: usize = 64 * 1024 * 1024;
-/// The smallest budget for batches. No single amount may exceed half of a budget (bytes).
+/// The smallest budget for batches. No single reservation may exceed half of a budget (bytes).
 pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
 
 /// The sizes that follow from a memory limit. Options override `produce_bytes`, `cold_read_bytes` and the number of shards.
@@ -19,20 +21,20 @@ pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
 pub(crate) struct Budgets {
     pub(crate) produce_bytes: usize,
     pub(crate) cold_read_bytes: usize,
-    /// Frames from leaders that are not appended yet.
+    /// Memory for frames fetched from leaders and not yet appended.
     pub(crate) replica_bytes: usize,
-    /// Each budget for requests and answers without records.
+    /// The size of each budget for requests and responses that carry no records.
     pub(crate) rpc_bytes: usize,
-    /// Bytes that a native client may send ahead on one connection.
+    /// The flow-control window of a native connection.
     pub(crate) connection_window_bytes: u32,
-    /// Bytes that a native client may send ahead on one stream.
+    /// The flow-control window of a native stream.
     pub(crate) stream_window_bytes: u32,
-    /// Threads for work that keeps a processor busy.
+    /// Threads for CPU-bound work.
     pub(crate) threads: usize,
 }
 
 impl Budgets {
-    /// For this process. The standard library's count of processors follows the cgroup's quota and its set of processors.
+    /// Returns the budgets for this process. The CPU count respects the cgroup's quota and cpuset.
     pub(crate) fn within(limit_bytes: Option<usize>) -> Budgets {
         Budgets::new(limit_bytes, std::thread::available_parallelism().map_or(1, NonZero::get))
     }

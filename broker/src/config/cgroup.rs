@@ -41,7 +41,7 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// All that limit this process; none on systems without cgroups.
+    /// Returns the cgroups that limit this process; none on systems without cgroups.
     pub fn limiting() -> Vec<Cgroup> {
         Cgroup::find(
             Path::new("/sys/fs/cgroup"),
@@ -71,12 +71,12 @@ impl Cgroup {
         found
     }
 
-    /// Bytes that can be taken before the kernel has to reclaim any.
+    /// Returns how many bytes can be allocated before the kernel has to reclaim any.
     pub fn free_bytes(&self) -> u64 {
         self.limit_bytes.saturating_sub(number(&self.dir.join(self.layout.usage)).unwrap_or(0))
     }
 
-    /// Bytes that can be taken before the kernel kills a process.
+    /// Returns how many bytes can be allocated before the kernel kills a process.
     pub fn available_bytes(&self) -> u64 {
         let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
         let lines = stat.lines().filter_map(|line| line.split_once(' '));

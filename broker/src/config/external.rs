@@ -19,7 +19,7 @@ pub(super) fn check(tls: &Tls) -> Result<ExternalTls, ConfigError> {
     Ok(ExternalTls { identity, client_authorities, principal: tls.principal })
 }
 
-/// Errors name the path, so a key must not pass for one.
+/// Rejects a value that looks like a key instead of a path, because errors quote the path.
 fn file(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
     let is_base64 = given.len() >= 64
         && !given.starts_with('/')

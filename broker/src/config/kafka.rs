@@ -1,5 +1,5 @@
-//! Where clients that speak Kafka's protocol connect: each listener has a name, by which its address, what clients are told
-//! and its security are given.
+//! The `[kafka]` section. Each listener has a name, which links its address, advertised address and security
+//! protocol.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::raw::{address, advertised, in_range, refused};
 use super::{KafkaConfig, KafkaListen, KafkaSecurity};
 use crate::tls::clients::ANONYMOUS;
 
-/// The name of a listener that is given none.
+/// The default name of a listener.
 const NAMELESS: &str = "kafka";
-/// Clients give up on a group that does not begin within their session.
+/// Clients give up on a group whose first rebalance does not start within their session timeout.
 const GROUP_DELAY_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl KafkaConfig {
     /// Moves the first listener to this address, or adds one if there is none.
     ///
     /// # Errors
-    /// If that opens to other machines what the configuration keeps on loopback.
+    /// If that would expose a plaintext loopback listener to other machines.
     pub fn listen_at(&mut self, address: SocketAddr) -> Result<(), ConfigError> {
         let is_open = self
             .listen
@@ -83,7 +83,7 @@ impl KafkaConfig {
 }
 
 impl KafkaListen {
-    /// A listener that tells clients the address that they connected to.
+    /// Creates a plaintext listener that advertises the address that each client connected to.
     pub(crate) fn new(name: &str, address: SocketAddr, principal: &str) -> KafkaListen {
         let (name, principal) = (name.to_owned(), principal.to_owned());
         KafkaListen {
@@ -127,7 +127,8 @@ impl Kafka {
         Ok(KafkaConfig { listen, auto_create_topics, default_partitions, group_delay, connections_max })
     }
 
-    /// Plain text that other machines can reach is a choice that somebody wrote down.
+    /// Applies `kafka.security`. A listener that is not on loopback must have an entry, so that plaintext is
+    /// an explicit choice.
     fn check_security(&self, listen: &mut [KafkaListen]) -> Result<(), ConfigError> {
         let mut chosen = Vec::new();
         for given in &self.security {
@@ -154,7 +155,7 @@ impl Kafka {
     }
 }
 
-/// `name=value`, or a value alone.
+/// Splits `name=value`. A value alone gets the default name.
 fn named(given: &str) -> (&str, &str) {
     given.split_once('=').map_or((NAMELESS, given.trim()), |(name, value)| (name.trim(), value.trim()))
 }

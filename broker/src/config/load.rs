@@ -1,5 +1,5 @@
-//! From text and environment to [`raw::Config`](super::raw): every key is held against the known ones first, so that a
-//! mistyped one is answered with its line and the name that was probably meant.
+//! Parses the file and the environment into [`raw::Config`](super::raw). Keys are checked first, so that a
+//! typo is reported with its line and a suggestion.
 
 use std::ffi::OsString;
 use std::io;
@@ -19,27 +19,27 @@ pub enum ConfigError {
     /// The file could not be read.
     #[error("cannot read configuration {}: {source}", file.display())]
     Read {
-        /// Which file.
+        /// The file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The text is not TOML, or a value has the wrong type.
     #[error("{origin}, line {line}: {message}")]
     Syntax {
-        /// Where the text came from.
+        /// The source of the text.
         origin: String,
-        /// Counted from 1.
+        /// The line, counted from 1.
         line: usize,
-        /// What is wrong.
+        /// The parser's message.
         message: String,
     },
     /// No such option.
     #[error("{place}: no option \"{name}\"{}", nearest.as_ref().map(|n| format!("; did you mean \"{n}\"?")).unwrap_or_default())]
     Unknown {
-        /// Where it was given.
+        /// The file and line, or the environment.
         place: String,
-        /// What was given.
+        /// The unknown name.
         name: String,
         /// The known option closest to it.
         nearest: Option<String>,
@@ -49,7 +49,7 @@ pub enum ConfigError {
     Variable {
         /// Its name.
         variable: String,
-        /// What it takes.
+        /// The expected type.
         expected: &'static str,
     },
     /// An environment variable's value is not text.
@@ -63,9 +63,9 @@ pub enum ConfigError {
     Value {
         /// The option, with its section.
         option: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// The valid values.
         expected: String,
     },
 }
@@ -80,7 +80,7 @@ pub(super) fn raw(
     let tree = DeTable::parse(text).map_err(|error| syntax(&error, text, origin))?;
     refuse_unknown(tree.get_ref(), &known, text, origin)?;
     let text = &in_plain_numbers(tree.get_ref(), &known, text);
-    // Deserialised once from the text for errors that name the line; overrides are then laid over it as values.
+    // Deserialize from the text first, so that errors name the line. Overrides are then applied as values.
     let given: raw::Config = toml::from_str(text).map_err(|error| syntax(&error, text, origin))?;
     let mut table = Table::try_from(given).expect("our own options serialise");
     for (variable, value) in variables {
@@ -90,7 +90,7 @@ pub(super) fn raw(
     config.map_err(|error| syntax(&error, "", "the environment"))
 }
 
-/// The variables that may be options. Others are somebody else's, and may be anything.
+/// Returns the variables that name a section. Others belong to other programs, and need not be UTF-8.
 pub(super) fn candidates(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, ConfigError> {
@@ -108,7 +108,7 @@ pub(super) fn candidates(
         .collect()
 }
 
-/// Every section and option with its default.
+/// Returns every section and option with its default.
 fn known() -> Table {
     Table::try_from(raw::Config::default()).expect("our own options serialise")
 }
@@ -119,7 +119,7 @@ fn refuse_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
         let Some(Value::Table(options)) = known.get(name) else {
             return Err(unknown(place(origin, text, section.span().start), name.to_owned(), known.keys()));
         };
-        // A section that is no table is an error of type, which deserialising reports.
+        // Deserializing reports a section that is not a table.
         for key in body.get_ref().as_table().into_iter().flat_map(|body| body.keys()) {
             let option = key.get_ref().as_ref();
             if !options.contains_key(option) {
@@ -136,8 +136,8 @@ fn refuse_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
     Ok(())
 }
 
-/// The text with plain numbers where an option that takes one has a time or a size: `session_ms = "45s"`. Lines stay where they
-/// are. Other text stays too, and is refused as what it is.
+/// Replaces durations and sizes, as in `session_ms = "45s"`, with plain numbers. Line numbers do not change.
+/// Other strings stay, and fail to deserialize.
 fn in_plain_numbers(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
     let mut plain = text.to_owned();
     let mut found = Vec::new();
@@ -159,7 +159,7 @@ fn in_plain_numbers(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
     plain
 }
 
-/// An option's number for a text: milliseconds of `45s` or bytes of `4MiB`, where its name has that unit.
+/// Converts `45s` to milliseconds, or `4MiB` to bytes, according to the unit in the option's name.
 fn count(option: &str, text: &str) -> Option<i64> {
     let number = match Unit::of(option) {
         Some(unit) => unit.count(text)?,
@@ -168,7 +168,8 @@ fn count(option: &str, text: &str) -> Option<i64> {
     number.try_into().ok()
 }
 
-/// `session_ms = 45000` for `session_seconds` of `45`: the same number in the option that there is would be another time.
+/// Suggests `session_ms = 45000` for `session_seconds = 45`. Suggesting only the name would change the
+/// duration.
 fn in_known_unit(option: &str, value: &str, options: &Table) -> Option<String> {
     let known: Vec<&str> = options.keys().map(String::as_str).collect();
     let (known, number) = quantity::in_known_unit(option, value, known)?;
@@ -188,7 +189,7 @@ fn qualified(section: &str, options: &Table) -> Vec<String> {
     options.keys().map(|option| format!("{section}.{option}")).collect()
 }
 
-/// Applies one variable if it is named after one of our sections; others are not ours.
+/// Applies one variable, unless it names no section.
 fn override_one(table: &mut Table, known: &Table, variable: &str, text: &str) -> Result<(), ConfigError> {
     let Some(name) = variable.strip_prefix("QUIRE_").map(str::to_lowercase) else { return Ok(()) };
     let Some((section, option)) = name.split_once('_') else { return Ok(()) };
@@ -224,7 +225,7 @@ fn variable_name(section: &str, option: &str) -> String {
     format!("QUIRE_{section}_{option}").to_uppercase()
 }
 
-/// Reads a variable's text as a value of the same type as the option's default.
+/// Parses a variable as the type of the option's default.
 fn like(option: &str, default: &Value, text: &str) -> Result<Value, &'static str> {
     match default {
         Value::Integer(_) => count(option, text).map(Value::Integer).ok_or("a whole number"),
@@ -427,7 +428,7 @@ mod tests {
         assert_eq!(error.to_string(), "environment variable QUIRE_TLS_NAMES: its value is not UTF-8");
     }
 
-    /// Holds `config/quire.toml` to the code: every option is there, explained, and with its default.
+    /// Checks that `config/quire.toml` has every option, with a comment and its default.
     #[test]
     fn the_sample_lists_every_option_with_its_default() {
         let text = include_str!("../../../config/quire.toml");

@@ -39,140 +39,141 @@ pub use places::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;
 pub(crate) use settings::{NetworkSettings, Settings};
 
-/// A broker's checked configuration. `config/quire.toml` has every option with its default and its cost.
+/// A broker's checked configuration. `config/quire.toml` lists every option with its default and its cost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Where everything is kept.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Threads that own partitions.
+    /// The number of threads that own partitions.
     pub shards: usize,
-    /// Where this broker stands, for placing replicas apart; empty if it does not matter.
+    /// The broker's rack, for spreading replicas; empty if it has none.
     pub rack: String,
-    /// How long a shutdown waits for clients to take what is on its way to them.
+    /// How long a shutdown waits for clients to receive their pending responses.
     pub drain: Duration,
     /// How long a deleted topic's files stay.
     pub deletion_grace: Duration,
-    /// How the logs are read again to find damage.
+    /// The background check of logs for damage.
     pub scrub: ScrubConfig,
-    /// Where clients connect.
+    /// The listener for native clients.
     pub network: NetworkConfig,
-    /// Who may connect.
+    /// Certificate names and client authentication.
     pub tls: TlsConfig,
-    /// Where metrics and health are served; `None` if they are not.
+    /// The address for metrics and health checks; `None` disables them.
     pub admin_listen: Option<SocketAddr>,
-    /// How much memory the broker's buffers may take.
+    /// The memory limits of the broker's buffers.
     pub memory: MemoryConfig,
-    /// How brokers of a cluster are with each other.
+    /// The settings for communication between brokers.
     pub cluster: ClusterConfig,
-    /// What a broker becomes whose data directory is new.
+    /// Whether a broker with a new data directory founds or joins a cluster.
     pub first_start: FirstStart,
 }
 
-/// How brokers of a cluster are with each other.
+/// The settings for communication between brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// UDP address where other brokers connect; port 0 takes a free one.
+    /// The UDP address that other brokers connect to; port 0 picks a free one.
     pub peer_listen: SocketAddr,
-    /// Where other brokers are told to connect; `None` tells them the address listened on.
+    /// The address advertised to other brokers; `None` advertises the listen address.
     pub peer_advertise: Option<HostPort>,
-    /// Whether an operator said where this broker is for others: it is to be one of a cluster's, and does not begin as a
-    /// broker by itself.
+    /// Whether an operator configured an address for other brokers. Such a broker is meant for a cluster, and
+    /// does not found one by default.
     pub is_expected: bool,
-    /// A broker that is not heard of for so long is fenced.
+    /// The session timeout: a broker without a heartbeat for this long is fenced.
     pub session: Duration,
-    /// A broker says so often that it is there.
+    /// The interval between a broker's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that is longer behind than this leaves the in-sync replicas.
+    /// A follower that lags for longer than this leaves the ISR.
     pub replica_lag: Duration,
-    /// A preferred leader that came back leads again after so long, where it is in sync; `None` leaves that to operators.
+    /// The delay before a returned, in-sync preferred leader leads again; `None` leaves that to operators.
     pub leader_return: Option<Duration>,
-    /// What the authority's key is sealed under in the metadata, in place of a key that each controller holds.
+    /// Encrypts the certificate authority's key in the metadata, instead of a key that each controller
+    /// stores.
     pub passphrase: Option<Passphrase>,
 }
 
-/// Where brokers of a cluster listen for each other unless told otherwise.
+/// The default of `network.peer_listen`.
 pub(super) const PEER_LISTEN_DEFAULT: &str = "0.0.0.0:9441";
 
-/// How the logs are read again to find damage.
+/// The background check of logs for damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubConfig {
-    /// Bytes a second, over all logs; 0 reads none.
+    /// The read rate over all logs; 0 disables the check.
     pub bytes_per_second: u64,
-    /// A round over all logs begins at most so often.
+    /// The shortest time between the starts of two passes over all logs.
     pub interval: Duration,
 }
 
-/// A secret that an operator knows.
+/// A passphrase. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Passphrase(pub String);
 
 impl fmt::Debug for Passphrase {
-    /// Without it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Passphrase")
     }
 }
 
-/// What a broker becomes whose data directory is new. Later starts know from the directory.
+/// Whether a broker with a new data directory founds or joins a cluster. Later starts ignore it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum FirstStart {
-    /// A cluster of one. Others can join it; until an address is chosen it listens for them on loopback.
+    /// Founds a one-broker cluster. Others can join it; until a peer address is configured it listens for
+    /// them on loopback.
     #[default]
     Alone,
-    /// The first broker of a cluster, which listens for the others where the configuration says.
+    /// Founds a cluster, and listens for other brokers at the configured address.
     Found,
-    /// One of a cluster's brokers.
+    /// Joins an existing cluster.
     Join {
-        /// Where clients connect to a broker of the cluster.
+        /// The client address of any broker of the cluster.
         at: HostPort,
-        /// What the cluster gave to join with.
+        /// A join token that the cluster issued.
         token: JoinToken,
     },
 }
 
-/// Where clients connect.
+/// The listener for native clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkConfig {
-    /// Settings of all parts of the configuration: [`Config::additions`]. The field keeps its released name.
+    /// Holds [`Config::additions`], for all sections. The field keeps its released name.
     #[doc(hidden)]
     pub sockets: Additions,
-    /// UDP address; port 0 takes a free one.
+    /// The UDP address; port 0 picks a free one.
     pub listen: SocketAddr,
-    /// What clients are told to connect to; `None` tells them the address listened on.
+    /// The address advertised to clients; `None` advertises the listen address.
     pub advertise: Option<HostPort>,
-    /// Connections held at once.
+    /// The connection limit.
     pub connections_max: usize,
 }
 
-/// Who may connect.
+/// Certificate names and client authentication.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsConfig {
     /// Host names and addresses in the broker's certificate, beside `localhost`, loopback and the advertised host.
     pub names: Vec<String>,
-    /// Whether clients without a certificate are let in.
+    /// Whether clients without a certificate are accepted.
     pub anonymous: bool,
 }
 
-/// How much memory the broker's buffers may take.
+/// The memory limits of the broker's buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryConfig {
-    /// Batches received and not yet acknowledged (bytes).
+    /// For batches received and not yet acknowledged (bytes).
     pub produce_bytes: usize,
-    /// What reads brought from the disk, until the client took it (bytes).
+    /// For data read from disk and not yet delivered to the client (bytes).
     pub cold_read_bytes: usize,
 }
 
 /// A host name or address, and a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
-    /// Without brackets, if it is an IPv6 address.
+    /// The host; an IPv6 address has no brackets.
     pub host: String,
     /// The port.
     pub port: u16,
 }
 
 impl Config {
-    /// The defaults, with everything kept in `data_dir`.
+    /// Returns the default configuration for a data directory.
     pub fn new(data_dir: impl Into<PathBuf>) -> Config {
         let raw = raw::Config {
             broker: raw::Broker { data_dir: data_dir.into(), ..Default::default() },
@@ -193,23 +194,23 @@ impl Config {
         Ok(config.with_passphrase())
     }
 
-    /// Reads the environment variables alone, over the defaults.
+    /// Reads only the environment variables, over the defaults.
     ///
     /// # Errors
-    /// If a variable of one of our sections is not an option or out of its range.
+    /// If a variable that names a section is not an option, or is out of range.
     pub fn from_env() -> Result<Config, ConfigError> {
         let config = Config::parse("", "the environment", load::candidates(std::env::vars_os())?)?;
         Ok(config.with_passphrase())
     }
 
-    /// A secret belongs into no file: it comes from `QUIRE_CA_PASSPHRASE` alone.
+    /// Reads the passphrase from `QUIRE_CA_PASSPHRASE` only, because a secret does not belong in the file.
     fn with_passphrase(mut self) -> Config {
         let given = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
         self.cluster.passphrase = given.map(Passphrase);
         self
     }
 
-    /// Reads `text`, which errors say came from `origin`, and lets variables override it.
+    /// Parses `text`, and lets `variables` override it. Errors name `origin` as the source.
     ///
     /// # Errors
     /// As [`Config::load`].
@@ -223,7 +224,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Whether other machines may connect, but the broker's certificate names nothing that they could connect to.
+    /// Returns whether the broker listens on every address, but its certificate has no name that other
+    /// machines can use.
     pub fn is_nameless(&self) -> bool {
         let NetworkConfig { listen, advertise, .. } = &self.network;
         listen.ip().is_unspecified() && advertise.is_none() && self.tls.names.is_empty()
@@ -268,7 +270,7 @@ impl FromStr for HostPort {
     }
 }
 
-/// What a client on this machine connects to, given an address that was bound.
+/// Returns the address at which a local client reaches a bound socket.
 pub(crate) fn reachable(address: SocketAddr) -> HostPort {
     let host = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => "127.0.0.1".to_owned(),

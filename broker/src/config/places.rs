@@ -1,10 +1,10 @@
-//! Folders and addresses as people type them: with `~` and with `localhost`.
+//! Parses paths with `~`, and listen addresses with `localhost`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// The path with the home folder in place of a `~` before it, which no shell replaces in a file, in a variable or in
-/// `--data=~/x`. A path that exists as it is written stays so.
+/// Replaces a leading `~` with the home directory, which no shell does in a file, a variable or `--data=~/x`.
+/// A path that exists as written is unchanged.
 pub fn from_home(path: PathBuf) -> PathBuf {
     let home = std::env::home_dir().filter(|home| home.is_absolute());
     below_home(&path, home.as_deref()).filter(|_| !path.exists()).unwrap_or(path)
@@ -15,15 +15,15 @@ fn below_home(path: &Path, home: Option<&Path>) -> Option<PathBuf> {
     Some(home?.join(below))
 }
 
-/// Not an address to listen on.
+/// The text is not a listen address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ADDRESS:PORT of this machine: 127.0.0.1:9440, localhost:9440, or 0.0.0.0:9440 for every address")]
 pub struct InvalidListen;
 
-/// Reads an address to listen on. `localhost` is 127.0.0.1, and `:9440` or `*:9440` is every address of IPv4.
+/// Parses a listen address. `localhost` is 127.0.0.1, and `:9440` or `*:9440` is every IPv4 address.
 ///
 /// # Errors
-/// If the text is another name, or has no port.
+/// If the text has another host name, or no port.
 pub fn listen_address(text: &str) -> Result<SocketAddr, InvalidListen> {
     let text = text.trim();
     if let Ok(address) = text.parse() {

@@ -1,4 +1,4 @@
-//! What was given, as it was given. The names of these fields are the option's names.
+//! The options as they are written, and their range checks. Field names are the option names.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -156,7 +156,7 @@ const OFFSETS_RETENTION_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 const SCRUB_BYTES_PER_SECOND_MAX: u64 = 1 << 40;
 const SCRUB_INTERVAL_MS_MIN: u64 = 100;
 const SCRUB_INTERVAL_MS_MAX: u64 = 365 * 24 * 3_600_000;
-/// A heartbeat may take so long on its way, and its clock seems to be behind by that.
+/// A heartbeat may be this long in transit, which makes its sender's clock seem behind.
 const CLOCK_OFFSET_MS_MIN: u64 = 1000;
 const CLOCK_OFFSET_MS_MAX: u64 = 24 * 3_600_000;
 const ROUND_TRIP_MS_MIN: u64 = limits::ROUND_TRIP_MAX_DEFAULT.as_millis() as u64;
@@ -174,7 +174,7 @@ impl Config {
             return Err(refused("broker.data_dir", "", "a directory"));
         }
         let session_ms = in_range("cluster.session_ms", cluster.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
-        // Two may be lost before a broker counts as gone.
+        // Two heartbeats may be lost before the session expires.
         let heartbeat_ms =
             in_range("cluster.heartbeat_ms", cluster.heartbeat_ms, HEARTBEAT_MS_MIN, session_ms / 3)?;
         let leader_return_ms =
@@ -332,7 +332,7 @@ fn names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
     }
 }
 
-/// Whether a certificate can be made for a name, and a client connect to it.
+/// Returns whether a name is valid in a certificate and as a TLS server name.
 fn is_certifiable(name: &str) -> bool {
     ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }

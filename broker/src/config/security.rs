@@ -1,16 +1,16 @@
-//! How the clients of a Kafka listener are protected and identified.
+//! The security protocols of Kafka listeners.
 
 use std::str::FromStr;
 
-/// How the clients of a Kafka listener are protected and identified.
+/// The encryption and authentication of a Kafka listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KafkaSecurity {
-    /// Not at all.
+    /// Neither.
     Plaintext,
     /// Encrypted; clients are anonymous.
     Tls,
-    /// Encrypted; clients show a certificate.
+    /// Encrypted; clients present a certificate.
     Mtls,
     /// Encrypted; clients log in with a password.
     SaslTls,
@@ -31,10 +31,10 @@ impl KafkaSecurity {
 }
 
 impl FromStr for KafkaSecurity {
-    /// The names that there are.
+    /// The list of valid names.
     type Err = &'static str;
 
-    /// Kafka's names are read too.
+    /// Also accepts Kafka's names.
     fn from_str(name: &str) -> Result<KafkaSecurity, &'static str> {
         match name.to_ascii_lowercase().as_str() {
             "plaintext" => Ok(Self::Plaintext),

@@ -17,8 +17,8 @@ impl<K: Ord + Clone> Keyed<K> {
         Keyed(RwLock::default())
     }
 
-    /// The key's counter; keep it where it is used often. Keys beyond the limit are not counted, except one, which shows as a
-    /// dropped series.
+    /// Returns the key's counter; cache it on hot paths. Keys beyond the limit are not counted, except one,
+    /// which shows as a dropped series.
     pub(crate) fn of<Q>(&self, key: &Q) -> Counter
     where
         K: Borrow<Q>,
@@ -34,12 +34,12 @@ impl<K: Ord + Clone> Keyed<K> {
         }
     }
 
-    /// Forgets the keys that no longer exist.
+    /// Removes the keys that no longer exist.
     pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|key, _| exists(key));
     }
 
-    /// At the limit, forgets the keys whose counter is not in use. They start from 0 when they return.
+    /// At the limit, removes the keys whose counter is not in use. They restart from 0 when they return.
     pub(crate) fn make_room(&self) {
         let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if counters.len() > limits::METRIC_SERIES_MAX {

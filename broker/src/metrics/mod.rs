@@ -1,6 +1,6 @@
-//! What the broker counts, under names that dashboards rely on.
+//! The broker's metrics. Dashboards rely on their names.
 //!
-//! Each broker has a recorder of its own, so that several in one process do not mix. Handles are looked up once.
+//! Each broker has its own recorder, so that several in one process do not mix. Handles are looked up once.
 
 mod keyed;
 mod page;
@@ -234,7 +234,7 @@ const KAFKA_SENT_BYTES: Description = Description {
 const TIME_BUCKETS: &[f64] =
     &[0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0, 4.0];
 
-/// Handles to everything the broker counts.
+/// Handles to all of the broker's metrics.
 pub(crate) struct Metrics {
     handle: PrometheusHandle,
     registry: Registry,
@@ -267,11 +267,11 @@ pub(crate) struct Metrics {
     pub(crate) topic_produce_bytes: Keyed<TopicId>,
     pub(crate) topic_consume_bytes: Keyed<TopicId>,
     pub(crate) principal_produce_bytes: Keyed<String>,
-    /// By kind of request and error code.
+    /// By request type and error code.
     pub(crate) responses: Keyed<(&'static str, &'static str)>,
     /// By error code.
     pub(crate) produce_errors: Keyed<&'static str>,
-    /// By kind of Kafka's request and error code; `None` if the request ended its connection.
+    /// By Kafka API and error code; `None` if the request closed its connection.
     pub(crate) kafka_responses: Keyed<(&'static str, Option<i16>)>,
     pub(crate) spans_exported: Counter,
     pub(crate) spans_dropped: Counter,
@@ -280,14 +280,14 @@ pub(crate) struct Metrics {
     pub(crate) shards: Arc<ShardMetrics>,
 }
 
-/// What is counted of one kind of request of Kafka's protocol.
+/// The metrics of one Kafka API.
 pub(crate) struct KafkaApiMetrics {
     pub(crate) seconds: Histogram,
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
 }
 
-/// What shards and their flushers count.
+/// The metrics of shards and their flushers.
 #[derive(Debug)]
 pub struct ShardMetrics {
     pub(crate) appended_records: Counter,
@@ -369,7 +369,7 @@ impl Metrics {
         }
     }
 
-    /// The handles for the request of this name.
+    /// Returns the metrics of the Kafka API with this name.
     pub(crate) fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
         let recorder = &self.registry.0;
         let key = |description: &Description| Key::from_parts(description.name, &[("api", api)]);
@@ -387,7 +387,8 @@ impl Metrics {
         }
     }
 
-    /// Counts an answer once for each of its error codes, or as code 0 if it has none. `None`: the connection was closed instead.
+    /// Counts a response once for each of its error codes, or as code 0 if it has none. `None`: the
+    /// connection was closed instead.
     pub(crate) fn kafka_answered(&self, api: &'static str, errors: Option<&[i16]>) {
         let count = |code| self.kafka_responses.of(&(api, code)).increment(1);
         match errors {
@@ -397,7 +398,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a client that failed to connect or to authenticate, and logs one of them a minute.
+    /// Counts a client that failed to connect or to authenticate, and warns at most once a minute.
     pub(crate) fn handshake_failed(&self, address: impl std::fmt::Display, why: &str) {
         self.handshakes_failed.increment(1);
         match self.handshake_log.admit() {
@@ -406,19 +407,20 @@ impl Metrics {
         }
     }
 
-    /// Everything in Prometheus's text format.
+    /// Renders all metrics in Prometheus's text format.
     pub(crate) fn render(&self) -> String {
         self.handle.render()
     }
 
-    /// Folds what histograms collected into their buckets; to be called every few seconds, or they grow.
+    /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples
+    /// accumulate.
     pub(crate) fn upkeep(&self) {
         self.handle.run_upkeep();
     }
 }
 
 impl ShardMetrics {
-    /// Counts nothing.
+    /// Returns metrics that record nothing.
     pub fn none() -> Arc<ShardMetrics> {
         Arc::new(ShardMetrics {
             appended_records: Counter::noop(),

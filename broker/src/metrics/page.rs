@@ -1,4 +1,5 @@
-//! Writes metrics that are computed for each scrape, in Prometheus's text format. Their series end with their topics and groups.
+//! Writes the metrics that are computed for each scrape, in Prometheus's text format. Their series disappear
+//! with their topics and groups.
 
 use std::fmt::{Display, Write};
 
@@ -7,7 +8,7 @@ use quire_protocol::limits;
 /// The labels of one series.
 pub(crate) type Labels<'a> = &'a [(&'static str, &'a dyn Display)];
 
-/// The text so far.
+/// A scrape response that is being written.
 pub(crate) struct Page {
     text: String,
     /// Series beyond [`limits::METRIC_SERIES_MAX`] of their metric.
@@ -22,7 +23,7 @@ pub(crate) struct Family<'a> {
 }
 
 impl Page {
-    /// Continues `text`.
+    /// Creates a page that appends to `text`.
     pub(crate) fn after(text: String) -> Page {
         Page { text, dropped: 0 }
     }
@@ -34,7 +35,7 @@ impl Page {
         Family { page: self, name, series: 0 }
     }
 
-    /// A metric without labels.
+    /// Writes a metric without labels.
     pub(crate) fn single(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.family(name, help).add(&[], value);
     }

@@ -17,7 +17,7 @@ use super::reset::{AnyIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
 
-/// Opens an endpoint that others connect to. Each connection gets its transport from [`accept`].
+/// Opens a server endpoint. Each connection gets its transport configuration from [`accept`].
 pub(crate) fn open(
     listen: SocketAddr,
     server: ServerConfig,
@@ -27,13 +27,13 @@ pub(crate) fn open(
     open_with(bind(listen, sockets)?, Some(server), reset_key)
 }
 
-/// Opens an endpoint that only connects to others, from a free port of this address.
+/// Opens a client-only endpoint on a free port of `from`.
 pub(crate) fn open_to_connect(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
     open_with(socket, None, reset_key).map(|(endpoint, _)| endpoint)
 }
 
-/// Begins the handshake of a connection with this transport.
+/// Starts the handshake of a connection with this transport configuration.
 pub(crate) fn accept(
     incoming: Incoming,
     server: &ServerConfig,
@@ -44,7 +44,7 @@ pub(crate) fn accept(
     incoming.accept_with(Arc::new(server)).ok()
 }
 
-/// How connections are accepted: few handshakes at once, each with little memory.
+/// Returns a server configuration that limits concurrent handshakes and their memory.
 pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(tls);
     server
@@ -62,7 +62,8 @@ fn open_with(
 ) -> io::Result<(Endpoint, HeldSocket)> {
     let held = HeldSocket(Arc::downgrade(&socket));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
-    // After a restart every client waits for a reset. One is smaller than the packet that it answers, so it amplifies nothing.
+    // After a restart every client waits for a stateless reset. It is smaller than the packet that triggers
+    // it, so it cannot amplify an attack.
     endpoint.min_reset_interval(std::time::Duration::ZERO);
     endpoint.cid_generator(|| Box::new(AnyIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
@@ -70,13 +71,13 @@ fn open_with(
     Ok((opened, held))
 }
 
-/// Knows whether an endpoint that is being dropped still has its socket.
+/// Tracks whether a dropped endpoint still holds its socket.
 #[derive(Debug)]
 pub(crate) struct HeldSocket(Weak<dyn AsyncUdpSocket>);
 
 impl HeldSocket {
-    /// Waits until the address is free again. The endpoint's task lets go of it soon after the last handle is dropped,
-    /// and tells nobody.
+    /// Polls until the address is free. The endpoint's task releases the socket soon after the last handle is
+    /// dropped, without a notification.
     pub(crate) async fn released(self) {
         while self.0.strong_count() > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -94,7 +95,7 @@ fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSo
 fn socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     enlarge_buffers(&socket);
-    // Systems differ in their default, and some have no sockets for both families.
+    // Systems differ in their default, and some have no dual-stack sockets.
     if listen.is_ipv6()
         && let Err(error) = socket.set_only_v6(false)
     {
@@ -105,7 +106,7 @@ fn socket(listen: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Asks for large buffers; the kernel grants what it is configured to. A smaller grant costs throughput, not safety.
+/// Requests large socket buffers, up to the kernel's limit. Smaller ones only cost throughput.
 fn enlarge_buffers(socket: &Socket) {
     let asked = limits::SOCKET_BUFFER_BYTES;
     let granted = |set: io::Result<()>, read: io::Result<usize>| set.and(read).unwrap_or(0);
@@ -123,7 +124,7 @@ fn enlarge_buffers(socket: &Socket) {
     }
 }
 
-/// One warning for all sockets of a process, because the same settings limit them all.
+/// Returns a warning about small buffers, once per process, because the same sysctls limit all sockets.
 fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Option<String> {
     let asked = limits::SOCKET_BUFFER_BYTES;
     let small = match cfg!(target_os = "linux") {
@@ -139,14 +140,14 @@ fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Optio
     })
 }
 
-/// The transport of client connections.
+/// Returns the transport configuration for client connections.
 pub(crate) fn transport(peer: SocketAddr) -> TransportConfig {
     let mut transport = quire_quic::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
 }
 
-/// Connections are closed with the number of an error, 0 for a regular end.
+/// Converts an error code to a QUIC close code; 0 is a normal close.
 pub(crate) fn close_code(code: ErrorCode) -> VarInt {
     VarInt::from_u32(code.number().into())
 }
@@ -191,13 +192,14 @@ mod tests {
         quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("TLS 1.3")))
     }
 
-    /// What the broker has whose folder it is, at each of its starts.
+    /// Loads the broker's certificates, and creates them at the first call.
     fn read(dir: &std::path::Path) -> Member {
         member::found(dir, BrokerId(1), &["localhost".to_owned()], Before::Served).expect("made");
         member::open(dir, None).expect("it is there")
     }
 
-    /// Each connection on loopback began with eleven probes of 30 kB, and each on Ethernet lost probes that no network carries.
+    /// Regression: each loopback connection started with eleven MTU probes of 30 kB, and Ethernet connections
+    /// lost oversized probes.
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn the_largest_datagram_is_found_with_few_probes() {
@@ -206,7 +208,7 @@ mod tests {
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
         let broker = open_broker(socket(loopback).expect("a port"), &made);
         let address = broker.local_addr().expect("it is bound");
-        // The settings for another machine are tried on loopback too, which would carry more.
+        // The settings for a remote peer are also tried on loopback, which would carry larger datagrams.
         let elsewhere = SocketAddr::from(([192, 0, 2, 1], 0));
         for (peer, found, probes_max) in [(loopback, 32_000..=32_000, 3), (elsewhere, 8_900..=8_972, 10)] {
             let mut config = client_config(&made);
@@ -230,7 +232,7 @@ mod tests {
         }
     }
 
-    /// Only one packet in 20 ms was answered.
+    /// Regression: only one reset was sent every 20 ms.
     #[tokio::test]
     async fn every_unknown_connection_of_a_burst_is_reset() {
         let dir = tempfile::tempdir().expect("a temporary folder");
@@ -241,7 +243,7 @@ mod tests {
         let clients = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         clients.connect(broker.local_addr().expect("it is bound")).await.expect("loopback");
         for connection in 0..100 {
-            // A short header, which a connection id follows.
+            // A short header, followed by a connection id.
             clients.send(&[&[0x40][..], &[connection; 99]].concat()).await.expect("sent");
         }
         for _ in 0..100 {
@@ -256,7 +258,7 @@ mod tests {
         let made = read(dir.path());
         let killed = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        // Both starts have the one socket: an address that was let go of can be another process's at once.
+        // Both starts share one socket, because another process could take a released port.
         let socket = socket("127.0.0.1:0".parse().expect("an address")).expect("a free port");
         let again = socket.try_clone().expect("a descriptor");
         let first = killed.block_on(async { open_broker(socket, &made) });
@@ -269,14 +271,14 @@ mod tests {
         let accepted =
             killed.block_on(async { first.accept().await.expect("a client").await.expect("it may connect") });
         let connection = runtime.block_on(connecting).expect("it runs").expect("it connects");
-        // None of its tasks runs any more: nothing is said to the client.
+        // Its tasks stop at once, so the client receives no close frame.
         drop((accepted, first, killed));
 
         runtime.block_on(async {
             let (mut send, _recv) = connection.open_bi().await.expect("it notices nothing yet");
             let read = read(dir.path());
             let _second = open_broker(again, &read);
-            // It may be told already, for what it sent meanwhile.
+            // The write may fail already, if an earlier packet triggered the reset.
             let _ = send.write_all(b"anything").await;
             let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed()).await;
             assert_eq!(closed.expect("it is told at once"), ConnectionError::Reset);

@@ -1,7 +1,7 @@
-//! What lets a broker that was killed tell its clients so: the next start, asked about a connection it does not know,
-//! answers with a token that only it and the client know, and the client connects anew at once.
+//! QUIC stateless resets. A restarted broker responds to a packet of an unknown connection with a token that
+//! only it and the client know, and the client reconnects at once.
 //!
-//! Both the key that tokens are made with and what connection ids are accepted must be the same after a start.
+//! For that, the token key and the set of accepted connection ids must survive a restart.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::random::random;
 
 const CONNECTION_ID_LEN: usize = 8;
 
-/// The key that reset tokens are made with.
+/// The key from which stateless reset tokens are derived.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct ResetKey(pub(crate) [u8; ResetKey::LEN]);
 
@@ -21,7 +21,6 @@ impl ResetKey {
 }
 
 impl std::fmt::Debug for ResetKey {
-    /// Without the key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ResetKey")
     }
@@ -46,7 +45,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Ids that any start of the broker accepts, which those of the default generator are not.
+/// Generates connection ids that a restarted broker accepts too, unlike those of quinn's default generator.
 pub(super) struct AnyIds;
 
 impl ConnectionIdGenerator for AnyIds {

@@ -1,4 +1,4 @@
-//! Where UDP sockets come from: the operating system, or a test's network.
+//! The source of UDP sockets: the operating system, or a test's network.
 
 use std::fmt;
 use std::io;
@@ -15,14 +15,14 @@ type Bind = dyn Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + S
 pub struct Sockets(Option<Arc<Bind>>);
 
 impl Sockets {
-    /// Sockets of another network. Port 0 asks for a free one; an unspecified address for the host's own.
+    /// Uses `bind` to create sockets. Port 0 means a free port, and an unspecified address the host's own.
     pub fn new(
         bind: impl Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + 'static,
     ) -> Sockets {
         Sockets(Some(Arc::new(bind)))
     }
 
-    /// `None`: the operating system is to be asked.
+    /// Returns `None` if the operating system's sockets are used.
     pub(crate) fn bind(&self, address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSocket>>> {
         self.0.as_ref().map(|bind| bind(address))
     }

@@ -24,10 +24,10 @@ use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 use crate::tls::signer::{Authorities, Signer};
 
-/// What a client needs to connect, beside the address. The principal is an administrator.
+/// The TLS credentials of an administrator client.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientCredentials {
-    /// The certificate of the authority that signs the broker's.
+    /// The certificate of the authority that signs broker certificates.
     pub authority_pem: String,
     /// The client's certificate.
     pub certificate_pem: String,
@@ -67,13 +67,12 @@ impl ClientCredentials {
 }
 
 impl fmt::Debug for ClientCredentials {
-    /// Without the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientCredentials").finish_non_exhaustive()
     }
 }
 
-/// Takes the data directory, and reads or makes the certificates in it.
+/// Locks the data directory, and reads or creates the certificates in it.
 pub(super) async fn prepare(
     settings: &Settings,
     disk: Arc<dyn Disk>,
@@ -121,7 +120,7 @@ pub(super) async fn set_up_tls(settings: &Settings, member: &Member) -> Result<T
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// The authorities as the files of the metadata log have them.
+/// The certificate authorities, as read from the metadata log's files.
 struct Stored {
     image: Arc<Image>,
     authorities: Authorities,
@@ -136,8 +135,8 @@ impl Stored {
     }
 }
 
-/// Renews the broker's certificate before it connects to others, if that is due: with one that has expired, or that missed a
-/// rotation, it could reach none of them.
+/// Renews the broker's certificate, if due, before it connects to other brokers. They would reject one that
+/// has expired or missed a rotation.
 fn renew_alone(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -159,7 +158,8 @@ fn renew_alone(
     Ok(Some(renewed))
 }
 
-/// Files of earlier versions, and restored ones, may be readable by everybody. A wide directory with nothing wide in it is harmless.
+/// Warns if other users can read the data, as with files of earlier versions or restored ones. A readable
+/// directory with private contents is harmless.
 fn warn_if_open_to_others(data_dir: &Path) {
     let is_open = |path: &Path| path.metadata().is_ok_and(|about| about.permissions().mode() & 0o077 != 0);
     if is_open(data_dir) && ["topics", "metadata", "tls"].iter().any(|part| is_open(&data_dir.join(part))) {

@@ -1,4 +1,4 @@
-//! Why a broker does not start, or gives no token.
+//! Errors of starting a broker and of creating a join token.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,33 +12,33 @@ use crate::tls::issuers::TlsError;
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The builder was not given one.
+    /// The builder has no data directory.
     #[error("no data directory was given")]
     NoDataDirectory,
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
-    /// The certificates cannot be read or made.
+    /// The certificates cannot be read or created.
     #[error(transparent)]
     Certificates(#[from] CertificatesError),
     /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// An address cannot be listened on.
+    /// An address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// Which.
+        /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The metadata of an earlier version cannot be read.
     #[error(transparent)]
     Metadata(#[from] ConversionError),
-    /// The broker could not become, or be, one of a cluster's.
+    /// The broker could not found, join or rejoin its cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The operating system gives no more threads.
+    /// The operating system cannot create more threads.
     #[error("cannot start the broker's threads: {0}")]
     Threads(io::Error),
 }
@@ -56,13 +56,13 @@ impl From<BootstrapError> for StartError {
     }
 }
 
-/// Why there is no join token.
+/// Why a join token could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// Earlier versions gave no token for a standalone broker. It is not returned any more.
+    /// No longer returned. Earlier versions returned it for a standalone broker.
     #[error("this broker is in no cluster")]
     Alone,
-    /// The cluster does not keep it.
+    /// The cluster could not store the token.
     #[error("the cluster cannot keep a token now: {0}")]
     NotKept(String),
 }

@@ -1,4 +1,4 @@
-//! Takes the TCP addresses before anything is opened, so that a port in use is reported at once.
+//! Binds the TCP listeners before any log is opened, so that a port in use is reported at once.
 
 use std::io;
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@ use crate::handlers::resources;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps metrics small and findings current, until the broker stops.
+/// Prunes metrics and refreshes findings until the broker stops.
 pub(super) async fn run(context: Arc<Context>) {
     let mut stopping = context.stopping.clone();
     let mut outages = Outages::default();
@@ -24,7 +24,7 @@ pub(super) async fn run(context: Arc<Context>) {
         for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
             counters.retain(|topic| image.topic(*topic).is_some());
         }
-        // The metadata of a removed broker stand still.
+        // A removed broker's metadata is no longer updated.
         if !context.cluster.is_removed() {
             outages.check(&image);
         }

@@ -1,7 +1,7 @@
-//! Puts a broker together, and takes it apart.
+//! Starts and stops a broker.
 //!
-//! What can fail for reasons outside comes first, so that a second start in the same place, a taken port or a damaged
-//! certificate is told before anything is opened.
+//! Steps that can fail for external reasons come first, so that a locked directory, a port in use or a
+//! damaged certificate is reported before any log is opened.
 
 mod credentials;
 mod error;
@@ -51,7 +51,7 @@ pub use error::{StartError, TokenError};
 /// How long a closed socket may take to be released.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A broker that serves.
+/// A started broker.
 pub(crate) struct Running {
     parts: Option<Parts>,
     address: SocketAddr,
@@ -60,14 +60,14 @@ pub(crate) struct Running {
     ready_in: Duration,
 }
 
-/// The roles that a stopping broker first moves to the others.
+/// The roles that a stopping broker first hands over to other brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handover {
     Leaderships,
     Nothing,
 }
 
-/// What is taken apart at the end.
+/// The components that a shutdown consumes.
 struct Parts {
     context: Arc<Context>,
     endpoint: Endpoint,
@@ -154,7 +154,7 @@ impl Running {
         threads::spawn_task("accept", connection::accept_all(endpoint.clone(), server, Arc::clone(&context)));
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
-        // From here on dropping it closes the logs, also if the caller stops waiting.
+        // From here on, dropping `running` closes the logs, even if the caller cancels.
         let mut running = Running {
             parts: Some(Parts {
                 context: Arc::clone(&context),
@@ -215,7 +215,7 @@ impl Running {
         Some(self.parts().logs.cluster.peers.address())
     }
 
-    /// Follows the cluster's metadata.
+    /// Watches the metadata image.
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Image>> {
         self.parts().logs.cluster.metadata.changes()
     }
@@ -234,7 +234,7 @@ impl Running {
         self.parts.as_ref().expect("taken only by what consumes or drops the broker")
     }
 
-    /// Stops in order: no new work, answers to what was taken, then the connections, then the logs.
+    /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let began = Instant::now();
         let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
@@ -242,7 +242,7 @@ impl Running {
         let budget = StopBudget::begin(context.settings.broker.drain);
         let connections = context.connections.count();
         tracing::info!(connections, "shutting down");
-        // Leaders move away while everything still works: clients follow them.
+        // Move leaderships while the broker still serves, so that clients can follow.
         if handover == Handover::Leaderships {
             logs.cluster.drain(budget).await;
         }
@@ -257,7 +257,7 @@ impl Running {
             server.close().await;
         }
         endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
-        // Bounded: a client that is gone acknowledges nothing.
+        // Bounded, because a disconnected client never acknowledges the close.
         let _ = timeout(budget.farewell(), endpoint.wait_idle()).await;
         drop(endpoint);
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
@@ -265,7 +265,7 @@ impl Running {
         if let Some(admin) = admin {
             admin.close(budget.farewell()).await;
         }
-        // It holds the metadata, and that the way to the other brokers.
+        // The context holds the metadata handle, which holds the peer socket.
         drop(context);
         if let Some(exporter) = exporter {
             exporter.finish(budget.farewell()).await;
@@ -278,7 +278,7 @@ impl Running {
         {
             tracing::warn!("the address for other brokers is still in use");
         }
-        // Only now may another broker have the directory: one that waits for it takes the addresses at once.
+        // Unlock the directory last, because a broker that waits for it binds the addresses at once.
         drop(directory);
         let report = ShutdownReport { connections, partitions, clean, took: began.elapsed() };
         tracing::info!(partitions, clean, took = ?report.took, "broker stopped");
@@ -289,7 +289,7 @@ impl Running {
 const SHUTTING_DOWN: &[u8] = b"the broker is shutting down";
 
 impl Drop for Running {
-    /// Cuts clients off, and closes the logs on a thread: the runtime may be ending.
+    /// Disconnects clients, and closes the logs on a new thread, because the runtime may be shutting down.
     fn drop(&mut self) {
         let Some(Parts { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
         let budget = StopBudget::begin(context.settings.broker.drain);

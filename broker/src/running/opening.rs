@@ -23,7 +23,7 @@ use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
 use crate::shutdown::StopBudget;
 use crate::tls::member::Member;
 
-/// Everything that has files open.
+/// The components that hold open files.
 pub(super) struct Logs {
     pub(super) clock: SystemClock,
     pub(super) shards: Shards,
@@ -31,17 +31,17 @@ pub(super) struct Logs {
     pub(super) directory: DataDirectory,
 }
 
-/// What is left of [`Logs`] once no file is open any more.
+/// The result of closing [`Logs`].
 pub(super) struct ClosedLogs {
     pub(super) partitions: usize,
     pub(super) is_clean: bool,
     /// See [`Cluster::close`].
     pub(super) socket_for_brokers: Option<HeldSocket>,
-    /// No other broker has it before this is dropped.
+    /// Keeps the directory locked until it is dropped.
     pub(super) directory: DataDirectory,
 }
 
-/// What the logs are opened with.
+/// The inputs for opening the logs.
 pub(super) struct Opening<'a> {
     pub(super) settings: &'a Settings,
     pub(super) disk: Arc<dyn Disk>,
@@ -72,7 +72,7 @@ impl Opening<'_> {
         }
     }
 
-    /// Opens the metadata, starts the shards that follow it, and registers the broker in it.
+    /// Opens the metadata log, starts the shards, and registers the broker with the controller.
     pub(super) async fn open(self) -> Result<Logs, StartError> {
         let (clock, member) = (self.clock.clone(), self.member);
         let mut cluster = Cluster::start(ClusterOptions {
@@ -90,8 +90,9 @@ impl Opening<'_> {
         let shards = self.start_shards(clock.clone(), metadata, cluster.registration(), outgoing)?;
         let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
         cluster.replicate(broker, &partitions, wanted);
-        // Replicas that may lack records are reported with the registration, so their logs are opened first. The only broker has no other
-        // replicas to compare with, and serves each partition as soon as its log is open.
+        // The registration reports replicas that may lack records, so their logs are opened first. A
+        // cluster's only broker has no other replicas to compare with, and serves each partition as soon as
+        // its log is open.
         if !cluster.is_only_broker(broker) {
             partitions.all_opened().await;
         }

@@ -1,5 +1,5 @@
-//! Logs the outages that the metadata show. Every broker does, so that each log has an end for each beginning, whichever broker is the
-//! controller by then.
+//! Logs the outages that the metadata shows. Every broker does, so that each broker's log has both the start
+//! and the end of an outage, even if the controller changes.
 
 use std::collections::BTreeSet;
 
@@ -8,18 +8,20 @@ use quire_engine::controller::image::{Partition, Topic};
 
 use crate::findings::{Check, Finding, Findings};
 
-/// Most partitions that a line names.
+/// The most partitions that a log line names.
 const PARTITIONS_NAMED: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Outages {
-    /// Apart from the broker's findings, because `quire cluster status` derives these from the metadata itself.
+    /// Separate from the broker's findings, because `quire cluster status` derives outages from the metadata
+    /// itself.
     logged: Findings,
     seen: BTreeSet<String>,
 }
 
 impl Outages {
-    /// Logs an outage once two checks in a row have found it: a failover or a quick restart needs no person.
+    /// Logs an outage once two checks in a row have found it. A failover or a quick restart needs no
+    /// operator.
     pub(super) fn check(&mut self, image: &Image) {
         let mut found = find(image);
         let before = std::mem::replace(&mut self.seen, found.iter().map(|it| it.summary.clone()).collect());

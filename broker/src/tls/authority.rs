@@ -1,4 +1,4 @@
-//! The authority of a cluster: a key, the certificate that everybody trusts, and what it signs.
+//! The cluster's certificate authority: its key, its certificate, and signing.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,21 +15,21 @@ use crate::random::random;
 
 pub(crate) const AUTHORITY_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
 pub(crate) const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
-/// For so long after it has expired, a client's certificate can still be exchanged for a new one.
+/// How long after its expiry a client certificate can still be exchanged for a new one.
 pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFE;
-/// Certificates are valid from so long ago, for peers whose clock is behind.
+/// How far certificates are backdated, for peers whose clock is behind.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// A clock that shows an earlier time than 2026-01-01 is wrong.
 const CLOCKS_SHOW_AT_LEAST: Duration = Duration::from_secs(1_767_225_600);
 
-/// An authority that can sign.
+/// A certificate authority with its private key.
 pub(crate) struct Authority {
     pub(crate) pem: String,
     pub(crate) name: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Whom a certificate below the authority is for, and what it may be used for.
+/// The subject of a certificate, and its permitted key usages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subject {
     /// The common name.
@@ -40,7 +40,7 @@ pub(crate) struct Subject {
     pub(crate) series: Series,
 }
 
-/// Certificate and key do not make an authority.
+/// The certificate and key do not form a usable authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct UnusableAuthority(pub(crate) &'static str);
@@ -51,7 +51,7 @@ pub(crate) struct PublicKey([u8; PublicKey::LEN]);
 
 impl PublicKey {
     pub(crate) const LEN: usize = 65;
-    /// What an uncompressed point begins with.
+    /// The first byte of an uncompressed point.
     const UNCOMPRESSED: u8 = 4;
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<PublicKey> {
@@ -59,7 +59,7 @@ impl PublicKey {
         (point[0] == PublicKey::UNCOMPRESSED).then_some(PublicKey(point))
     }
 
-    /// The public half of a key made by [`new_key`].
+    /// Returns the public half of a key from [`new_key`].
     pub(crate) fn of(key: &KeyPair) -> PublicKey {
         PublicKey::from_bytes(key.der_bytes()).expect("keys are made on P-256")
     }
@@ -79,13 +79,13 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// A key on P-256.
+/// Generates a P-256 key.
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 impl Authority {
-    /// A new authority with a key of its own.
+    /// Creates an authority with a new key.
     pub(crate) fn create() -> Result<Authority, rcgen::Error> {
         let name = format!("{AUTHORITY_NAME} {}", hex(&random::<4>()));
         let key = new_key()?;
@@ -94,7 +94,7 @@ impl Authority {
         Ok(Authority { pem, name, issuer: Issuer::new(params, key) })
     }
 
-    /// The authority of a certificate and its key. It signs also after it has expired, so that a cluster that was off for years can
+    /// Loads an authority. It signs even after it has expired, so that a cluster that was down for years can
     /// start and replace it.
     pub(crate) fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| UnusableAuthority("has a damaged key"))?;
@@ -110,7 +110,7 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Certifies a key; the certificate as PEM.
+    /// Signs a certificate for `key`, and returns it as PEM.
     pub(crate) fn sign(&self, subject: &Subject, key: &impl PublicKeyData) -> Result<String, rcgen::Error> {
         Ok(subject.params()?.signed_by(key, &self.issuer)?.pem())
     }
@@ -138,7 +138,7 @@ impl Subject {
         Ok(params)
     }
 
-    /// Why a certificate of this authority is not, or no longer, the one this subject is to have.
+    /// Returns why this subject's certificate must be reissued, or `None` if it is still good.
     pub(crate) fn refuse(
         &self,
         certificate_pem: &str,
@@ -164,15 +164,16 @@ impl Subject {
     }
 }
 
-/// The time that certificates are checked against: the wall clock as it is, because TLS goes by that.
+/// Returns the raw wall clock, which TLS checks certificates against.
 pub(crate) fn now() -> Timestamp {
     Timestamp(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
 }
 
-/// Random, so that two authorities with one name, or one that was restored, never draw the same. A user's ends in its series.
+/// Generates a random serial, so that a restored authority, or two of one name, never repeat one. A user's
+/// serial ends in its series.
 fn serial_number(series: Series) -> SerialNumber {
     let mut serial = random::<16>().to_vec();
-    // A positive number whose first byte cannot be left out.
+    // Keep the number positive and its first byte significant.
     serial[0] = serial[0] & 0x3f | 0x40;
     if series != Series::default() {
         serial.truncate(SERIAL_WITH_SERIES_LEN - size_of::<Series>());
@@ -191,8 +192,8 @@ fn authority_params(name: &str) -> CertificateParams {
     params
 }
 
-/// A certificate is valid now and at the right time, whatever the clock shows while it is made: a machine without a battery starts
-/// in 1970, and a clock that is ahead is set back.
+/// Sets a validity that covers both the clock's time and the true time, because the clock may be wrong: a
+/// machine without a battery starts in 1970, and a clock that is ahead is later set back.
 fn set_life(params: &mut CertificateParams, life: Duration) {
     let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + CLOCKS_SHOW_AT_LEAST);
     params.not_before = (now.min(earliest) - BACKDATED).into();

@@ -1,7 +1,9 @@
-//! The authority of a cluster and the certificates it signs, kept as PEM files in one folder.
+//! The cluster's certificate authority and the certificates that it signs, stored as PEM files in one
+//! directory.
 //!
-//! The founder makes them. The authority lasts ten years, a certificate one year; it is renewed at half of that. A certificate that does
-//! not fit its key, its names or its authority is made again, so that a crash between two writes heals at the next start.
+//! The first broker creates them. The authority is valid for ten years. A certificate is valid for one, and
+//! is renewed halfway. One that does not match its key, names or authority is reissued, so the next start
+//! repairs a crash between two writes.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,7 +16,7 @@ use crate::hex::hex;
 use crate::net::reset::ResetKey;
 use crate::random::random;
 
-/// The principal of the certificate that is made with the authority; an administrator.
+/// The principal of the administrator certificate that is created with the authority.
 pub(crate) const ADMINISTRATOR: &str = "admin";
 
 /// A certificate and its key, as PEM.
@@ -24,40 +26,40 @@ pub(crate) struct Identity {
     pub(crate) key_pem: String,
 }
 
-/// The certificates could not be read or made.
+/// The certificates could not be read or created.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     /// A file could not be read or written.
     #[error("cannot use {}: {source}", path.display())]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The authority's files are there, but cannot be used.
     #[error("the authority {} {what}; restore it, or remove the folder to make a new authority, which every client then needs", path.display())]
     Authority {
-        /// Its certificate.
+        /// The path of its certificate.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The defect.
         what: String,
     },
-    /// A file that a cluster's broker needs is gone.
+    /// A required file is missing.
     #[error(
         "{} is missing; restore it from a backup. A broker whose cluster has others can also join again with a new data directory; the only \
          broker of a cluster makes new certificates if the whole folder is removed, which every client then needs", path.display()
     )]
     Missing {
-        /// Which.
+        /// The file.
         path: PathBuf,
     },
-    /// A certificate could not be made.
+    /// A certificate could not be created.
     #[error("cannot make a certificate: {0}")]
     Make(#[from] rcgen::Error),
 }
 
-/// The authority in the folder; made if there is none.
+/// Reads the certificate authority, or creates it if there is none.
 pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, CertificatesError> {
     match folder.read("authority.pem")? {
         Some(pem) => open(folder, pem),
@@ -65,13 +67,13 @@ pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, Cer
     }
 }
 
-/// Who the first client is.
+/// Returns the subject of the initial administrator certificate.
 pub(crate) fn administrator() -> Subject {
     Subject::client(ADMINISTRATOR, Series::default())
 }
 
-/// Reads the key that reset tokens are made with; draws one if there is none that can be read. Clients then notice later
-/// that the broker was killed, and that is all.
+/// Reads the key for QUIC stateless resets, or generates one if it is unreadable. A new key only makes
+/// clients notice later that the broker was killed.
 pub(super) fn reset_key(folder: &mut Folder<'_>) -> Result<ResetKey, CertificatesError> {
     let parsed = folder.read("reset.key")?.and_then(|text| blake3::Hash::from_hex(text.trim()).ok());
     if let Some(key) = parsed {
@@ -82,7 +84,7 @@ pub(super) fn reset_key(folder: &mut Folder<'_>) -> Result<ResetKey, Certificate
     Ok(ResetKey(key))
 }
 
-/// Makes an authority in place of the one that is there, if any is.
+/// Creates a certificate authority, replacing any existing one.
 pub(super) fn create_authority(folder: &mut Folder<'_>) -> Result<Authority, CertificatesError> {
     let authority = Authority::create()?;
     folder.replace("authority.key", authority.key_pem(), Secrecy::Key);
@@ -101,7 +103,7 @@ fn open(folder: &Folder<'_>, pem: String) -> Result<Authority, CertificatesError
     Authority::from_pem(pem, &key).map_err(|error| unusable(error.0))
 }
 
-/// Makes the certificate `file` and its key, unless they are there and fit.
+/// Creates the certificate `file` and its key, unless valid ones exist.
 pub(super) fn ensure_leaf(
     authority: &Authority,
     folder: &mut Folder<'_>,

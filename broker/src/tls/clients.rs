@@ -1,7 +1,8 @@
-//! TLS for client connections: version 1.3 alone, and no early data.
+//! TLS for client connections: version 1.3 only, without early data.
 //!
-//! Brokers that want to join connect to the same port and have no certificate yet, and TLS cannot demand one of some and not of others. So
-//! the handshake demands none, and clients without one are rejected right after it, unless anonymous clients are allowed.
+//! Joining brokers connect to the same port and have no certificate yet, and TLS cannot require one from only
+//! some peers. So the handshake requires none, and clients without one are rejected right after it, unless
+//! anonymous clients are allowed.
 
 use std::sync::Arc;
 
@@ -20,10 +21,11 @@ use super::issuers::{TlsError, provider};
 use super::trust::Trust;
 use super::verifier::Verifier;
 
-/// Who a client without a certificate is, where such are let in.
+/// The principal of clients without a certificate.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
-/// The server's side of client connections, which presents `certificate` as it is at the time.
+/// Returns the server configuration for client connections. Each handshake presents the current
+/// `certificate`.
 pub(crate) fn server_config(
     trust: Arc<Trust>,
     certificate: Arc<BrokerCertificate>,
@@ -40,25 +42,25 @@ pub(crate) fn server_config(
     Ok(Arc::new(QuicServerConfig::try_from(config)?))
 }
 
-/// Whether the other end of an established connection wants to join the cluster.
+/// Returns whether the peer is a broker that wants to join the cluster.
 pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
 }
 
-/// The certificates that the other end of an established connection has shown.
+/// Returns the certificates that the peer presented.
 pub(crate) fn chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     connection.peer_identity().and_then(|chain| chain.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
-/// Verifies a client's certificate.
+/// Returns the verifier for client certificates.
 pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
     Verifier::new(is_mandatory, move |chain| {
         trust.identify(chain.leaf, chain.intermediates, chain.now).map(drop)
     })
 }
 
-/// Shows clients an external certificate that has the name which they connect by, or else the cluster's.
+/// Presents the external certificate if it has the name that the client connects to, or else the cluster's.
 #[derive(Debug)]
 pub(super) struct Shown {
     pub(super) trust: Arc<Trust>,
@@ -67,7 +69,7 @@ pub(super) struct Shown {
 
 impl ResolvesServerCert for Shown {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // A joining broker knows only the cluster's authority, from its token.
+        // A joining broker trusts only the cluster's authority, which its token pins.
         let is_joining = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_JOIN));
         let own = self.certificate.current.load_full();
         let external =
@@ -76,7 +78,7 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-/// The broker's certificate of the cluster's authority. It can be replaced while the broker runs.
+/// The broker's certificate from the cluster's authority. It can be replaced while the broker runs.
 #[derive(Debug)]
 pub(crate) struct BrokerCertificate {
     current: ArcSwap<CertifiedKey>,
@@ -87,7 +89,7 @@ impl BrokerCertificate {
         Ok(BrokerCertificate { current: ArcSwap::from_pointee(certified(identity, authority_pem)?) })
     }
 
-    /// Shows another one to whoever connects from now on.
+    /// Replaces the certificate for new connections.
     pub(crate) fn replace(&self, identity: &Identity, authority_pem: &str) -> Result<(), TlsError> {
         self.current.store(Arc::new(certified(identity, authority_pem)?));
         Ok(())
@@ -115,7 +117,7 @@ impl ResolvesServerCert for BrokerCertificate {
     }
 }
 
-/// The authority is shown behind the certificate, because joining brokers must see it.
+/// Appends the authority to the chain, because joining brokers check its fingerprint.
 fn certified(identity: &Identity, authority_pem: &str) -> Result<CertifiedKey, TlsError> {
     let authority = CertificateDer::from_pem_slice(authority_pem.as_bytes())?;
     let chain = vec![CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())?, authority];

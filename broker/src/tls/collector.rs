@@ -1,4 +1,4 @@
-//! TLS to a collector of traces, which has no certificate of the cluster's authority.
+//! TLS for connections to a trace collector, whose certificate is not from the cluster's authority.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Certificates of an authority outside the cluster, such as a company's: files that the operator provides and replaces.
+//! Certificates from an external authority, such as a company's, in files that the operator provides and
+//! replaces.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -19,15 +20,15 @@ use super::roots::Bundle;
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The files of an authority outside the cluster. They are read again when they change.
+/// The files of an external certificate authority. They are reloaded when they change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ExternalTls {
-    /// The certificate chain and the key that clients are shown if they connect by one of its names.
+    /// The certificate chain and key to present to clients that connect to one of its names.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// Authorities whose certificates clients may log in with, beside the cluster's.
+    /// The authorities whose client certificates are accepted, beside the cluster's.
     pub client_authorities: Option<PathBuf>,
-    /// Where such a certificate names its principal.
+    /// The field of such a certificate that names the principal.
     pub principal: PrincipalRule,
 }
 
@@ -47,18 +48,18 @@ pub enum PrincipalRule {
     Uri,
 }
 
-/// What the files hold.
+/// The loaded contents of the [`ExternalTls`] files.
 #[derive(Debug, Default)]
 pub(crate) struct External {
     identity: Option<Arc<CertifiedKey>>,
-    /// The rest of the identity's chain: new profiles trust it.
+    /// The issuers in the identity's chain. New client profiles trust them.
     pub(crate) issuers_pem: String,
     pub(super) client_issuers: Option<Issuers>,
     principal: PrincipalRule,
 }
 
 impl External {
-    /// Blocking. No error quotes a file, because any of them may hold a key.
+    /// Loads the files. No error quotes one, because any of them may hold a key. Blocking.
     pub(crate) fn load(files: &ExternalTls) -> Result<External, CertificatesError> {
         let mut external = External { principal: files.principal, ..External::default() };
         if let Some((certificate, key)) = &files.identity {
@@ -101,18 +102,18 @@ impl External {
         }
     }
 
-    /// Whether both show clients the same chain.
+    /// Returns whether both present the same chain to clients.
     pub(crate) fn has_chain_of(&self, other: &External) -> bool {
         self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }
 
-    /// The certificate that clients are shown.
+    /// Returns the certificate that is presented to clients.
     pub(crate) fn certificate(&self) -> Option<Parsed> {
         Parsed::from_der(self.identity.as_ref()?.cert.first()?)
     }
 
-    /// The identity for a client that connects by this name. Clients that connect by an address send none: they get it if it has every
-    /// address of `own`, the certificate of the cluster's authority.
+    /// Returns the external identity if it covers this server name. Clients that connect to an IP address
+    /// send no name; they get it if it has every non-loopback address of `own`, the cluster's certificate.
     pub(super) fn identity_for(&self, name: Option<&str>, own: &CertifiedKey) -> Option<Arc<CertifiedKey>> {
         let identity = self.identity.as_ref()?;
         let is_named = match name {
@@ -143,7 +144,7 @@ impl External {
     }
 }
 
-/// At least one, each as PEM. A key in the same file is left out.
+/// Reads at least one certificate, each as PEM. Skips a key in the same file.
 fn read_certificates(path: &Path) -> Result<Vec<String>, CertificatesError> {
     let text = read(path)?;
     let blocks = text.split_inclusive(CERTIFICATE_END).filter(|block| block.ends_with(CERTIFICATE_END));
@@ -172,7 +173,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificatesError> {
     })
 }
 
-/// Without a byte-order mark, indentation and carriage returns.
+/// Reads a text file, and strips byte-order mark, indentation and carriage returns.
 fn read(path: &Path) -> Result<String, CertificatesError> {
     let failed = |source| CertificatesError::File { path: path.to_owned(), source };
     let about = fs::metadata(path).map_err(failed)?;

@@ -1,7 +1,7 @@
-//! A folder of small files of which some are secret: read one by one, replaced together.
+//! A directory of certificate and key files, which are read singly and replaced together.
 //!
-//! A new file is there whole or not at all, also after a power loss. Keys are durable before any certificate is in its
-//! place: a certificate without its key would be of no use to anybody.
+//! Each file is replaced atomically, even across a power loss. Keys become durable before certificates,
+//! because a certificate is useless without its key.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,14 +14,13 @@ use super::certificates::CertificatesError;
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// What a file holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Secrecy {
     Key,
     Certificate,
 }
 
-/// The folder, and what is to be replaced in it.
+/// The directory, and the pending replacements.
 pub(super) struct Folder<'a> {
     path: &'a Path,
     replaced: Vec<Replaced>,
@@ -34,7 +33,7 @@ struct Replaced {
 }
 
 impl<'a> Folder<'a> {
-    /// Makes the folder if there is none.
+    /// Creates the directory if needed.
     pub(super) fn open(path: &'a Path) -> Result<Folder<'a>, CertificatesError> {
         let folder = Folder { path, replaced: Vec::new() };
         DirBuilder::new()
@@ -49,7 +48,7 @@ impl<'a> Folder<'a> {
         self.path.join(name)
     }
 
-    /// `None` if there is no such file.
+    /// Returns `None` if the file does not exist.
     pub(super) fn read(&self, name: &str) -> Result<Option<String>, CertificatesError> {
         match fs::read_to_string(self.path(name)) {
             Ok(text) => Ok(Some(text)),
@@ -58,12 +57,12 @@ impl<'a> Folder<'a> {
         }
     }
 
-    /// Has a file replaced by [`Folder::store`].
+    /// Queues a replacement for [`Folder::store`].
     pub(super) fn replace(&mut self, name: impl Into<String>, text: impl Into<String>, secrecy: Secrecy) {
         self.replaced.push(Replaced { name: name.into(), text: text.into(), secrecy });
     }
 
-    /// Replaces what is to be. Files are written side by side, since the disk syncs many as fast as one.
+    /// Writes the pending replacements, in parallel, because the disk syncs many files as fast as one.
     pub(super) fn store(self) -> Result<(), CertificatesError> {
         if self.replaced.is_empty() {
             return Ok(());
@@ -80,12 +79,12 @@ impl<'a> Folder<'a> {
         for secrecy in [Secrecy::Key, Secrecy::Certificate] {
             self.put_in_place(secrecy)?;
         }
-        // The folder may be new itself.
+        // The directory itself may be new.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync_dir(parent.unwrap_or(Path::new("."))).map_err(|error| self.failed(error))
     }
 
-    /// Removes a file, if it is there; durable when this returns.
+    /// Durably removes a file, if it exists.
     pub(super) fn remove(&self, name: &str) -> Result<(), CertificatesError> {
         match fs::remove_file(self.path(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -105,7 +104,7 @@ impl<'a> Folder<'a> {
 
     fn write_new(&self, file: &Replaced) -> io::Result<()> {
         let path = self.path(&new_name(&file.name));
-        // One left over from a crash may have another mode.
+        // A file left over from a crash may have other permissions.
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -1,6 +1,6 @@
-//! A set of authorities that certificates are verified against.
+//! A set of trusted certificate authorities.
 //!
-//! The provider of cryptography is passed explicitly everywhere: a broker inside another program must neither depend on the process's
+//! The crypto provider is always passed explicitly: an embedded broker must neither depend on the process's
 //! default nor set it.
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub enum TlsError {
     /// The authority cannot verify clients.
     #[error("the authority cannot be used to verify clients: {0}")]
     Verifier(#[from] VerifierBuilderError),
-    /// The provider lacks what QUIC needs.
+    /// The provider lacks QUIC's initial cipher suite.
     #[error("TLS lacks the cipher that QUIC starts with: {0}")]
     Quic(#[from] NoInitialCipherSuite),
 }
@@ -33,7 +33,7 @@ pub enum TlsError {
 #[derive(Debug)]
 pub(super) struct Issuers {
     pub(super) roots: Arc<RootCertStore>,
-    /// Verifies the side that connects.
+    /// Verifies client certificates.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 
@@ -49,7 +49,7 @@ impl Issuers {
     }
 }
 
-/// The provider with the suites in the order of their speed: AES-128-GCM first.
+/// Returns the crypto provider, with the fastest cipher suite first: AES-128-GCM.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(quire_quic::provider())
 }

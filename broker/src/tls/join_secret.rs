@@ -11,7 +11,7 @@ use quinn::Connection;
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct JoinSecret([u8; 32]);
 
-/// The end of a connection that makes a proof. The two proofs differ, so that one end cannot return the other's.
+/// The side that sends a proof. The two proofs differ, so that one side cannot echo the other's.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Prover {
     Client,
@@ -30,7 +30,7 @@ impl JoinSecret {
         })
     }
 
-    /// The proof for an established connection.
+    /// Computes the proof for an established connection.
     pub(crate) fn prove(&self, prover: Prover, connection: &Connection) -> blake3::Hash {
         let context: &[u8] = match prover {
             Prover::Client => b"client",
@@ -43,12 +43,13 @@ impl JoinSecret {
         blake3::keyed_hash(&self.0, &exported)
     }
 
-    /// Compares in constant time.
+    /// Checks a proof in constant time.
     pub(crate) fn verify(&self, prover: Prover, connection: &Connection, proof: &[u8]) -> bool {
         self.prove(prover, connection) == *proof
     }
 
-    /// The hash under which the metadata keep one attempt to join. No join token has this hash, so the nonce alone admits no broker.
+    /// Returns the hash that identifies one join attempt in the metadata. No join token has this hash, so the
+    /// nonce alone admits no broker.
     pub(crate) fn token_hash(&self, nonce: &[u8]) -> [u8; 32] {
         let key = blake3::derive_key("quire 2026-12-26 attempt of a member to join", &self.0);
         *blake3::keyed_hash(&key, nonce).as_bytes()
@@ -56,7 +57,6 @@ impl JoinSecret {
 }
 
 impl fmt::Debug for JoinSecret {
-    /// Without the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinSecret")
     }

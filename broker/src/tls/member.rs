@@ -1,15 +1,16 @@
-//! The certificates of a cluster's broker, and the keys beside them, in the folder `tls` of its data directory.
+//! A broker's certificates and keys, in the folder `tls` of its data directory.
 //!
-//! | file | what |
+//! | file | content |
 //! |---|---|
-//! | `authority.pem` | the cluster's authority; two during a rotation |
-//! | `broker.pem`, `broker.key` | who this broker is, to clients and to other brokers |
-//! | `client.pem`, `client.key` | an administrator's, for tools on this machine |
-//! | `seal.key` | what the authority's key is sealed under in the metadata; on controllers, unless a passphrase is used |
-//! | `authority.key` | at the founder, until the metadata holds it sealed |
+//! | `authority.pem` | the cluster's certificate authority; two during a rotation |
+//! | `broker.pem`, `broker.key` | this broker's identity, for clients and other brokers |
+//! | `client.pem`, `client.key` | an administrator's identity, for local tools |
+//! | `seal.key` | encrypts the authority's key in the metadata; on controllers, unless a passphrase is used |
+//! | `authority.key` | on the first broker, until the metadata stores it encrypted |
 //! | `reset.key` | see `reset.rs` |
 //!
-//! A joining broker's keys are durable before it asks, so that it asks with the same ones after a crash.
+//! A joining broker's keys are durable before it sends its request, so that it retries with the same ones
+//! after a crash.
 
 use std::path::Path;
 
@@ -25,35 +26,35 @@ use crate::net::reset::ResetKey;
 use crate::random::random;
 use quire_protocol::BrokerId;
 
-/// What a member of a cluster has.
+/// The certificates and keys of a cluster member.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) authority_pem: String,
     pub(crate) broker: Identity,
     pub(crate) client: Identity,
     pub(crate) reset_key: ResetKey,
-    /// What this broker can unseal the authority with.
+    /// Decrypts the certificate authority in the metadata.
     pub(crate) seal_key: Option<SealKey>,
-    /// The authority's own key, while the metadata does not hold it yet.
+    /// The authority's private key, until the metadata stores it.
     pub(crate) authority_key_pem: Option<String>,
 }
 
-/// The keys that a joining broker asks to have certified.
+/// The public keys for which a joining broker requests certificates.
 pub(crate) struct JoiningKeys {
     pub(crate) broker: PublicKey,
     pub(crate) client: PublicKey,
 }
 
-/// The authority that a founder finds in its folder.
+/// Whether clients may already trust an authority that a founding broker finds on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Before {
-    /// Nobody relies on it yet: an interrupted start left it.
+    /// An interrupted start left it, so it may be replaced.
     Nothing,
-    /// Clients trust it: without it they could not connect any more.
+    /// Clients trust it, and could not connect if it were replaced.
     Served,
 }
 
-/// Makes what the founder of a cluster has, and keeps what is there. Called again after a crash, it goes on.
+/// Creates the missing certificates and keys of a cluster's first broker. Safe to repeat after a crash.
 pub(crate) fn found(
     dir: &Path,
     broker: BrokerId,
@@ -76,7 +77,7 @@ pub(crate) fn found(
     folder.store()
 }
 
-/// The keys to join with; made and durable when this returns, if they were not there.
+/// Returns the keys to join with. Missing ones are created and synced first.
 pub(crate) fn joining_keys(dir: &Path) -> Result<JoiningKeys, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let keys = JoiningKeys {
@@ -96,17 +97,17 @@ fn joining_key(folder: &mut Folder<'_>, file: &str) -> Result<PublicKey, Certifi
     Ok(PublicKey::of(&key))
 }
 
-/// What a cluster gave a broker that joined.
+/// The certificates that a joining broker received from the cluster.
 #[derive(Debug)]
 pub(crate) struct Joined<'a> {
     pub(crate) authority_pem: &'a str,
     pub(crate) broker_certificate_pem: &'a str,
     pub(crate) client_certificate_pem: &'a str,
-    /// Empty if it gave none.
+    /// Empty if the cluster sent none.
     pub(crate) seal_key: &'a [u8],
 }
 
-/// Keeps what the cluster gave, beside the keys it was asked with.
+/// Stores the received certificates beside their keys.
 pub(crate) fn keep_joined(dir: &Path, joined: &Joined<'_>) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     if !joined.seal_key.is_empty() {
@@ -118,10 +119,10 @@ pub(crate) fn keep_joined(dir: &Path, joined: &Joined<'_>) -> Result<(), Certifi
     folder.store()
 }
 
-/// Reads what a member has.
+/// Reads the broker's certificates and keys.
 ///
 /// # Errors
-/// If a file that can not be made again is missing: the cluster has to let the broker in anew.
+/// If a file that cannot be recreated is missing. The broker must then join again.
 pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<Member, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let read =
@@ -146,12 +147,12 @@ pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<Member, Certi
     Ok(member)
 }
 
-/// Forgets the authority's own key, which the metadata holds sealed by now.
+/// Deletes the authority's key file, once the metadata stores the key encrypted.
 pub(crate) fn forget_authority_key(dir: &Path) -> Result<(), CertificatesError> {
     Folder::open(dir)?.remove("authority.key")
 }
 
-/// Stores what differs between `before` and `now`.
+/// Stores the files that differ between `before` and `now`.
 pub(crate) fn keep_renewed(dir: &Path, before: &Member, now: &Member) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     if before.authority_pem != now.authority_pem {

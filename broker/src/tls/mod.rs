@@ -1,4 +1,4 @@
-//! Certificates: who signs them, what they say, where they are kept, and how connections are checked with them.
+//! Certificates: signing, parsing, storage and verification.
 
 pub(crate) mod authority;
 pub(crate) mod certificates;

@@ -1,4 +1,4 @@
-//! What a certificate says. Its signature is not checked here.
+//! Parses the fields of a certificate. Does not check its signature.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-/// A serial number of this length ends in a series.
+/// A serial number of this length ends in the user's [`Series`], by which certificates are revoked.
 pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
 
 /// The fields of a certificate that brokers use.
 #[derive(Debug, Clone)]
 pub(crate) struct Parsed {
     pub(crate) common_name: Option<String>,
-    /// The common name of its authority.
+    /// The common name of the issuing authority.
     pub(crate) issuer: String,
     /// Host names and addresses.
     pub(crate) hosts: Vec<String>,
@@ -53,18 +53,18 @@ impl Parsed {
         })
     }
 
-    /// The first certificate of the text.
+    /// Parses the first certificate in the text.
     pub(crate) fn from_pem(pem: &str) -> Option<Parsed> {
         Parsed::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
     }
 
-    /// Meaningful in certificates of the cluster's authority.
+    /// Returns the series in the serial number. Only certificates of the cluster's authority have one.
     pub(crate) fn series(&self) -> Series {
         let end = self.serial.last_chunk().filter(|_| self.serial.len() == SERIAL_WITH_SERIES_LEN);
         end.map(|end| Series(u64::from_be_bytes(*end))).unwrap_or_default()
     }
 
-    /// Also if it has expired.
+    /// Also true if it has already expired.
     pub(crate) fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
         self.expires_at.0.saturating_sub(now.0) < time.as_millis() as i64
     }

@@ -1,4 +1,4 @@
-//! Derives what SCRAM (RFC 5802) keeps of a password. The password is taken byte for byte, as Kafka's clients take it.
+//! Derives the stored SCRAM credentials (RFC 5802). Passwords are not normalized, as in Kafka's clients.
 
 use std::num::NonZeroU32;
 
@@ -7,7 +7,7 @@ use quire_engine::controller::logins::{Password, ScramKeys};
 
 use crate::random::random;
 
-/// Within the range that Kafka allows. Clients compute them for every connection.
+/// The PBKDF2 iterations, within the range that Kafka allows. Clients compute them for every connection.
 pub(crate) const ITERATIONS: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
 pub(crate) const SALT_LEN: usize = 24;
 
@@ -18,7 +18,7 @@ pub(crate) enum Hash {
     Sha512,
 }
 
-/// With a new salt. Takes some milliseconds.
+/// Derives credentials with a new salt. Takes some milliseconds.
 pub(crate) fn derive(password: &[u8]) -> Password {
     let salt = random::<SALT_LEN>().to_vec();
     let [sha256, sha512] = [Hash::Sha256, Hash::Sha512].map(|hash| hash.keys(password, &salt, ITERATIONS));
@@ -37,7 +37,7 @@ impl Hash {
         self.client_keys(password, salt, iterations).1
     }
 
-    /// Also the key that only the client has.
+    /// Returns the ClientKey along with the stored keys.
     pub(crate) fn client_keys(
         self,
         password: &[u8],

@@ -1,8 +1,8 @@
-//! TLS between brokers: both sides show a certificate of the cluster's authority, and a broker's certificate alone will do.
+//! Mutual TLS between brokers. Both sides must present a broker certificate from the cluster's authority.
 //!
-//! Which broker it is says the common name, `broker-<id>`, and nothing else: host names are the operators' to choose, and
-//! one that reads like another broker must not make its holder that broker. A client's certificate may have any common
-//! name, but can not be used by a server, and a peer's must.
+//! Only the common name, `broker-<id>`, identifies the broker. Operators choose host names, so those must not
+//! let one broker pose as another. A client certificate may have any common name, but lacks the server usage
+//! that a peer's must have.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,19 +26,19 @@ use super::verifier::{PresentedChain, Verifier};
 
 const NAME_PREFIX: &str = "broker-";
 
-/// The common name of a broker's certificate, and the server name that it is called by.
+/// Returns the common name of a broker's certificate, which is also its TLS server name.
 pub(crate) fn broker_name(broker: BrokerId) -> String {
     format!("{NAME_PREFIX}{}", broker.0)
 }
 
-/// The broker that a common name stands for.
+/// Parses a common name as a broker id.
 pub(crate) fn broker_named(name: &str) -> Option<BrokerId> {
     let id = name.strip_prefix(NAME_PREFIX)?.parse().ok().map(BrokerId)?;
-    // "broker-+1" and "broker-01" are nobody.
+    // Reject "broker-+1" and "broker-01".
     (broker_name(id) == name).then_some(id)
 }
 
-/// What a broker's certificate says. Other brokers call it and are called by it.
+/// Returns the subject of a broker's certificate, valid for both TLS server and client.
 pub(crate) fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
     Subject {
         principal: broker_name(broker),
@@ -48,18 +48,18 @@ pub(crate) fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
     }
 }
 
-/// Who a certificate makes its holder among brokers.
+/// The broker id and the serial number in a peer's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerIdentity {
     pub(crate) broker: BrokerId,
     pub(crate) serial: Serial,
 }
 
-/// The number that tells the certificates of an authority apart.
+/// A certificate's serial number.
 pub(crate) type Serial = Vec<u8>;
 
 impl PeerIdentity {
-    /// `None` if it is no broker's certificate. Its signature is not looked at.
+    /// Returns `None` unless it is a broker certificate. Does not check the signature.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<PeerIdentity> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let usage = parsed.extended_key_usage().ok().flatten()?.value;
@@ -72,19 +72,19 @@ impl PeerIdentity {
         names.next().is_none().then_some(PeerIdentity { broker, serial })
     }
 
-    /// Who is at the other end of an established connection.
+    /// Returns the identity of an established connection's peer.
     pub(crate) fn of_connection(connection: &quinn::Connection) -> Option<PeerIdentity> {
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         PeerIdentity::of(chain.first()?)
     }
 }
 
-/// The certificates that are valid no more, as committed; shared by all that verify.
+/// The serial numbers of revoked broker certificates, from the committed metadata. All verifiers share them.
 #[derive(Debug, Default)]
 pub(crate) struct Revoked(ArcSwap<BTreeSet<Serial>>);
 
 impl Revoked {
-    /// Whether that is another list than before.
+    /// Replaces the set, and returns whether it changed.
     pub(crate) fn replace(&self, serials: BTreeSet<Serial>) -> bool {
         let is_news = **self.0.load() != serials;
         if is_news {
@@ -98,7 +98,7 @@ impl Revoked {
     }
 }
 
-/// Both sides of TLS between brokers.
+/// The server and client configurations for connections between brokers.
 pub(crate) struct PeerTls {
     pub(crate) server: Arc<QuicServerConfig>,
     pub(crate) client: Arc<QuicClientConfig>,
@@ -111,7 +111,7 @@ impl fmt::Debug for PeerTls {
 }
 
 impl PeerTls {
-    /// Each handshake uses `trust`, `certificate` and `revoked` as they are at the time.
+    /// Each handshake uses the current `trust`, `certificate` and `revoked`.
     pub(crate) fn new(
         trust: &Arc<Trust>,
         certificate: &Arc<BrokerCertificate>,

@@ -1,4 +1,4 @@
-//! When certificates and authorities are replaced.
+//! Decides when certificates are renewed and the certificate authority is rotated.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use super::authority::{self, AUTHORITY_LIFE, LEAF_LIFE, PublicKey, RENEWAL_GRACE
 use super::certificates::Identity;
 use super::signer::{Sealed, SignError, Signer};
 
-/// Brokers replace their certificates at once after a switch. This covers one that died just then and is not fenced yet.
+/// How long the old authority stays trusted after a switch. Brokers replace their certificates at once; this
+/// covers one that died just then and is not fenced yet.
 const SWITCH_TIME: Duration = Duration::from_secs(300);
 
 /// A step of the authority's rotation.
@@ -20,8 +21,8 @@ pub(crate) enum Step {
     End,
 }
 
-/// The step that a cluster takes by itself now. It switches only when no certificate of the old authority can be renewed any more, so
-/// that no profile with one is locked out by it.
+/// Returns the automatic rotation step that is due. The switch waits until no certificate of the old
+/// authority can still be renewed, so that it locks out no client.
 pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
     let ms = |time: Duration| time.as_millis() as i64;
     let (step, due_at) = match rotation {
@@ -36,13 +37,13 @@ pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: 
     (now.0 >= due_at).then_some(step)
 }
 
-/// Whether an identity must be replaced. The reason is logged.
+/// Returns whether a certificate must be renewed, and logs the reason.
 pub(crate) fn is_due(identity: &Identity, subject: &Subject, authority: &str) -> bool {
     let why = subject.refuse(&identity.certificate_pem, &identity.key_pem, authority);
     why.inspect(|why| tracing::debug!(principal = subject.principal, why, "a certificate is due")).is_some()
 }
 
-/// A new key with its certificate. Blocking.
+/// Creates a key and signs its certificate. Blocking.
 pub(crate) fn new_identity(signer: &Signer, by: &Sealed, subject: &Subject) -> Result<Identity, SignError> {
     let key = authority::new_key()?;
     let certificate_pem = signer.sign(by, subject, &PublicKey::of(&key))?;

@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Certificates in any order. Those that cannot be read are left out.
+/// Certificates in any order. Unparsable ones are skipped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Bundle(Vec<Entry>);
 
@@ -36,12 +36,13 @@ impl Bundle {
         Bundle(certificates.iter().filter_map(|der| Entry::read(der)).collect())
     }
 
-    /// The roots that this machine trusts. Blocking.
+    /// Loads the system's trusted roots. Blocking.
     pub(crate) fn of_system() -> Bundle {
         Bundle::from_der(&rustls_native_certs::load_native_certs().certs)
     }
 
-    /// The issuer at which this chain breaks off, if it leads to no root in `trusted`. The server's certificate is the first.
+    /// Returns the missing issuer, if this chain leads to no root in `trusted`. The server's certificate must
+    /// be first.
     pub(crate) fn missing_root(&self, trusted: &Bundle) -> Option<String> {
         self.follow(self.0.first()?, trusted).err()
     }
@@ -51,7 +52,7 @@ impl Bundle {
         self.0.iter().find_map(|entry| self.follow(entry, self).err())
     }
 
-    /// The roots in `store` that complete the chains of these trusted certificates, as PEM.
+    /// Returns, as PEM, the roots in `store` that complete the chains of these trusted certificates.
     pub(crate) fn roots_in(&self, store: &Bundle) -> String {
         let open = self.0.iter().filter(|entry| self.follow(entry, self).is_err());
         let mut roots: Vec<_> =
@@ -61,7 +62,8 @@ impl Bundle {
         roots.concat()
     }
 
-    /// Follows issuers to a root in `trusted`. A root is looked for at each step, because a chain may go on with a cross-signed copy.
+    /// Follows issuers to a root in `trusted`. Checks for a root at each step, because a chain may continue
+    /// with a cross-signed copy.
     fn follow<'a>(&'a self, mut entry: &'a Entry, trusted: &'a Bundle) -> Result<&'a Entry, String> {
         let all = || self.0.iter().chain(&trusted.0);
         // Bounded, because authorities may sign each other.

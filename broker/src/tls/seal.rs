@@ -1,11 +1,11 @@
-//! The authority's key as it travels in the metadata: sealed, so that a copy of the metadata signs nothing.
+//! Encrypts (seals) the certificate authority's key, so that a copy of the metadata cannot sign certificates.
 //!
 //! ```text
 //! | version | kind | salt 16 | nonce 12 | certificate length u32 | certificate PEM … | sealed key PEM … tag 16 |
 //! ```
 //! Sealed with AES-256-GCM under a key that each controller holds in its data directory (kind 0), or one that is derived
-//! from a passphrase with PBKDF2 (kind 1), which alone survives a stolen disk. What stands before the sealed key, and the
-//! cluster's id, are authenticated with it.
+//! from a passphrase with PBKDF2 (kind 1), which is safe even if a disk is stolen. The bytes before the sealed key,
+//! and the cluster's id, are authenticated as associated data.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::pbkdf2;
@@ -20,22 +20,22 @@ const SALT_LEN: usize = 16;
 const NONCE_LEN: usize = 12;
 const KEY_LEN: usize = 32;
 const PREFIX_LEN: usize = 2 + SALT_LEN + NONCE_LEN + 4;
-/// As OWASP recommends for SHA-256: some tenths of a second.
+/// The PBKDF2 iterations that OWASP recommends for SHA-256: some tenths of a second.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
 
-/// What the authority's key is sealed under.
+/// The secret that encrypts the certificate authority's key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum SealKey {
-    /// Held in the data directory of each controller.
+    /// A key stored in each controller's data directory.
     Held([u8; KEY_LEN]),
-    /// Known to whoever starts a controller.
+    /// A passphrase given to each controller at startup.
     Passphrase(String),
 }
 
-/// The authority can not be had from the metadata here.
+/// This broker cannot decrypt the authority in the metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UnsealError {
-    /// It is not what was sealed, or not of this version.
+    /// The data is damaged, or from a later version.
     #[error("the cluster's authority is damaged in the metadata: {0}")]
     Damaged(&'static str),
     /// This broker has a key where a passphrase is needed.
@@ -44,13 +44,12 @@ pub(crate) enum UnsealError {
     /// This broker has a passphrase, or nothing, where a key is needed.
     #[error("this broker does not hold the key that the authority's key is sealed under")]
     NeedsKey,
-    /// It has the wrong one.
+    /// The key or passphrase is wrong.
     #[error("the authority's key cannot be unsealed: the passphrase or the key is another one")]
     Wrong,
 }
 
 impl fmt::Debug for SealKey {
-    /// Without what is secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             SealKey::Held(_) => "Held",
@@ -81,7 +80,7 @@ impl SealKey {
     }
 }
 
-/// Seals an authority for the metadata of this cluster. Takes its time under a passphrase.
+/// Encrypts an authority for this cluster's metadata. Slow with a passphrase.
 pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Vec<u8> {
     let (salt, nonce) = (random::<SALT_LEN>(), random::<NONCE_LEN>());
     let mut sealed = vec![VERSION, key.kind()];
@@ -98,14 +97,14 @@ pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Ve
     sealed
 }
 
-/// The certificate of a sealed authority, which needs no key.
+/// Returns the certificate of a sealed authority, which is not encrypted.
 pub(crate) fn certificate(sealed: &[u8]) -> Option<&str> {
     let (prefix, rest) = sealed.split_first_chunk::<PREFIX_LEN>()?;
     let length = u32::from_le_bytes(*prefix.last_chunk()?) as usize;
     str::from_utf8(rest.get(..length)?).ok()
 }
 
-/// The authority that was sealed. Takes its time under a passphrase.
+/// Decrypts an authority. Slow with a passphrase.
 pub(crate) fn unseal(
     sealed: &[u8],
     key: Option<&SealKey>,

@@ -1,4 +1,4 @@
-//! Signs with the authorities that the metadata hold sealed.
+//! Signs certificates with the authorities whose keys the metadata stores encrypted.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,18 +10,18 @@ use super::authority::{Authority, PublicKey, Subject};
 use super::parsed::Parsed;
 use super::seal::{self, SealKey, UnsealError};
 
-/// The authorities of a cluster by their job. Outside a rotation they are one.
+/// The authorities that sign broker and client certificates. They differ only during a rotation.
 #[derive(Debug, Clone)]
 pub(crate) struct Authorities {
     pub(crate) of_brokers: Sealed,
     pub(crate) of_clients: Sealed,
-    /// Those that a broker's certificate may come from, `of_brokers` first.
+    /// The trusted issuers of broker certificates, `of_brokers` first.
     pub(crate) broker_issuers_pem: String,
-    /// Those that a client's certificate may come from.
+    /// The trusted issuers of client certificates.
     pub(crate) client_issuers_pem: String,
 }
 
-/// An authority in the metadata.
+/// An authority from the metadata, with its key still encrypted.
 #[derive(Debug, Clone)]
 pub(crate) struct Sealed {
     bytes: Arc<[u8]>,
@@ -30,7 +30,7 @@ pub(crate) struct Sealed {
     pub(crate) expires_at: Timestamp,
 }
 
-/// Why a certificate was not made.
+/// Why a certificate could not be signed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignError {
     #[error("the cluster has no authority yet")]
@@ -41,11 +41,11 @@ pub(crate) enum SignError {
     Make(#[from] rcgen::Error),
 }
 
-/// Holds what unseals the authorities. Its methods block.
+/// Decrypts authorities and signs with them. Its methods block.
 pub(crate) struct Signer {
     cluster_id: String,
     seal_key: Option<SealKey>,
-    /// The one used last, because unsealing under a passphrase is slow on purpose.
+    /// Caches the last authority, because decrypting with a passphrase is slow on purpose.
     unsealed: Mutex<Option<Arc<Authority>>>,
 }
 
@@ -84,14 +84,14 @@ impl Signer {
         Signer { cluster_id, seal_key, unsealed: Mutex::new(None) }
     }
 
-    /// The certificate as PEM.
+    /// Signs a certificate for `key`, and returns it as PEM.
     pub(crate) fn sign(&self, by: &Sealed, subject: &Subject, key: &PublicKey) -> Result<String, SignError> {
         Ok(self.unseal(by)?.sign(subject, key)?)
     }
 
-    /// A new authority, sealed as `current` is.
+    /// Creates a new authority, encrypted with the same key as `current`.
     pub(crate) fn successor(&self, current: &Sealed) -> Result<Arc<[u8]>, SignError> {
-        // A broker with a mistyped passphrase would seal one that no other can use.
+        // Check the key first: with a mistyped passphrase, no other broker could decrypt the result.
         self.unseal(current)?;
         let key = self.seal_key.as_ref().ok_or(UnsealError::NeedsKey)?;
         Ok(seal::seal(&Authority::create()?, key, &self.cluster_id).into())

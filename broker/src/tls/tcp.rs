@@ -1,4 +1,5 @@
-//! TLS over TCP, for Kafka's clients. Version 1.2 is allowed here alone, because older Java and .NET have no other.
+//! TLS over TCP, for Kafka clients. Only here is version 1.2 allowed, because older Java and .NET have no
+//! newer one.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::clients::{BrokerCertificate, Shown, verifier};
 use super::issuers::{self, Issuers, TlsError};
 use super::trust::Trust;
 
-/// The broker's side. It follows changes of the certificate and of what is trusted.
+/// Returns the server configuration. Each handshake uses the current certificate and trust.
 pub(crate) fn server_config(
     trust: &Arc<Trust>,
     certificate: &Arc<BrokerCertificate>,
@@ -28,7 +29,7 @@ pub(crate) fn server_config(
         trust: Arc::clone(trust),
         certificate: Arc::clone(certificate),
     }));
-    // The fastest suite, whatever the client prefers.
+    // Use the fastest suite, whatever the client prefers.
     config.ignore_client_order = true;
     // A resumed session would outlive its client's certificate.
     config.send_tls13_tickets = 0;
@@ -36,7 +37,7 @@ pub(crate) fn server_config(
     Arc::new(config)
 }
 
-/// A client's side, with its certificate and key if it shows one. All are PEM.
+/// Returns a client configuration, with an optional certificate and key. All arguments are PEM.
 pub(crate) fn client_config(
     authority: &str,
     identity: Option<(&str, &str)>,

@@ -1,7 +1,7 @@
-//! What is handed to a broker that is to join: how to know the cluster, and a secret that it takes once.
+//! Join tokens: the fingerprint of the cluster's certificate authority, and a single-use secret.
 //!
-//! `quire-join-1-<fingerprint>-<secret>`, both 32 hexadecimal digits: long enough that neither can be guessed or forged,
-//! short enough to be typed if it must.
+//! `quire-join-1-<fingerprint>-<secret>`, both 32 hexadecimal digits: too long to guess or forge, but short
+//! enough to type.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,25 +15,25 @@ use crate::random::random;
 const PREFIX: &str = "quire-join-1-";
 const LEN: usize = 16;
 
-/// The authority of a cluster, told by a hash of its certificate.
+/// A hash of the certificate of a cluster's authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint([u8; LEN]);
 
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The authority whose cluster is to be joined.
+    /// Identifies the certificate authority of the cluster to join.
     pub fingerprint: Fingerprint,
     pub(crate) secret: [u8; LEN],
 }
 
-/// Not a join token.
+/// The text is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It is something else.
+    /// It lacks the prefix.
     #[error("a join token begins with {PREFIX}")]
     Other,
-    /// It is cut short, or mistyped.
+    /// It is truncated or mistyped.
     #[error("the join token is incomplete or mistyped: two groups of 32 hexadecimal digits follow {PREFIX}")]
     Incomplete,
 }
@@ -45,25 +45,25 @@ impl Fingerprint {
         Fingerprint(bytes)
     }
 
-    /// `None` if it is no certificate.
+    /// Returns `None` if the text is not a certificate.
     pub(crate) fn of_pem(authority_pem: &str) -> Option<Fingerprint> {
         CertificateDer::from_pem_slice(authority_pem.as_bytes()).ok().map(|der| Fingerprint::of(&der))
     }
 }
 
 impl JoinToken {
-    /// A token with a new secret.
+    /// Generates a token with a new secret.
     pub(crate) fn draw(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
     }
 
-    /// What the metadata keeps of it.
+    /// Returns the hash that the metadata stores.
     pub(crate) fn hash(&self) -> [u8; 32] {
         hash(&self.secret)
     }
 }
 
-/// What the metadata keeps of a secret.
+/// Returns the hash of a secret that the metadata stores.
 pub(crate) fn hash(secret: &[u8]) -> [u8; 32] {
     blake3::derive_key("quire 2026-11-26 secret of a join token", secret)
 }
@@ -75,7 +75,6 @@ impl fmt::Display for Fingerprint {
 }
 
 impl fmt::Debug for JoinToken {
-    /// Without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinToken").field("fingerprint", &self.fingerprint).finish_non_exhaustive()
     }

@@ -1,4 +1,5 @@
-//! Whose certificates a broker accepts. That changes while it runs: authorities are rotated, and external ones are replaced.
+//! The certificate authorities that a broker trusts. They change at runtime, when the cluster's is rotated or
+//! an external one is replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::issuers::{Issuers, TlsError};
 use super::parsed::Parsed;
 use super::signer::Authorities;
 
-/// The trusted authorities.
+/// The trusted authorities for brokers and for clients.
 #[derive(Debug)]
 pub(crate) struct Trust {
     pub(super) of_brokers: ArcSwap<Issuers>,
@@ -25,7 +26,7 @@ pub(crate) struct Trust {
 #[derive(Debug)]
 pub(crate) struct Holder {
     pub(crate) principal: Option<String>,
-    /// One of the cluster's may have expired, for at most [`RENEWAL_GRACE`].
+    /// A certificate from the cluster's authority may have expired, by at most [`RENEWAL_GRACE`].
     pub(crate) certificate: Parsed,
     pub(crate) is_external: bool,
 }
@@ -40,7 +41,7 @@ impl Trust {
         })
     }
 
-    /// Holds for handshakes from now on.
+    /// Replaces the cluster's authorities for new handshakes.
     pub(crate) fn replace(&self, authorities: &Authorities) -> Result<(), TlsError> {
         self.of_brokers.store(Arc::new(Issuers::new(&authorities.broker_issuers_pem)?));
         self.of_clients.store(Arc::new(Issuers::new(&authorities.client_issuers_pem)?));

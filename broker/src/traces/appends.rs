@@ -1,7 +1,7 @@
-//! A span for each sampled `traceparent` in a produced batch, from the batch's arrival to its answer.
+//! Creates a span for each sampled `traceparent` in a produced batch, from its arrival to its response.
 //!
-//! Reading headers may mean decompressing the batch again. So a thread of its own reads a copy, while the batch
-//! is appended. The spans leave once both are done.
+//! Reading headers may mean decompressing the batch again, so a separate thread reads a copy while the batch
+//! is appended. The spans are exported once both are done.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::shard::ProduceReply;
 use crate::threads;
 
-/// Copies that wait to be read: their bytes, and their number.
+/// The limits for copies that wait to be read: total bytes, and count.
 const COPIED_BYTES_MAX: usize = 2 * limits::BATCH_BYTES_MAX;
 const COPIES_MAX: usize = 4096;
 /// A copy that waited longer is skipped: small batches may take long to decompress.
@@ -30,14 +30,14 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(2);
 /// A longer `tracestate` is left out.
 const STATE_BYTES_MAX: usize = 512;
 
-/// Follows batches.
+/// Traces produced batches.
 pub(crate) struct Tracer {
     copies: mpsc::Sender<Copied>,
     memory: Arc<Semaphore>,
     skipped: Counter,
 }
 
-/// One batch that is followed. Dropping it ends its spans.
+/// The trace of one batch. Dropping it ends its spans.
 pub(crate) struct AppendTrace {
     joint: Arc<Joint>,
     span: Span,
@@ -53,25 +53,27 @@ struct Copied {
     _memory: OwnedSemaphorePermit,
 }
 
-/// Where the reading and the answer meet. Dropping it exports the spans.
+/// Collects the results of the header scan and of the append. Dropping it exports the spans.
 #[derive(Default)]
 struct Joint {
     parents: OnceLock<BTreeMap<TraceParent, Traced>>,
     ended: OnceLock<(Span, Option<Offset>)>,
 }
 
-/// The records of a batch that have one parent.
+/// The records of a batch that share a parent span.
 struct Traced {
-    /// The place of the first one in the batch.
+    /// The index of the first such record in the batch.
     first: u64,
     count: u64,
     state: String,
-    /// Taken at once, so that the queue also bounds the spans that wait for an answer.
+    /// A slot in the export queue. Reserved early, so that the queue also bounds the spans that wait for a
+    /// response.
     place: mpsc::OwnedPermit<Span>,
 }
 
 impl Tracer {
-    /// `None` unless the `OTEL_` variables name a collector. The exporter can finish once the tracer is dropped.
+    /// Returns `None` unless the `OTEL_` variables name a collector. The exporter can finish once the tracer
+    /// is dropped.
     pub(crate) fn start(
         identity: &BrokerIdentity,
         metrics: &Metrics,
@@ -106,7 +108,8 @@ impl Tracer {
         Some((Tracer { copies, memory, skipped: metrics.trace_batches_skipped.clone() }, exporter))
     }
 
-    /// Each span of the batch is a copy of `span`. `None` if the reading is too far behind.
+    /// Starts tracing a batch, with `span` as the template for its spans. Returns `None` if the reader thread
+    /// is too far behind.
     pub(crate) fn follow(
         &self,
         header: BatchHeader,
@@ -152,10 +155,10 @@ impl Drop for AppendTrace {
 }
 
 impl Copied {
-    /// As far as the records can be read.
+    /// Groups the readable records by sampled parent.
     fn parents(&self, queue: &mpsc::Sender<Span>, dropped: &Counter) -> BTreeMap<TraceParent, Traced> {
         let (mut parents, mut last_dropped) = (BTreeMap::<_, Traced>::new(), None);
-        // The producer's base offset means nothing.
+        // Ignore the base offset that the producer sent.
         let records = Records::open(&BatchHeader { base_offset: Offset::ZERO, ..self.header }, &self.bytes);
         for record in records.into_iter().flatten().flatten() {
             let parent = value(&record.headers, TraceParent::HEADER).and_then(TraceParent::parse);
@@ -175,7 +178,7 @@ impl Copied {
     }
 }
 
-/// The last header of a name counts, as in Kafka's clients.
+/// Returns the value of the last header with this name, as Kafka's clients do.
 fn value<'a>(headers: &'a [Header], name: &str) -> Option<&'a [u8]> {
     headers.iter().rfind(|header| header.key.eq_ignore_ascii_case(name))?.value.as_deref()
 }

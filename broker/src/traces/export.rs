@@ -13,9 +13,9 @@ use super::settings::Settings;
 use crate::findings::{Check, Finding, Findings};
 use crate::random::random;
 
-/// The first pause before a retry; each further one is twice as long.
+/// The first retry backoff; it doubles with each retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Of a collector's own words.
+/// How much of a collector's error message is quoted.
 const MESSAGE_CHARS_MAX: usize = 200;
 
 /// A queue of spans, and the task that empties it.
@@ -25,7 +25,7 @@ pub struct Exporter {
     task: JoinHandle<()>,
 }
 
-/// Where an exporter reports how it fares.
+/// The findings and counters that an exporter reports to.
 pub(super) struct Reports {
     pub(super) findings: Findings,
     /// Names the process in a finding.
@@ -34,7 +34,7 @@ pub(super) struct Reports {
     pub(super) dropped: Counter,
 }
 
-/// Spans that the collector did not take.
+/// Spans that the collector did not accept, and the reason.
 #[derive(Debug, PartialEq, Eq)]
 struct Loss {
     spans: u64,
@@ -42,15 +42,16 @@ struct Loss {
 }
 
 impl Exporter {
-    /// For a command; `None` unless the `OTEL_` variables name a collector. An export takes at most `time_max`, and a failure is
-    /// logged as a warning.
+    /// Starts an exporter for a command; `None` unless the `OTEL_` variables name a collector. An export
+    /// takes at most `time_max`, and a failure is logged as a warning.
     pub fn of_command(time_max: Duration) -> Option<Exporter> {
         let (findings, who) = (Findings::default(), "this command".to_owned());
         let reports = Reports { findings, who, exported: Counter::noop(), dropped: Counter::noop() };
         Exporter::start(&[("service.name", "quire-cli")], time_max, reports)
     }
 
-    /// Wrong variables only turn traces off: they are often set for all programs of a machine.
+    /// Starts an exporter. Invalid variables only disable tracing, because they are often set for all
+    /// programs of a machine.
     pub(super) fn start(defaults: &[(&str, &str)], time_max: Duration, reports: Reports) -> Option<Exporter> {
         let settings = Settings::read(&|name| std::env::var(name).ok());
         let mut settings = settings.map_err(|why| reports.trouble(Some(why))).ok()??;
@@ -106,7 +107,7 @@ async fn run(settings: Settings, mut queue: mpsc::Receiver<Span>, reports: Repor
     }
 }
 
-/// Retries what OTLP allows to, until the timeout.
+/// Sends spans, and retries the failures that OTLP calls retryable until the timeout.
 async fn export(settings: &Settings, spans: Vec<Span>) -> Result<(), Loss> {
     let count = spans.len() as u64;
     let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
@@ -134,7 +135,7 @@ async fn export(settings: &Settings, spans: Vec<Span>) -> Result<(), Loss> {
     }
 }
 
-/// The part of a successful request that the collector did not keep.
+/// Returns the spans that a partial-success response rejects.
 fn rejected(body: &[u8], sent: u64) -> Option<Loss> {
     let partial = Response::decode(body).ok()?.partial_success.filter(|it| it.rejected_spans > 0)?;
     let message: String = partial.error_message.chars().take(MESSAGE_CHARS_MAX).collect();
@@ -160,7 +161,7 @@ mod tests {
 
     const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
-    /// Keeps the connection open until the client leaves.
+    /// Responds once the request starts to arrive, and keeps the connection open until the client closes it.
     async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
         let _ = stream.read_u8().await;
         let _ = stream.write_all(answer.as_bytes()).await;

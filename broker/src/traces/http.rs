@@ -1,4 +1,5 @@
-//! One POST to a collector: HTTP/1.1 on a connection of its own. Redirects and proxies are not followed.
+//! Posts to a collector over HTTP/1.1, with one connection per request. Redirects and proxies are not
+//! supported.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! listener ── copy of a batch ──► appends: finds the parents ──┐
-//!     └────── the batch's answer ──────────────────────────────┴─► export ─► http ─► collector
+//!     └────── the batch's response ────────────────────────────┴─► export ─► http ─► collector
 //! ```
 //! Both queues are bounded, and drop what does not fit: a producer never waits for a trace.
 
@@ -17,7 +17,7 @@ pub(crate) use appends::{AppendTrace, Tracer};
 pub use export::Exporter;
 pub use parent::TraceParent;
 
-/// Why the `OTEL_` variables of this process cannot be used, if so.
+/// Returns the error in this process's `OTEL_` variables, if any.
 pub fn variables_error() -> Option<String> {
     settings::Settings::read(&|name| std::env::var(name).ok()).err()
 }

@@ -117,7 +117,8 @@ impl Request {
 }
 
 impl Span {
-    /// Starts an operation on a topic, named by the conventions for messaging. It belongs to no trace yet.
+    /// Starts a span for an operation on a topic, named by OpenTelemetry's messaging conventions. It belongs
+    /// to no trace yet.
     pub fn begin(kind: i32, operation: &str, topic: &str) -> Span {
         let attributes = vec![
             Attribute::text("messaging.system", "quire"),
@@ -133,7 +134,7 @@ impl Span {
         }
     }
 
-    /// Places it in a trace.
+    /// Sets the trace id, span id and parent span id.
     #[must_use]
     pub fn identified(self, own: TraceParent, parent: Option<TraceParent>) -> Span {
         let parent_span_id = parent.map(|parent| parent.span.to_vec()).unwrap_or_default();

@@ -18,18 +18,18 @@ impl TraceParent {
     /// The name of the header.
     pub const HEADER: &str = "traceparent";
 
-    /// The first span of a new trace.
+    /// Creates the first span of a new trace.
     pub fn root() -> TraceParent {
         TraceParent { trace: random(), span: random(), is_sampled: true }
     }
 
-    /// A new span of the same trace.
+    /// Creates a new span in the same trace.
     #[must_use]
     pub fn child(self) -> TraceParent {
         TraceParent { span: random(), ..self }
     }
 
-    /// `None` for a value that must be ignored. Later versions may have more fields.
+    /// Parses a header; `None` if it must be ignored. Later versions of the format may have more fields.
     pub fn parse(value: &[u8]) -> Option<TraceParent> {
         fn field<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
             unhex(str::from_utf8(digits).ok()?).filter(|_| !digits.iter().any(u8::is_ascii_uppercase))
@@ -45,7 +45,7 @@ impl TraceParent {
         })
     }
 
-    /// As tracing systems show it.
+    /// Returns the trace id in hexadecimal.
     pub fn trace_id(&self) -> String {
         hex(&self.trace)
     }

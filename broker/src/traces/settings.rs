@@ -12,11 +12,11 @@ const NUMBER_MAX: u64 = 1_000_000;
 
 pub(super) struct Settings {
     pub(super) collector: Collector,
-    /// Describes the process.
+    /// The resource attributes, which describe the process.
     pub(super) resource: BTreeMap<String, String>,
     /// For one export, with its retries.
     pub(super) timeout: Duration,
-    /// How long a span waits for others.
+    /// How long a span waits to be batched with others.
     pub(super) delay: Duration,
     pub(super) queue_spans: usize,
     pub(super) request_spans: usize,
@@ -25,7 +25,7 @@ pub(super) struct Settings {
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
 
 impl Settings {
-    /// `None` if traces are off. Reads certificate files.
+    /// Returns `None` if tracing is off. Reads certificate files.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Settings>, String> {
         let all = Variables(variable);
         let name = all.of_exporter("ENDPOINT");
@@ -84,7 +84,7 @@ impl Variables<'_> {
         if self.text(&own).is_some() { own } else { format!("OTEL_EXPORTER_OTLP_{option}") }
     }
 
-    /// An empty variable is not set.
+    /// Returns a variable's value. An empty one counts as unset.
     fn text(&self, name: &str) -> Option<String> {
         self.0(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
     }
@@ -93,7 +93,7 @@ impl Variables<'_> {
         self.text(name).map(|text| text.to_ascii_lowercase())
     }
 
-    /// One of some words; the first is the default.
+    /// Returns a value that must be one of `known`; the first is the default.
     fn expect(&self, name: &str, known: &[&str]) -> Result<String, String> {
         let word = self.word(name).unwrap_or_else(|| known[0].to_owned());
         match known.contains(&word.as_str()) {
