@@ -44,13 +44,13 @@ pub trait Clock: Debug + Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct SystemClock {
     origin: Instant,
-    known: Arc<Known>,
+    state: Arc<ClockState>,
     /// Signals each jump of the wall clock.
     jumps: watch::Sender<()>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct ClockState {
     wall: Mutex<WallClock>,
     /// Whether the wall clock was trusted at the last sample, and its offset from the monotonic clock (ms).
     /// Atomics, because every shard reads the time in each iteration and must not contend for the lock.
@@ -62,38 +62,38 @@ struct Known {
     lead_ms: AtomicI64,
     /// When to sample again even without a jump (ms since the origin), because a stable clock becomes trusted
     /// over time.
-    next_look_ms: AtomicI64,
+    next_sample_ms: AtomicI64,
     /// Whether every broker can read logs whose append times decrease.
     allows_set_back: AtomicBool,
 }
 
 /// A larger change of the offset between the two clocks may be a jump (ms).
-const SAME_MS_MAX: u64 = 1000;
+const DRIFT_MS_MAX: u64 = 1000;
 /// How often an untrusted clock is sampled (ms).
-const LOOK_INTERVAL_MS: i64 = 1000;
+const SAMPLE_INTERVAL_MS: i64 = 1000;
 
 impl SystemClock {
     /// Creates the clock of a standalone broker. Its monotonic time starts now.
     pub fn new() -> SystemClock {
-        SystemClock::judged_as(ClockVerdict::Alone)
+        SystemClock::with_verdict(ClockVerdict::Alone)
     }
 
     /// Creates the clock of a cluster member, not yet compared with other brokers' clocks.
     pub(crate) fn of_member() -> SystemClock {
-        SystemClock::judged_as(ClockVerdict::Pending)
+        SystemClock::with_verdict(ClockVerdict::Pending)
     }
 
-    fn judged_as(verdict: ClockVerdict) -> SystemClock {
-        let known = Known {
+    fn with_verdict(verdict: ClockVerdict) -> SystemClock {
+        let state = ClockState {
             wall: Mutex::new(WallClock::new(verdict)),
             is_trusted: AtomicBool::new(false),
             ahead_ms: AtomicI64::new(0),
             awaits_verdict: AtomicBool::new(verdict == ClockVerdict::Pending),
             lead_ms: AtomicI64::new(TimestampFloor::NONE.0),
-            next_look_ms: AtomicI64::new(0),
+            next_sample_ms: AtomicI64::new(0),
             allows_set_back: AtomicBool::new(verdict == ClockVerdict::Alone),
         };
-        SystemClock { origin: Instant::now(), known: Arc::new(known), jumps: watch::Sender::new(()) }
+        SystemClock { origin: Instant::now(), state: Arc::new(state), jumps: watch::Sender::new(()) }
     }
 
     /// Returns a receiver that signals each detected jump of the wall clock.
@@ -105,7 +105,7 @@ impl SystemClock {
     pub(crate) fn on_verdict(&self, shown: Now, verdict: ClockVerdict) {
         let mut wall = self.wall();
         wall.on_verdict(shown.time, verdict);
-        self.note_trust(&wall, shown.time);
+        self.publish_trust(&wall, shown.time);
     }
 
     /// Waits until this clock may timestamp records: see [`Now::awaits_verdict`].
@@ -117,7 +117,7 @@ impl SystemClock {
 
     /// Sets whether every broker can read logs whose append times decrease. A rollback can withdraw it.
     pub(crate) fn allow_set_back(&self, is_allowed: bool) {
-        self.known.allows_set_back.store(is_allowed, Ordering::Relaxed);
+        self.state.allows_set_back.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Returns how far a wrong wall clock is ahead of the other brokers' clocks (ms); negative if it is
@@ -132,17 +132,17 @@ impl SystemClock {
     }
 
     fn wall(&self) -> MutexGuard<'_, WallClock> {
-        self.known.wall.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.wall.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes to all shards whether the wall clock is trusted, and returns it.
-    fn note_trust(&self, wall: &WallClock, time: Time) -> bool {
+    fn publish_trust(&self, wall: &WallClock, time: Time) -> bool {
         let is_trusted = wall.is_trusted(time);
-        let next_look_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + LOOK_INTERVAL_MS };
-        self.known.lead_ms.store(wall.timestamp_floor(time).0, Ordering::Relaxed);
-        self.known.awaits_verdict.store(wall.awaits_verdict(), Ordering::Release);
-        self.known.is_trusted.store(is_trusted, Ordering::Relaxed);
-        self.known.next_look_ms.store(next_look_ms, Ordering::Relaxed);
+        let next_sample_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + SAMPLE_INTERVAL_MS };
+        self.state.lead_ms.store(wall.timestamp_floor(time).0, Ordering::Relaxed);
+        self.state.awaits_verdict.store(wall.awaits_verdict(), Ordering::Release);
+        self.state.is_trusted.store(is_trusted, Ordering::Relaxed);
+        self.state.next_sample_ms.store(next_sample_ms, Ordering::Relaxed);
         is_trusted
     }
 
@@ -150,8 +150,8 @@ impl SystemClock {
     fn sample(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
         let mut wall = self.wall();
         let jump = wall.sample(time, shown);
-        let is_trusted = self.note_trust(&wall, time);
-        self.known.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+        let is_trusted = self.publish_trust(&wall, time);
+        self.state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         drop(wall);
         if let Some(jump_ms) = jump {
             self.jumps.send_replace(());
@@ -166,14 +166,14 @@ impl SystemClock {
 }
 
 fn elapsed_ms(time: Time) -> i64 {
-    i64::try_from(time.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX - LOOK_INTERVAL_MS)
+    i64::try_from(time.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX - SAMPLE_INTERVAL_MS)
 }
 
 /// Displays how far a wall clock is ahead of other clocks, or behind them (ms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WrongBy(pub(crate) i64);
+pub(crate) struct ClockSkew(pub(crate) i64);
 
-impl fmt::Display for WrongBy {
+impl fmt::Display for ClockSkew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 4] =
             [(24 * 3600, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds")];
@@ -196,16 +196,16 @@ impl Clock for SystemClock {
         let wall_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
         let (time, wall) = (Time::after_origin(elapsed), Timestamp(wall_ms));
         let ahead_ms = wall_ms.saturating_sub(elapsed_ms(time));
-        let known = &*self.known;
-        let is_as_before = elapsed_ms(time) < known.next_look_ms.load(Ordering::Relaxed)
-            && known.ahead_ms.load(Ordering::Relaxed).abs_diff(ahead_ms) <= SAME_MS_MAX;
+        let state = &*self.state;
+        let is_as_before = elapsed_ms(time) < state.next_sample_ms.load(Ordering::Relaxed)
+            && state.ahead_ms.load(Ordering::Relaxed).abs_diff(ahead_ms) <= DRIFT_MS_MAX;
         let is_trusted = match is_as_before {
-            true => known.is_trusted.load(Ordering::Relaxed),
+            true => state.is_trusted.load(Ordering::Relaxed),
             false => self.sample(time, wall, ahead_ms),
         };
-        let may_set_back = is_trusted && known.allows_set_back.load(Ordering::Relaxed);
-        let awaits_verdict = known.awaits_verdict.load(Ordering::Acquire);
-        let timestamp = TimestampFloor(known.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
+        let may_set_back = is_trusted && state.allows_set_back.load(Ordering::Relaxed);
+        let awaits_verdict = state.awaits_verdict.load(Ordering::Acquire);
+        let timestamp = TimestampFloor(state.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
         Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
     }
 
@@ -213,10 +213,10 @@ impl Clock for SystemClock {
         let Now { time, wall: shown, .. } = self.now();
         let mut wall = self.wall();
         let is_doubtful = wall.remember(time, shown, earlier);
-        self.note_trust(&wall, time);
+        self.publish_trust(&wall, time);
         drop(wall);
         if is_doubtful {
-            let moved = WrongBy(shown.0.saturating_sub(earlier.0));
+            let moved = ClockSkew(shown.0.saturating_sub(earlier.0));
             tracing::info!(
                 %moved,
                 "the wall clock is far from what it showed before this start, and may be wrong: no records are deleted for their \
@@ -234,11 +234,11 @@ mod tests {
 
     /// Regression: all shards took the same lock in each iteration while the clock was untrusted.
     #[test]
-    fn shards_do_not_wait_for_each_other_while_the_clock_is_not_trusted() {
+    fn untrusted_clock_is_read_without_the_lock() {
         let clock = SystemClock::of_member();
         assert!(!clock.now().is_trusted);
         // Prevents a new sample, however slow this machine is.
-        clock.known.next_look_ms.fetch_add(3_600_000, Ordering::Relaxed);
+        clock.state.next_sample_ms.fetch_add(3_600_000, Ordering::Relaxed);
         let (shard, (sender, answer)) = (clock.clone(), std::sync::mpsc::channel());
         let held = clock.wall();
         std::thread::spawn(move || sender.send(shard.now().is_trusted));
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_waits_for_a_verdict_and_then_stamps_by_the_time_of_the_others() {
+    async fn slow_clock_is_corrected_after_the_first_verdict() {
         const DAY_MS: i64 = 24 * 3600 * 1000;
         let clock = SystemClock::of_member();
         clock.on_verdict(clock.now(), ClockVerdict::Pending);
@@ -256,12 +256,12 @@ mod tests {
         clock.on_verdict(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
         let now = clock.now();
         assert!(!now.awaits_verdict && clock.first_verdict().now_or_never().is_some());
-        assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= SAME_MS_MAX, "{now:?}");
+        assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= DRIFT_MS_MAX, "{now:?}");
     }
 
     #[test]
-    fn how_wrong_a_clock_is_has_a_unit_that_fits() {
-        let texts = [864_000_000, -7_200_000, 119_999, -45_000].map(|ms| WrongBy(ms).to_string());
+    fn clock_skew_is_shown_in_a_fitting_unit() {
+        let texts = [864_000_000, -7_200_000, 119_999, -45_000].map(|ms| ClockSkew(ms).to_string());
         assert_eq!(texts, ["10 days ahead", "2 hours behind", "119 seconds ahead", "45 seconds behind"]);
     }
 }

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soft_limit_is_the_hard_one_from_then_on() {
+    fn soft_limit_is_raised_to_the_hard_limit() {
         let before = getrlimit(Resource::Nofile);
         let lowered = Rlimit { current: before.current.map(|soft| soft.min(512)), ..before };
         setrlimit(Resource::Nofile, lowered).expect("it may be lowered");

@@ -166,14 +166,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_cut_between_characters() {
+    fn message_is_truncated_at_a_char_boundary() {
         let error = RequestError::new(ErrorCode::Internal, "é".repeat(limits::ERROR_TEXT_BYTES_MAX));
         assert_eq!(error.message.len(), limits::ERROR_TEXT_BYTES_MAX);
         assert!(error.message.ends_with('é'));
     }
 
     #[test]
-    fn what_can_be_retried_says_so() {
+    fn full_disk_is_retriable_and_corruption_is_not() {
         let retriable = |kind: &AppendErrorKind| RequestError::from(kind).code.is_retriable();
         assert!(retriable(&AppendErrorKind::DiskFull) && retriable(&AppendErrorKind::NoSpaceYet));
         assert!(!retriable(&AppendErrorKind::Corrupt));

@@ -36,7 +36,7 @@ pub(crate) enum Check {
 pub(crate) struct Findings(Arc<Mutex<BTreeMap<Check, Vec<Finding>>>>);
 
 /// Shows a duration in one unit: `29 minutes`.
-pub(crate) struct Roughly(pub(crate) Duration);
+pub(crate) struct RoundedDuration(pub(crate) Duration);
 
 impl Findings {
     /// Replaces the findings of one check.
@@ -64,7 +64,7 @@ fn only_in<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Ite
     these.iter().filter(|finding| others.iter().all(|other| other.summary != finding.summary))
 }
 
-impl fmt::Display for Roughly {
+impl fmt::Display for RoundedDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 3] = [(24 * 3600, "days"), (3600, "hours"), (60, "minutes")];
         let seconds = self.0.as_secs();

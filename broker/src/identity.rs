@@ -102,14 +102,14 @@ impl LockedDirectory {
         let failed = |source| DataDirectoryError::Io { path: dir.to_owned(), source };
         create_durably(disk, dir).map_err(failed)?;
         let path = dir.join(LOCK);
-        let waits = || {
+        let on_wait = || {
             tracing::warn!(
                 dir = %dir.display(),
                 "the data directory is in use; waiting up to {LOCK_WAIT_MAX:?} for the other broker to stop"
             );
         };
         let lock =
-            lock_within(LOCK_WAIT_MAX, || disk.lock(&path), waits).map_err(|error| match error.kind() {
+            lock_within(LOCK_WAIT_MAX, || disk.lock(&path), on_wait).map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock => DataDirectoryError::InUse { path: dir.to_owned() },
                 _ => failed(error),
             })?;
@@ -147,17 +147,17 @@ impl LockedDirectory {
 fn lock_within<L>(
     time: Duration,
     mut lock: impl FnMut() -> io::Result<L>,
-    waits: impl FnOnce(),
+    on_wait: impl FnOnce(),
 ) -> io::Result<L> {
     let end = Instant::now() + time;
-    let mut waits = Some(waits);
+    let mut on_wait = Some(on_wait);
     loop {
         match lock() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < end => {}
             locked => return locked,
         }
-        if let Some(waits) = waits.take() {
-            waits();
+        if let Some(on_wait) = on_wait.take() {
+            on_wait();
         }
         std::thread::sleep(LOCK_TRY_INTERVAL);
     }
@@ -193,7 +193,7 @@ impl BrokerIdentity {
     pub(crate) const FOUNDER: BrokerId = BrokerId(1);
 
     /// Generates the identity of a new cluster's first broker.
-    pub(crate) fn draw() -> BrokerIdentity {
+    pub(crate) fn generate() -> BrokerIdentity {
         BrokerIdentity {
             broker: BrokerIdentity::FOUNDER,
             cluster_id: hex(&random::<CLUSTER_ID_LEN>()),
@@ -255,14 +255,14 @@ mod tests {
     /// Opens the directory as a cluster's first broker.
     fn open(disk: &dyn Disk, dir: &Path) -> Result<DataDirectory, DataDirectoryError> {
         let locked = LockedDirectory::open(disk, dir)?;
-        let identity = locked.identity.clone().unwrap_or_else(BrokerIdentity::draw);
+        let identity = locked.identity.clone().unwrap_or_else(BrokerIdentity::generate);
         locked.claim(disk, dir, identity)
     }
 
     #[test]
-    fn an_identity_is_read_as_it_was_written() {
+    fn identity_round_trips() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let identity = BrokerIdentity { broker: BrokerId(7), ..BrokerIdentity::draw() };
+        let identity = BrokerIdentity { broker: BrokerId(7), ..BrokerIdentity::generate() };
         let locked = LockedDirectory::open(&OsDisk, dir.path()).expect("new");
         drop(locked.claim(&OsDisk, dir.path(), identity.clone()).expect("stored"));
         let again = LockedDirectory::open(&OsDisk, dir.path()).expect("there");
@@ -273,18 +273,18 @@ mod tests {
 
     /// Regression: a broker that was killed and restarted at once found its directory locked, and gave up.
     #[test]
-    fn a_lock_whose_holder_is_going_is_waited_for() {
-        let (mut attempts, mut said) = (0, 0);
+    fn lock_is_retried_until_it_is_released() {
+        let (mut attempts, mut warnings) = (0, 0);
         let lock = || {
             attempts += 1;
             if attempts < 4 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         };
-        lock_within(Duration::from_secs(60), lock, || said += 1).expect("the fourth attempt succeeds");
-        assert_eq!((attempts, said), (4, 1));
+        lock_within(Duration::from_secs(60), lock, || warnings += 1).expect("the fourth attempt succeeds");
+        assert_eq!((attempts, warnings), (4, 1));
     }
 
     #[test]
-    fn a_directory_whose_broker_is_going_is_waited_for() {
+    fn start_waits_for_the_previous_broker_to_exit() {
         let (disk, dir) = (SimDisk::new(1), Path::new("/srv/quire"));
         let going = open(&disk, dir).expect("new");
         disk.take_trace();
@@ -294,9 +294,9 @@ mod tests {
         });
         let is_lock =
             |event: &Event| matches!(&event.operation, Operation::Lock(path) if path.ends_with(LOCK));
-        let began = Instant::now();
+        let started = Instant::now();
         while !disk.take_trace().iter().any(is_lock) {
-            assert!(began.elapsed() < Duration::from_secs(20), "it tries at once");
+            assert!(started.elapsed() < Duration::from_secs(20), "it tries at once");
             std::thread::yield_now();
         }
         let identity = going.identity.clone();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_not_waited_for_where_that_can_not_help() {
+    fn lock_is_not_retried_after_timeout_or_other_errors() {
         for (time, kind) in
             [(Duration::ZERO, io::ErrorKind::WouldBlock), (LOCK_WAIT_MAX, io::ErrorKind::PermissionDenied)]
         {
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_from_before_clusters_is_kept_and_gets_a_directory() {
+    fn version_1_identity_is_upgraded_with_a_directory_id() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut body = 1u32.to_le_bytes().to_vec();
         body.extend_from_slice(&[0xab; CLUSTER_ID_LEN]);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_drawn_once_and_a_second_broker_kept_out() {
+    fn identity_is_generated_once_and_a_second_broker_is_locked_out() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = OsDisk;
         let first = open(&disk, dir.path()).expect("new");

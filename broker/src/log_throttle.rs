@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_a_minute_counts_the_others() {
+    fn logs_once_a_minute_and_counts_suppressed_lines() {
         let (throttle, start) = (LogThrottle::default(), Instant::now());
         let admitted =
             [0, 1, 59, 60, 200].map(|second| throttle.admit_at(start + Duration::from_secs(second)));

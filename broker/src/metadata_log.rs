@@ -35,16 +35,16 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 /// Limits concurrent proposals of one kind, so that thousands of topic changes leave room for heartbeats and
 /// elections.
 #[derive(Debug)]
-pub(crate) struct Throttle {
-    turns: Semaphore,
+pub(crate) struct ProposalThrottle {
+    permits: Semaphore,
     wait_max: Duration,
 }
 
-impl Throttle {
+impl ProposalThrottle {
     /// A proposal fails after waiting `wait_max` for a permit. Without a controller each permit is held until
     /// its proposal times out, so the queue would otherwise grow for as long as clients retry.
-    pub(crate) fn new(wait_max: Duration) -> Throttle {
-        Throttle { turns: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE), wait_max }
+    pub(crate) fn new(wait_max: Duration) -> ProposalThrottle {
+        ProposalThrottle { permits: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE), wait_max }
     }
 
     /// Waits for a permit, and then calls [`Metadata::propose`].
@@ -54,7 +54,7 @@ impl Throttle {
         request: Request,
     ) -> Result<Response, ProposeError> {
         let weight = if metadata.quorum().is_leader() { 1 } else { limits::FORWARDED_PROPOSAL_WEIGHT };
-        let Ok(_turn) = timeout(self.wait_max, self.turns.acquire_many(weight)).await else {
+        let Ok(_permit) = timeout(self.wait_max, self.permits.acquire_many(weight)).await else {
             return Err(ProposeError::Unavailable {
                 what: "earlier changes still wait for the controller".to_owned(),
             });
@@ -155,10 +155,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_throttle_forwards_fewer_proposals_than_it_gives_to_its_own_controller() {
+    async fn throttle_allows_fewer_forwarded_than_local_proposals() {
         for (leader, expected) in [(0, 64), (1, 21)] {
             let quorum = Quorum { leader: Some((leader, BrokerId(1))), ..Quorum::default() };
-            let (metadata, throttle) = (Stalled(quorum, AtomicUsize::new(0)), Throttle::new(Duration::MAX));
+            let (metadata, throttle) =
+                (Stalled(quorum, AtomicUsize::new(0)), ProposalThrottle::new(Duration::MAX));
             let propose =
                 |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
             let mut all: Vec<_> = (0..100).map(propose).collect();
@@ -170,9 +171,9 @@ mod tests {
     /// Regression: without a controller, Metadata requests that create topics queued up and blocked their
     /// connections indefinitely.
     #[tokio::test(start_paused = true)]
-    async fn a_proposal_that_gets_no_turn_fails_as_not_made() {
+    async fn proposal_without_a_permit_fails_as_unavailable() {
         let metadata = Stalled(Quorum::default(), AtomicUsize::new(0));
-        let throttle = Throttle::new(Duration::from_secs(1));
+        let throttle = ProposalThrottle::new(Duration::from_secs(1));
         let propose = |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
         let first = timeout(Duration::from_secs(2), select_all((0..22).map(propose))).await;
         assert!(matches!(first, Ok((Err(ProposeError::Unavailable { .. }), 21, _))));

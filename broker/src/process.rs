@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_read_by_its_name() {
+    fn memory_is_parsed_from_proc_status() {
         let status = "Name:\tquire\nVmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t    8 kB\n";
         assert_eq!(parse(status), Some(Memory { resident: 12_288, anonymous: 8_192 }));
         assert_eq!(parse("VmRSS:\t   12 kB\n"), None);
     }
 
     #[test]
-    fn work_takes_time() {
+    fn cpu_time_increases_with_work() {
         let before = cpu_seconds();
         let sum = (0..2_000_000u64).fold(0, |sum: u64, n| std::hint::black_box(sum.wrapping_add(n * n)));
         assert!(cpu_seconds() > before, "{sum}");

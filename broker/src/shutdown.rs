@@ -24,18 +24,18 @@ pub struct ShutdownReport {
 /// the logs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StopBudget {
-    began: Instant,
+    started: Instant,
     whole: Duration,
 }
 
 impl StopBudget {
     /// A closing message gets this long even when no time is left, because a peer that misses it waits for a
     /// timeout.
-    const FAREWELL_MIN: Duration = Duration::from_millis(100);
-    const FAREWELL_MAX: Duration = Duration::from_secs(1);
+    const CLOSING_MESSAGE_MIN: Duration = Duration::from_millis(100);
+    const CLOSING_MESSAGE_MAX: Duration = Duration::from_secs(1);
 
     pub(crate) fn begin(whole: Duration) -> StopBudget {
-        StopBudget { began: Instant::now(), whole }
+        StopBudget { started: Instant::now(), whole }
     }
 
     /// Returns the time left to hand over leaderships.
@@ -44,17 +44,17 @@ impl StopBudget {
     }
 
     /// Returns the time left for clients to receive their responses.
-    pub(crate) fn answers(self) -> Duration {
+    pub(crate) fn responses(self) -> Duration {
         self.until(self.whole / 4 * 3)
     }
 
     /// Returns the time for one closing message and its response.
-    pub(crate) fn farewell(self) -> Duration {
-        (self.until(self.whole) / 3).clamp(StopBudget::FAREWELL_MIN, StopBudget::FAREWELL_MAX)
+    pub(crate) fn closing_message(self) -> Duration {
+        (self.until(self.whole) / 3).clamp(StopBudget::CLOSING_MESSAGE_MIN, StopBudget::CLOSING_MESSAGE_MAX)
     }
 
     fn until(self, part: Duration) -> Duration {
-        part.saturating_sub(self.began.elapsed())
+        part.saturating_sub(self.started.elapsed())
     }
 }
 
@@ -90,20 +90,20 @@ impl Stopping {
 
 /// Counts operations in progress, so that a shutdown can wait for them.
 #[derive(Debug, Clone)]
-pub(crate) struct Underway(Arc<watch::Sender<usize>>);
+pub(crate) struct ActiveCount(Arc<watch::Sender<usize>>);
 
 /// One operation in progress; it ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct UnderwayGuard(Arc<watch::Sender<usize>>);
+pub(crate) struct ActiveGuard(Arc<watch::Sender<usize>>);
 
-impl Underway {
-    pub(crate) fn new() -> Underway {
-        Underway(Arc::new(watch::channel(0).0))
+impl ActiveCount {
+    pub(crate) fn new() -> ActiveCount {
+        ActiveCount(Arc::new(watch::channel(0).0))
     }
 
-    pub(crate) fn enter(&self) -> UnderwayGuard {
+    pub(crate) fn enter(&self) -> ActiveGuard {
         self.0.send_modify(|count| *count += 1);
-        UnderwayGuard(Arc::clone(&self.0))
+        ActiveGuard(Arc::clone(&self.0))
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -116,7 +116,7 @@ impl Underway {
     }
 }
 
-impl Drop for UnderwayGuard {
+impl Drop for ActiveGuard {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }
@@ -129,20 +129,20 @@ mod tests {
     #[test]
     fn a_stop_in_which_every_wait_times_out_stays_within_its_budget() {
         let mut budget = StopBudget::begin(Duration::from_secs(9));
-        let farewell: fn(StopBudget) -> Duration = StopBudget::farewell;
+        let closing_message: fn(StopBudget) -> Duration = StopBudget::closing_message;
         let mut waited = Duration::ZERO;
         for wait in [
             StopBudget::handover,
-            farewell,
-            StopBudget::answers,
-            farewell,
-            farewell,
-            farewell,
-            farewell,
-            farewell,
+            closing_message,
+            StopBudget::responses,
+            closing_message,
+            closing_message,
+            closing_message,
+            closing_message,
+            closing_message,
         ] {
             let time = wait(budget);
-            budget.began -= time;
+            budget.started -= time;
             waited += time;
         }
         assert!((6..9).contains(&waited.as_secs()), "{waited:?}");
@@ -150,12 +150,12 @@ mod tests {
 
     #[tokio::test]
     async fn idle_waits_for_every_guard() {
-        let underway = Underway::new();
-        let (first, second) = (underway.enter(), underway.enter());
-        assert_eq!(underway.count(), 2);
+        let active = ActiveCount::new();
+        let (first, second) = (active.enter(), active.enter());
+        assert_eq!(active.count(), 2);
         let waiting = tokio::spawn({
-            let underway = underway.clone();
-            async move { underway.idle().await }
+            let active = active.clone();
+            async move { active.idle().await }
         });
         drop(first);
         tokio::task::yield_now().await;

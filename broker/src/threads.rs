@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_in_order_ends_alone() {
+    fn normal_thread_exit_does_not_abort() {
         let thread = spawn("orderly".to_owned(), || {}).expect("threads can be had");
         thread.join().expect("it did not panic");
     }

@@ -4,7 +4,7 @@
 //! - A user holds at most three quarters of what other users leave, so another user always finds some.
 //! - Waiters are served in order. A waiter is overtaken only by users that hold less. One that waits for its
 //!   own connection's limit delays only that connection.
-//! - While others wait, a client that neither sends nor reads loses its reservation ([`Pace`]).
+//! - While others wait, a client that neither sends nor reads loses its reservation ([`StallDetector`]).
 //! - A message that is still arriving reserves memory as its bytes arrive ([`Upload`]).
 
 mod pace;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-pub(crate) use pace::{Pace, Stalled};
+pub(crate) use pace::{StallDetector, Stalled};
 pub(crate) use upload::{Upload, UploadError};
 
 /// Uploads reserve their whole announced length while together they hold at most the budget divided by this.
@@ -39,7 +39,7 @@ pub(crate) struct Account(Arc<Balance>);
 
 /// A reservation from a budget. Dropping it releases the amount.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct Reservation {
     account: Account,
     amount: usize,
     /// Whether it counts as memory of a message that is still arriving.
@@ -72,12 +72,12 @@ struct State {
 struct Waiter {
     ticket: u64,
     account: Account,
-    want: Want,
+    want: Demand,
     granted: oneshot::Sender<usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Want {
+struct Demand {
     /// The amount already reserved.
     held: usize,
     rest: usize,
@@ -119,14 +119,14 @@ impl Budget {
 
 impl Account {
     /// Waits for this amount, capped at half of the budget.
-    pub(crate) async fn take(&self, amount: usize) -> Held {
-        let mut held = Held::empty(self, false);
+    pub(crate) async fn take(&self, amount: usize) -> Reservation {
+        let mut held = Reservation::empty(self, false);
         held.grow(amount.min(self.0.budget.size.div_ceil(2)), None).await;
         held
     }
 
     /// Like [`Account::take`], but returns `None` instead of waiting.
-    pub(crate) fn try_take(&self, amount: usize) -> Option<Held> {
+    pub(crate) fn try_take(&self, amount: usize) -> Option<Reservation> {
         futures_util::FutureExt::now_or_never(self.take(amount))
     }
 
@@ -140,15 +140,15 @@ impl Account {
     }
 }
 
-impl Held {
-    fn empty(account: &Account, is_upload: bool) -> Held {
-        Held { account: account.clone(), amount: 0, is_upload, waiting: None }
+impl Reservation {
+    fn empty(account: &Account, is_upload: bool) -> Reservation {
+        Reservation { account: account.clone(), amount: 0, is_upload, waiting: None }
     }
 
     /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call resumes the same wait.
     async fn grow(&mut self, rest: usize, step: Option<usize>) {
         if self.waiting.is_none() {
-            let want = Want { held: self.amount, rest, step };
+            let want = Demand { held: self.amount, rest, step };
             let mut state = self.account.0.budget.state();
             let amount = state.amount(&self.account.0, want);
             if state.queue.is_empty()
@@ -184,7 +184,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         let balance = &self.account.0;
         let mut state = balance.budget.state();
@@ -202,7 +202,7 @@ impl Drop for Held {
 
 impl State {
     /// Returns how much to grant next.
-    fn amount(&self, balance: &Balance, want: Want) -> usize {
+    fn amount(&self, balance: &Balance, want: Demand) -> usize {
         let size = balance.budget.size;
         let is_announced = want.held == 0 && self.uploading + want.rest <= size / ANNOUNCED_DIVISOR;
         let step = want.step.filter(|step| !is_announced && self.uploading + step <= size / STEPWISE_DIVISOR);
@@ -252,7 +252,7 @@ impl State {
 
 /// Returns whether the amount is within the connection's limit. The limit does not apply to a connection's
 /// only reservation.
-fn fits_connection(balance: &Balance, want: Want, amount: usize) -> bool {
+fn fits_connection(balance: &Balance, want: Demand, amount: usize) -> bool {
     let held = balance.of_connection.load(Relaxed);
     held == want.held || held + amount <= balance.budget.connection_max
 }

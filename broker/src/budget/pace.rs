@@ -10,7 +10,7 @@ use super::Account;
 
 /// The progress of one transfer.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct StallDetector {
     /// How many bytes count as progress.
     step: usize,
     /// Bytes since the last progress.
@@ -23,10 +23,10 @@ pub(crate) struct Pace {
 #[error("the client sends or reads too slowly while other clients wait for the memory that it holds")]
 pub(crate) struct Stalled;
 
-impl Pace {
+impl StallDetector {
     /// Starts to measure a transfer of `len` bytes.
-    pub(crate) fn new(len: usize) -> Pace {
-        Pace { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
+    pub(crate) fn new(len: usize) -> StallDetector {
+        StallDetector { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
     }
 
     pub(crate) fn moved(&mut self, bytes: usize) {

@@ -17,11 +17,11 @@ fn budget() -> Arc<Budget> {
 }
 
 /// Reserves this amount on one new connection after another, until that would wait.
-fn fill(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Held> {
+fn fill(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Reservation> {
     std::iter::from_fn(|| budget.account(user).try_take(amount)).collect()
 }
 
-fn waiting(account: &Account, amount: usize) -> Pin<Box<impl Future<Output = Held>>> {
+fn waiting(account: &Account, amount: usize) -> Pin<Box<impl Future<Output = Reservation>>> {
     let mut taking = Box::pin(account.take(amount));
     assert!((&mut taking).now_or_never().is_none(), "it waits");
     taking
@@ -94,7 +94,7 @@ fn another_user_overtakes_the_waiters_of_a_full_one() {
 }
 
 #[test]
-fn a_waiter_that_leaves_returns_what_it_was_granted() {
+fn cancelled_waiter_releases_its_grant() {
     let budget = budget();
     let (held, account) = (fill(&budget, "a", KIB), budget.account("a"));
     let queued = waiting(&account, KIB);
@@ -152,7 +152,7 @@ async fn half_received_uploads_never_wait_for_each_other_forever() {
 
 /// Runs an upload at `rate` bytes per second, and returns its outcome and its duration in seconds.
 async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
-    let (budget, began) = (budget(), Instant::now());
+    let (budget, started) = (budget(), Instant::now());
     let (mut client, mut socket) = duplex(SIZE);
     let mut upload = Upload::new(&budget.account("a"), SIZE / 8, None);
     assert!(upload.receive(&mut socket).now_or_never().is_none());
@@ -163,7 +163,7 @@ async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>,
             sleep(std::time::Duration::from_secs(1)).await;
         }
     });
-    (upload.receive(&mut socket).await, began.elapsed().as_secs())
+    (upload.receive(&mut socket).await, started.elapsed().as_secs())
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,7 +175,7 @@ async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
 
 /// Uses the sizes of the budgets for timestamp lookups (per connection) and password checks (per address).
 #[test]
-fn a_backlog_for_a_few_turns_does_not_delay_another_client_by_its_length() {
+fn backlog_on_a_small_budget_does_not_delay_other_clients() {
     let lookups = Budget::new(limits::TIME_LOOKUPS_MAX, 1);
     let (busy, other) = (lookups.account("a"), lookups.account("a"));
     let _running = busy.try_take(1).expect("it is free");

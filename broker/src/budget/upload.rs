@@ -10,7 +10,7 @@ use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Account, Held, Pace, Stalled};
+use super::{Account, Reservation, StallDetector, Stalled};
 
 /// The first buffer of an upload that grows (bytes).
 const FIRST_STEP_BYTES: usize = 4096;
@@ -22,8 +22,8 @@ const GROWTH: usize = 4;
 pub(crate) struct Upload {
     len: usize,
     bytes: BytesMut,
-    memory: Held,
-    pace: Pace,
+    memory: Reservation,
+    pace: StallDetector,
     /// The deadline. Time spent waiting for memory extends it.
     due: Instant,
     waiting_since: Option<Instant>,
@@ -49,8 +49,8 @@ impl Upload {
         Upload {
             len,
             bytes: BytesMut::new(),
-            memory: Held::empty(account, true),
-            pace: Pace::new(len),
+            memory: Reservation::empty(account, true),
+            pace: StallDetector::new(len),
             due: Instant::now() + limits::MESSAGE_TIME_MAX,
             waiting_since: None,
             wait_max,
@@ -78,7 +78,7 @@ impl Upload {
     }
 
     /// Returns the received message, and its reservation.
-    pub(crate) fn finish(mut self) -> (BytesMut, Held) {
+    pub(crate) fn finish(mut self) -> (BytesMut, Reservation) {
         self.memory.end_upload();
         (self.bytes, self.memory)
     }
@@ -92,7 +92,7 @@ impl Upload {
             None => grown.await,
         }
         (self.due, self.waiting_since) = (self.due + since.elapsed(), None);
-        self.pace = Pace::new(self.memory.amount);
+        self.pace = StallDetector::new(self.memory.amount);
         let received = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(self.memory.amount));
         self.bytes.put_slice(&received);
         Ok(())

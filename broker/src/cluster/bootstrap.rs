@@ -26,7 +26,7 @@ use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::certificates::CertificatesError;
 use crate::tls::issuers::TlsError;
-use crate::tls::member::{self, Before, Joined};
+use crate::tls::member::{self, ExistingAuthority, IssuedCertificates};
 
 /// The file with the addresses at which a newly joined broker first contacts the others.
 const SEEDS: &str = "seeds";
@@ -141,7 +141,7 @@ pub(crate) fn renew_authority(
         return Ok(());
     }
     if is_only_broker(disk, dir, broker) {
-        member::found(&tls_dir, broker, names, Before::Nothing)?;
+        member::create_first(&tls_dir, broker, names, ExistingAuthority::Unused)?;
     }
     Ok(())
 }
@@ -182,9 +182,10 @@ async fn found(
     names: Vec<String>,
     peer_port: Option<PeerPort>,
 ) -> Result<BrokerIdentity, BootstrapError> {
-    let identity = BrokerIdentity::draw();
+    let identity = BrokerIdentity::generate();
     let (tls_dir, broker, dir) = (super::tls_dir(dir), identity.broker, dir.to_owned());
-    let certified = blocking(move || member::found(&tls_dir, broker, &names, Before::Nothing));
+    let certified =
+        blocking(move || member::create_first(&tls_dir, broker, &names, ExistingAuthority::Unused));
     let formatted = blocking(move || {
         if let Some(peer_port) = peer_port {
             peer_port.pick_free().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
@@ -219,13 +220,13 @@ async fn store_admission(
     tracing::info!(cluster = identity.cluster_id, broker = identity.broker.0, "joined the cluster");
     let dir = dir.to_owned();
     blocking(move || {
-        let joined = Joined {
+        let joined = IssuedCertificates {
             authority_pem: &admission.authority_pem,
             broker_certificate_pem: &admission.broker_certificate_pem,
             client_certificate_pem: &admission.client_certificate_pem,
             seal_key: &admission.seal_key,
         };
-        member::keep_joined(&tls_dir, &joined)?;
+        member::store_issued(&tls_dir, &joined)?;
         format_metadata(Arc::clone(&disk), &dir)?;
         store_seeds(&*disk, &dir, admission.seeds)
     })

@@ -14,8 +14,8 @@ use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::clients::BrokerCertificate;
 use crate::tls::issuers::TlsError;
-use crate::tls::member::Member;
-use crate::tls::parsed::Parsed;
+use crate::tls::member::BrokerCredentials;
+use crate::tls::parsed::CertificateInfo;
 use crate::tls::peers::Revoked;
 use crate::tls::renewal::Step;
 use crate::tls::signer::{Authorities, SignError, Signer};
@@ -33,7 +33,7 @@ pub(crate) struct Tls {
 pub(crate) struct Certificates {
     pub(crate) tls: Tls,
     /// The broker's current keys and certificates.
-    pub(crate) member: ArcSwap<Member>,
+    pub(crate) member: ArcSwap<BrokerCredentials>,
     pub(super) signer: Arc<Signer>,
     pub(super) metadata: Arc<dyn Metadata>,
     pub(super) clock: SystemClock,
@@ -42,7 +42,7 @@ pub(crate) struct Certificates {
 /// A client's new certificate.
 pub(crate) struct Signed {
     pub(crate) certificate_pem: String,
-    pub(crate) certificate: Parsed,
+    pub(crate) certificate: CertificateInfo,
     /// The authorities that its holder must trust.
     pub(crate) authority_pem: String,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Expiry {
 }
 
 impl Tls {
-    pub(crate) fn new(member: &Member) -> Result<Tls, TlsError> {
+    pub(crate) fn new(member: &BrokerCredentials) -> Result<Tls, TlsError> {
         Ok(Tls {
             certificate: Arc::new(BrokerCertificate::new(&member.broker, &member.authority_pem)?),
             trust: Arc::new(Trust::new(&member.authority_pem)?),
@@ -72,11 +72,13 @@ impl Certificates {
 
     pub(crate) fn expiry(&self) -> Expiry {
         let member = self.member.load();
-        let shown =
-            [Parsed::from_pem(&member.broker.certificate_pem), self.tls.trust.external.load().certificate()];
+        let shown = [
+            CertificateInfo::from_pem(&member.broker.certificate_pem),
+            self.tls.trust.external.load().certificate(),
+        ];
         Expiry {
             broker: shown.iter().flatten().map(|certificate| certificate.expires_at).min(),
-            authority: Parsed::from_pem(&member.authority_pem).map(|authority| authority.expires_at),
+            authority: CertificateInfo::from_pem(&member.authority_pem).map(|authority| authority.expires_at),
         }
     }
 
@@ -90,7 +92,7 @@ impl Certificates {
         let authority_pem = self.with_external(&authorities.broker_issuers_pem);
         let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
         let certificate =
-            Parsed::from_pem(&certificate_pem).expect("the authority returns a valid certificate");
+            CertificateInfo::from_pem(&certificate_pem).expect("the authority returns a valid certificate");
         Ok(Signed { certificate_pem, certificate, authority_pem })
     }
 

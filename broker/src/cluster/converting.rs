@@ -15,7 +15,7 @@ use super::stored_epoch::StoredEpoch;
 use super::{ClusterError, bootstrap, tls_dir};
 use crate::controller::raft::{self, standalone};
 use crate::identity::{BrokerIdentity, Membership};
-use crate::tls::member::{self, Before};
+use crate::tls::member::{self, ExistingAuthority};
 
 /// The inputs of a conversion.
 pub(super) struct Converting {
@@ -41,7 +41,7 @@ impl Converting {
         let epoch = old.image.broker(identity.broker).map_or(0, |known| known.epoch);
         let stored_epoch = StoredEpoch { disk: Arc::clone(&peer_port.disk), dir: dir.clone() };
         stored_epoch.store(epoch).map_err(failed)?;
-        member::found(&tls_dir(&dir), identity.broker, &names, Before::Served)?;
+        member::create_first(&tls_dir(&dir), identity.broker, &names, ExistingAuthority::Trusted)?;
         Ok((BrokerIdentity { membership: Membership::Cluster, ..identity }, old.changed_at))
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::peers::Peers;
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
-use crate::clock::{Clock, Now, SystemClock, WrongBy};
+use crate::clock::{Clock, ClockSkew, Now, SystemClock};
 use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED;
 use crate::metadata_log::Metadata;
@@ -218,7 +218,7 @@ impl Heartbeats {
         self.clock.on_verdict(shown, verdict);
         match self.clock.wrong_by_ms() {
             Some(ahead_ms) if !was_wrong => tracing::error!(
-                wrong_by = %WrongBy(ahead_ms),
+                wrong_by = %ClockSkew(ahead_ms),
                 "this broker's wall clock differs from the other brokers' clocks: until it is right, this broker leads only \
                  partitions that no other broker can lead, and deletes no records for their age; check NTP on this machine"
             ),

@@ -62,7 +62,7 @@ use crate::threads::blocking;
 use crate::tls::authority::Authority;
 use crate::tls::certificates::CertificatesError;
 use crate::tls::member;
-use crate::tls::member::Member;
+use crate::tls::member::BrokerCredentials;
 use crate::tls::seal;
 use crate::tls::signer::Signer;
 use crate::tls::token::{Fingerprint, JoinToken};
@@ -148,7 +148,7 @@ pub(crate) struct ClusterOptions<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: SystemClock,
     pub(crate) identity: &'a BrokerIdentity,
-    pub(crate) member: &'a Member,
+    pub(crate) member: &'a BrokerCredentials,
     pub(crate) tls: Tls,
 }
 
@@ -456,7 +456,7 @@ impl Cluster {
         &self,
         settings: &Settings,
         identity: &BrokerIdentity,
-        member: &Member,
+        member: &BrokerCredentials,
     ) -> Result<(), ClusterError> {
         let (Some(key_pem), Some(seal_key)) = (member.authority_key_pem.clone(), member.seal_key.clone())
         else {
@@ -552,7 +552,7 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
         metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
     let what = "the cluster has no authority yet".to_owned();
     let fingerprint = fingerprint.ok_or(ProposeError::Unavailable { what })?;
-    let token = JoinToken::draw(fingerprint);
+    let token = JoinToken::generate(fingerprint);
     let now = SystemClock::new().now().timestamp;
     let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     let expires_at = Timestamp(now.0.saturating_add(age_ms));

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::ClusterView;
 use super::stalls::Stalls;
 use super::usage::{self, ReplicaSizes};
-use crate::findings::{Check, Finding, Roughly};
+use crate::findings::{Check, Finding, RoundedDuration};
 use crate::metadata_log::Metadata;
 use crate::threads::blocking;
 
@@ -133,7 +133,7 @@ fn describe_stall(image: &Image, stalled: &[Replica], stall_time: Duration) -> O
         detail: format!(
             "{} made no progress in {}; check the disk and the log there, and the topic's catch.up.bytes.per.second",
             Vec::from_iter(stalled.iter().take(COPIES_NAMED).map(name)).join(", "),
-            Roughly(stall_time)
+            RoundedDuration(stall_time)
         ),
         needs_action: true,
     })
@@ -153,7 +153,7 @@ fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> 
         ),
         (_, false) if obstacles.is_empty() => (
             format!("the replicas of broker {broker} will be rebuilt on other brokers"),
-            format!("in {}, unless it returns", Roughly(wait)),
+            format!("in {}, unless it returns", RoundedDuration(wait)),
         ),
         (_, false) => (
             format!(
@@ -163,7 +163,7 @@ fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> 
             format!(
                 "{}; the rebuild is due in {}, unless the broker returns",
                 obstacles.join("; "),
-                Roughly(wait)
+                RoundedDuration(wait)
             ),
         ),
         _ if needs_action => (format!("replicas of broker {broker} cannot be rebuilt"), obstacles.join("; ")),

@@ -21,7 +21,7 @@ use crate::threads::blocking;
 use crate::tls::authority::{self, PublicKey, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, Identity};
 use crate::tls::external::{External, ExternalTls};
-use crate::tls::member::{self, Member};
+use crate::tls::member::{self, BrokerCredentials};
 use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 
@@ -43,7 +43,7 @@ pub(super) struct CertificateRenewal {
     /// The errors of the last round, so that each is logged once.
     pub(super) errors: Vec<String>,
     /// The keys and certificates as last written to disk.
-    pub(super) stored: Arc<Member>,
+    pub(super) stored: Arc<BrokerCredentials>,
 }
 
 impl CertificateRenewal {
@@ -129,8 +129,8 @@ impl CertificateRenewal {
         Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
     }
 
-    fn change(&self, change: impl FnOnce(&mut Member)) {
-        let mut member = Member::clone(&self.certificates.member.load());
+    fn change(&self, change: impl FnOnce(&mut BrokerCredentials)) {
+        let mut member = BrokerCredentials::clone(&self.certificates.member.load());
         change(&mut member);
         self.certificates.member.store(Arc::new(member));
     }
@@ -141,7 +141,7 @@ impl CertificateRenewal {
         let (dir, before, now) =
             (self.dir.clone(), Arc::clone(&self.stored), self.certificates.member.load_full());
         if !Arc::ptr_eq(&before, &now) {
-            self.stored = blocking(move || member::keep_renewed(&dir, &before, &now).map(|()| now)).await?;
+            self.stored = blocking(move || member::store_renewed(&dir, &before, &now).map(|()| now)).await?;
         }
         Ok(())
     }

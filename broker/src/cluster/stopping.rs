@@ -25,7 +25,7 @@ impl Cluster {
         let Some(epoch) = *self.registration.epoch.borrow() else { return };
         // Leave every ISR, or commits would wait for this broker until its session expires.
         let goodbye = Request::FenceBroker { broker: self.view.broker, epoch };
-        match timeout(budget.farewell(), self.metadata.propose(goodbye)).await {
+        match timeout(budget.closing_message(), self.metadata.propose(goodbye)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::info!(%error, "the controller rejected the notice of this shutdown"),
             Err(_) => tracing::info!("the controller did not answer the notice of this shutdown in time"),
@@ -38,14 +38,14 @@ impl Cluster {
         let Cluster { metadata, peers, tasks, control, .. } = self;
         tasks.iter().for_each(JoinHandle::abort);
         let closing = control.handle().spawn(async move {
-            metadata.resign(budget.farewell()).await;
+            metadata.resign(budget.closing_message()).await;
             metadata.close().await
         });
         let closed = await_task(closing).await;
         if let Err(error) = &closed {
             tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
         }
-        let _ = timeout(budget.farewell(), peers.close()).await;
+        let _ = timeout(budget.closing_message(), peers.close()).await;
         let socket = peers.take_socket();
         drop((peers, control));
         (closed.is_ok(), socket)

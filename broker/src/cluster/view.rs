@@ -13,7 +13,7 @@ use super::isolation::Isolation;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
-use crate::findings::{Check, Finding, Findings, Roughly};
+use crate::findings::{Check, Finding, Findings, RoundedDuration};
 use crate::metadata_log::Metadata;
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ impl ClusterView {
             summary: format!("broker {} reaches no quorum", self.broker),
             detail: format!(
                 "its view of the cluster is {} old; start the brokers that are down, or check the network between them",
-                Roughly(self.heartbeat.expired_for())
+                RoundedDuration(self.heartbeat.expired_for())
             ),
             needs_action: true,
         })

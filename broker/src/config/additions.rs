@@ -129,7 +129,7 @@ mod tests {
 
     /// Programs may name every released field, as this test does. It stops compiling if a field is added.
     #[test]
-    fn released_parts_have_the_fields_that_they_had() {
+    fn released_config_structs_have_no_new_fields() {
         let Config {
             data_dir: _,
             shards: _,

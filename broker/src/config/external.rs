@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use super::load::ConfigError;
-use super::places::from_home;
-use super::raw::{Tls, refused};
+use super::paths::from_home;
+use super::raw::{Tls, invalid_value};
 use crate::tls::external::ExternalTls;
 
 pub(super) fn check(tls: &Tls) -> Result<ExternalTls, ConfigError> {
     let identity = match (file("tls.certificate", &tls.certificate)?, file("tls.key", &tls.key)?) {
-        (Some(_), None) => return Err(refused("tls.key", "", "the file with the key of tls.certificate")),
+        (Some(_), None) => {
+            return Err(invalid_value("tls.key", "", "the file with the key of tls.certificate"));
+        }
         (None, Some(_)) => {
-            return Err(refused("tls.certificate", "", "the file with the certificate of tls.key"));
+            return Err(invalid_value("tls.certificate", "", "the file with the certificate of tls.key"));
         }
         (certificate, key) => certificate.zip(key),
     };
@@ -25,7 +27,7 @@ fn file(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigErro
         && !given.starts_with('/')
         && given.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));
     if is_base64 || given.contains('\n') || given.contains("-----") {
-        return Err(refused(option, "...", "the path of a file, not its contents"));
+        return Err(invalid_value(option, "...", "the path of a file, not its contents"));
     }
     Ok((!given.is_empty()).then(|| from_home(given.into())))
 }

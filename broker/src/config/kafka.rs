@@ -8,12 +8,12 @@ use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
 use super::load::ConfigError;
-use super::raw::{address, advertised, in_range, refused};
+use super::raw::{address, advertised, in_range, invalid_value};
 use super::{KafkaConfig, KafkaListen, KafkaSecurity};
 use crate::tls::clients::ANONYMOUS;
 
 /// The default name of a listener.
-const NAMELESS: &str = "kafka";
+const DEFAULT_NAME: &str = "kafka";
 /// Clients give up on a group whose first rebalance does not start within their session timeout.
 const GROUP_DELAY_MS_MAX: u64 = 10_000;
 
@@ -72,11 +72,11 @@ impl KafkaConfig {
             .is_some_and(|first| !first.address.ip().is_loopback() || first.security.has_tls());
         if !address.ip().is_loopback() && !is_open {
             let expected = "an address on loopback; for other machines set kafka.listen and kafka.security";
-            return Err(refused("--kafka", &address.to_string(), expected));
+            return Err(invalid_value("--kafka", &address.to_string(), expected));
         }
         match self.listen.first_mut() {
             Some(first) => first.address = address,
-            None => self.listen.push(KafkaListen::new(NAMELESS, address, ANONYMOUS)),
+            None => self.listen.push(KafkaListen::new(DEFAULT_NAME, address, ANONYMOUS)),
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Kafka {
             let (name, place) = named(given);
             let address = address("kafka.listen", place)?;
             if listen.iter().any(|other| other.name == name) {
-                return Err(refused(
+                return Err(invalid_value(
                     "kafka.listen",
                     given,
                     "another name for each listener: NAME=ADDRESS:PORT",
@@ -119,8 +119,8 @@ impl Kafka {
         }
         for given in &self.advertise {
             let (name, place) = named(given);
-            let told = advertised("kafka.advertise", place)?;
-            of_listener(&mut listen, "kafka.advertise", given, name)?.advertise = told;
+            let message = advertised("kafka.advertise", place)?;
+            of_listener(&mut listen, "kafka.advertise", given, name)?.advertise = message;
         }
         self.check_security(&mut listen)?;
         let auto_create_topics = self.auto_create_topics;
@@ -134,11 +134,11 @@ impl Kafka {
         for given in &self.security {
             let (name, kind) = named(given);
             if chosen.contains(&name) {
-                return Err(refused("kafka.security", given, "one entry for each listener"));
+                return Err(invalid_value("kafka.security", given, "one entry for each listener"));
             }
             of_listener(listen, "kafka.security", given, name)?.security = kind
                 .parse()
-                .map_err(|kinds| refused("kafka.security", given, format!("NAME= and {kinds}")))?;
+                .map_err(|kinds| invalid_value("kafka.security", given, format!("NAME= and {kinds}")))?;
             chosen.push(name);
         }
         let open = listen.iter().find(|one| !one.address.ip().is_loopback() && !chosen.contains(&&*one.name));
@@ -148,7 +148,7 @@ impl Kafka {
                     "an address on loopback, or kafka.security = [\"{name}=sasl_tls\"]; with kafka.security = [\"{name}=plaintext\"] other \
                      machines connect without encryption and without a name"
                 );
-                Err(refused("kafka.listen", &format!("{name}={address}"), expected))
+                Err(invalid_value("kafka.listen", &format!("{name}={address}"), expected))
             }
             None => Ok(()),
         }
@@ -157,7 +157,7 @@ impl Kafka {
 
 /// Splits `name=value`. A value alone gets the default name.
 fn named(given: &str) -> (&str, &str) {
-    given.split_once('=').map_or((NAMELESS, given.trim()), |(name, value)| (name.trim(), value.trim()))
+    given.split_once('=').map_or((DEFAULT_NAME, given.trim()), |(name, value)| (name.trim(), value.trim()))
 }
 
 fn of_listener<'a>(
@@ -168,7 +168,7 @@ fn of_listener<'a>(
 ) -> Result<&'a mut KafkaListen, ConfigError> {
     let found = listen.iter_mut().find(|listener| listener.name == name);
     found.ok_or_else(|| {
-        refused(option, given, format!("the name of a listener: kafka.listen has no \"{name}\""))
+        invalid_value(option, given, format!("the name of a listener: kafka.listen has no \"{name}\""))
     })
 }
 
@@ -195,15 +195,15 @@ mod tests {
         assert_eq!(parsed.map(|kafka| kafka.listen), Ok(vec![own, lan]));
         assert!(
             parse("listen = [\"127.0.0.1:1\", \"127.0.0.1:2\"]")
-                .is_err_and(|told| told.contains("another name"))
+                .is_err_and(|message| message.contains("another name"))
         );
-        assert!(parse("advertise = [\"lan=a:1\"]").is_err_and(|told| told.contains("has no \"lan\"")));
+        assert!(parse("advertise = [\"lan=a:1\"]").is_err_and(|message| message.contains("has no \"lan\"")));
     }
 
     #[test]
-    fn plain_text_for_other_machines_is_written_down() {
-        let told = parse("listen = [\"0.0.0.0:9092\"]").expect_err("nobody said that it is meant");
-        assert!(told.contains("kafka.security = [\"kafka=plaintext\"]"), "{told}");
+    fn public_plaintext_listener_must_be_explicit() {
+        let message = parse("listen = [\"0.0.0.0:9092\"]").expect_err("security is not set");
+        assert!(message.contains("kafka.security = [\"kafka=plaintext\"]"), "{message}");
         assert!(parse("listen = [\"0.0.0.0:9092\"]\nsecurity = [\"kafka=plaintext\"]").is_ok());
         let security = |entries| {
             parse(&format!("listen = [\"0.0.0.0:9092\"]\nsecurity = [{entries}]"))

@@ -78,7 +78,7 @@ pub(super) fn raw(
 ) -> Result<raw::Config, ConfigError> {
     let known = known();
     let tree = DeTable::parse(text).map_err(|error| syntax(&error, text, origin))?;
-    refuse_unknown(tree.get_ref(), &known, text, origin)?;
+    reject_unknown(tree.get_ref(), &known, text, origin)?;
     let text = &in_plain_numbers(tree.get_ref(), &known, text);
     // Deserialize from the text first, so that errors name the line. Overrides are then applied as values.
     let given: raw::Config = toml::from_str(text).map_err(|error| syntax(&error, text, origin))?;
@@ -113,7 +113,7 @@ fn known() -> Table {
     Table::try_from(raw::Config::default()).expect("our own options serialise")
 }
 
-fn refuse_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -> Result<(), ConfigError> {
+fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -> Result<(), ConfigError> {
     for (section, body) in tree.iter() {
         let name = section.get_ref().as_ref();
         let Some(Value::Table(options)) = known.get(name) else {
@@ -205,7 +205,7 @@ fn override_one(table: &mut Table, known: &Table, variable: &str, text: &str) ->
     if text.is_empty() && !default.is_array() && default.as_str() != Some("") {
         return Ok(());
     }
-    let value = like(option, default, text)
+    let value = parse_as_type_of(option, default, text)
         .map_err(|expected| ConfigError::Variable { variable: variable.to_owned(), expected })?;
     if let Some(Value::Table(section)) = table.get_mut(section) {
         section.insert(option.to_owned(), value);
@@ -226,7 +226,7 @@ fn variable_name(section: &str, option: &str) -> String {
 }
 
 /// Parses a variable as the type of the option's default.
-fn like(option: &str, default: &Value, text: &str) -> Result<Value, &'static str> {
+fn parse_as_type_of(option: &str, default: &Value, text: &str) -> Result<Value, &'static str> {
     match default {
         Value::Integer(_) => count(option, text).map(Value::Integer).ok_or("a whole number"),
         Value::Boolean(_) => {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_given_is_the_defaults() {
+    fn empty_file_gives_the_defaults() {
         assert_eq!(parse("", &[]).expect("empty is fine"), Config::new("/var/lib/quire"));
     }
 
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_the_wrong_type_or_range_says_what_it_takes() {
+    fn invalid_value_error_names_the_expected_values() {
         assert!(error("[broker]\nshards = \"two\"\n", &[]).starts_with("quire.toml, line 2: invalid type"));
         assert_eq!(error("[broker]\nshards = 1000\n", &[]), "broker.shards = \"1000\": expected 0 to 256");
         assert!(error("[network]\nadvertise = \"host\"\n", &[]).contains("HOST:PORT"));
@@ -316,20 +316,20 @@ mod tests {
         assert_eq!(config.cluster.session, Duration::from_secs(45));
         assert_eq!((config.memory.produce_bytes, config.shards), (256 << 20, 2));
         assert_eq!((config.drain, config.tls.anonymous), (Duration::from_secs(60), true));
-        let told = error("[cluster]\nsession_ms = \"45s\"\nheartbeat_ms = \"soon\"\n", &[]);
-        assert!(told.starts_with("quire.toml, line 3: invalid type"), "{told}");
+        let message = error("[cluster]\nsession_ms = \"45s\"\nheartbeat_ms = \"soon\"\n", &[]);
+        assert!(message.starts_with("quire.toml, line 3: invalid type"), "{message}");
     }
 
     #[test]
-    fn an_option_with_another_unit_is_answered_with_its_number() {
+    fn option_with_wrong_unit_suggests_the_converted_value() {
         for given in ["session_seconds = 45", "session_s = 45", "session = \"45s\""] {
-            let told = error(&format!("[cluster]\n{given}\n"), &[]);
-            assert!(told.ends_with("did you mean \"cluster.session_ms = 45000\"?"), "{told}");
+            let message = error(&format!("[cluster]\n{given}\n"), &[]);
+            assert!(message.ends_with("did you mean \"cluster.session_ms = 45000\"?"), "{message}");
         }
     }
 
     #[test]
-    fn words_for_places_are_read() {
+    fn localhost_and_tilde_are_expanded() {
         let listen = parse("[network]\nlisten = \"localhost:1\"\n", &[]).expect("an address").network.listen;
         assert_eq!(listen.to_string(), "127.0.0.1:1");
         assert!(
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_certificate_can_have_are_refused() {
+    fn invalid_certificate_names_are_rejected() {
         for name in ["", "no spaces", "münchen.example", "a..b", "https://a"] {
             assert!(
                 error(&format!("[tls]\nnames = [\"{name}\"]\n"), &[]).starts_with("tls.names = "),
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_others_reach_needs_a_name() {
+    fn wildcard_listener_without_a_name_is_nameless() {
         let nameless = |text| parse(text, &[]).expect("all are options").is_nameless();
         assert!(nameless(""), "the defaults listen on every address");
         assert!(!nameless("[network]\nlisten = \"127.0.0.1:9440\"\n"));
@@ -382,14 +382,14 @@ mod tests {
     }
 
     #[test]
-    fn how_long_a_deleted_topic_stays_can_be_said() {
+    fn deletion_grace_is_configurable() {
         let grace = |text| parse(text, &[]).expect("in range").deletion_grace.as_millis();
         assert_eq!(grace(""), 60_000);
         assert_eq!(grace("[broker]\ndeletion_grace_ms = 0\n"), 0);
     }
 
     #[test]
-    fn how_replicas_and_logs_are_watched_can_be_said() {
+    fn replica_lag_and_scrubbing_are_configurable() {
         let parsed = |text| parse(text, &[]).expect("in range");
         assert_eq!(parsed("").cluster.replica_lag.as_millis(), 5_000);
         assert_eq!(parsed("[cluster]\nreplica_lag_ms = 700\n").cluster.replica_lag.as_millis(), 700);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_variables_need_to_be_text() {
+    fn only_option_variables_must_be_utf8() {
         use std::os::unix::ffi::OsStringExt;
         let no_text = || OsString::from_vec(vec![b'Q', 0xff]);
         let variable = |name: &str, value: OsString| (OsString::from(name), value);

@@ -16,7 +16,7 @@ mod external;
 mod kafka;
 mod load;
 mod members;
-mod places;
+mod paths;
 mod raw;
 mod security;
 mod settings;
@@ -35,7 +35,7 @@ pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub(crate) use budgets::Budgets;
 pub use load::ConfigError;
 pub use members::{InvalidMembers, Members};
-pub use places::{InvalidListen, from_home, listen_address};
+pub use paths::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;
 pub(crate) use settings::{NetworkSettings, Settings};
 

@@ -171,7 +171,7 @@ impl Config {
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
         let Config { broker, network, tls, admin, memory, cluster, kafka } = self;
         if broker.data_dir.as_os_str().is_empty() {
-            return Err(refused("broker.data_dir", "", "a directory"));
+            return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
         let session_ms = in_range("cluster.session_ms", cluster.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
         // Two heartbeats may be lost before the session expires.
@@ -291,14 +291,14 @@ impl Config {
 }
 
 pub(super) fn address(option: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
-    super::listen_address(value).map_err(|error| refused(option, value, error.to_string()))
+    super::listen_address(value).map_err(|error| invalid_value(option, value, error.to_string()))
 }
 
 pub(super) fn advertised(option: &'static str, value: &str) -> Result<Option<HostPort>, ConfigError> {
     if value.is_empty() {
         return Ok(None);
     }
-    let refuse = |expected: String| refused(option, value, expected);
+    let refuse = |expected: String| invalid_value(option, value, expected);
     let parsed: HostPort =
         value.parse().map_err(|error: super::InvalidHostPort| refuse(error.to_string()))?;
     match ServerName::try_from(parsed.host.as_str()) {
@@ -310,7 +310,7 @@ pub(super) fn advertised(option: &'static str, value: &str) -> Result<Option<Hos
 fn peers(values: &[String]) -> Result<Vec<HostPort>, ConfigError> {
     let option = "network.peers";
     if let Some(excess) = values.get(limits::PEER_ADDRESSES_MAX) {
-        return Err(refused(option, excess, format!("at most {} entries", limits::PEER_ADDRESSES_MAX)));
+        return Err(invalid_value(option, excess, format!("at most {} entries", limits::PEER_ADDRESSES_MAX)));
     }
     values.iter().filter_map(|value| advertised(option, value).transpose()).collect()
 }
@@ -320,14 +320,16 @@ fn moved(value: &str) -> Result<(BrokerId, HostPort), ConfigError> {
     let parsed = value.split_once('=').and_then(|(broker, address)| {
         Some((BrokerId(broker.trim().parse().ok()?), advertised(option, address.trim()).ok()??))
     });
-    parsed.ok_or_else(|| refused(option, value, "the number of a broker and where it is: 2=HOST:PORT"))
+    parsed.ok_or_else(|| invalid_value(option, value, "the number of a broker and where it is: 2=HOST:PORT"))
 }
 
 fn names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
     match names.iter().find(|name| !is_certifiable(name)) {
-        Some(name) => {
-            Err(refused("tls.names", name, "host names, with or without \"*.\" before them, and addresses"))
-        }
+        Some(name) => Err(invalid_value(
+            "tls.names",
+            name,
+            "host names, with or without \"*.\" before them, and addresses",
+        )),
         None => Ok(names),
     }
 }
@@ -351,11 +353,11 @@ pub(super) fn in_range<T: PartialOrd + std::fmt::Display>(
     max: T,
 ) -> Result<T, ConfigError> {
     if value < min || value > max {
-        return Err(refused(option, &value.to_string(), format!("{min} to {max}")));
+        return Err(invalid_value(option, &value.to_string(), format!("{min} to {max}")));
     }
     Ok(value)
 }
 
-pub(super) fn refused(option: &'static str, value: &str, expected: impl Into<String>) -> ConfigError {
+pub(super) fn invalid_value(option: &'static str, value: &str, expected: impl Into<String>) -> ConfigError {
     ConfigError::Value { option, value: value.chars().take(64).collect(), expected: expected.into() }
 }

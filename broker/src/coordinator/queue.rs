@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::hosted::Hosted;
-use crate::budget::{Budget, Held};
+use crate::budget::{Budget, Reservation};
 
 /// A message to a coordinator.
 pub(super) enum Message<M: Hosted> {
@@ -27,7 +27,7 @@ type Inspector<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
 /// Sends the response to a request. Holds the request's queue slots until then, even if the client has disconnected.
 pub(super) struct Responder<M: Hosted> {
     sender: oneshot::Sender<Reply<M>>,
-    _slots: Option<Held>,
+    _slots: Option<Reservation>,
 }
 
 /// The sending side of the queue.

@@ -17,10 +17,10 @@ use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Settings};
 use crate::coordinator::Coordinators;
 use crate::identity::BrokerIdentity;
-use crate::metadata_log::{Metadata, Throttle};
+use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
-use crate::shutdown::{Stopping, Underway};
+use crate::shutdown::{ActiveCount, Stopping};
 use crate::traces::Tracer;
 
 pub(crate) struct Context {
@@ -28,7 +28,7 @@ pub(crate) struct Context {
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
     /// Throttles the topic changes that clients request.
-    pub(crate) topic_changes: Throttle,
+    pub(crate) topic_changes: ProposalThrottle,
     pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
     pub(crate) producer_ids: ProducerIds,
@@ -38,9 +38,9 @@ pub(crate) struct Context {
     pub(crate) tracer: Option<Tracer>,
     pub(crate) memory: Memory,
     /// Streams being served.
-    pub(crate) streams: Underway,
+    pub(crate) streams: ActiveCount,
     /// Connections being served.
-    pub(crate) connections: Underway,
+    pub(crate) connections: ActiveCount,
     pub(crate) stopping: Stopping,
     /// Admits brokers that join the cluster.
     pub(crate) gate: Arc<JoinServer>,

@@ -17,7 +17,7 @@ use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFE, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::clients::ANONYMOUS;
-use crate::tls::parsed::Parsed;
+use crate::tls::parsed::CertificateInfo;
 use crate::tls::peers::broker_named;
 
 /// The time after which a metadata change has reached every healthy broker.
@@ -36,7 +36,7 @@ pub(crate) struct Login {
 enum Proof {
     None,
     /// A certificate from the cluster's certificate authority.
-    Cluster(Arc<Parsed>),
+    Cluster(Arc<CertificateInfo>),
     /// A certificate from an external certificate authority, with its expiry.
     External(Timestamp),
     Password(Arc<Password>),

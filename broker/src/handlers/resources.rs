@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, Timestamp, limits};
 
 use super::context::Context;
 use crate::clock::Clock;
-use crate::findings::{Check, Finding, Roughly};
+use crate::findings::{Check, Finding, RoundedDuration};
 use crate::process;
 use crate::threads::blocking;
 
@@ -115,9 +115,8 @@ fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> 
 
 fn expiring(now: Timestamp, end: Timestamp) -> Option<String> {
     match u64::try_from(end.0.saturating_sub(now.0)).map(Duration::from_millis) {
-        Ok(left) => {
-            (left <= limits::CERTIFICATE_WARNING_TIME).then(|| format!("expires in {}", Roughly(left)))
-        }
+        Ok(left) => (left <= limits::CERTIFICATE_WARNING_TIME)
+            .then(|| format!("expires in {}", RoundedDuration(left))),
         Err(_) => Some("has expired".to_owned()),
     }
 }

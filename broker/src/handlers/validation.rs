@@ -15,7 +15,7 @@ use quire_protocol::batch::{self, Compression, RecordRules, ValidationError};
 use quire_protocol::{ErrorCode, limits};
 
 use super::produce::Batch;
-use crate::budget::{Account, Budget, Held};
+use crate::budget::{Account, Budget, Reservation};
 use crate::error::RequestError;
 
 /// Each batch counts as at least this many bytes of a turn, because a decoder takes time to set up.
@@ -92,7 +92,7 @@ impl Validator {
         Ok(work.done)
     }
 
-    async fn turn(&self, is_large: bool) -> Held {
+    async fn turn(&self, is_large: bool) -> Reservation {
         match is_large {
             true => self.large.take(limits::LARGE_VALIDATION_BYTES).await,
             false => self.threads.take(1).await,

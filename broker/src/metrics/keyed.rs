@@ -10,11 +10,11 @@ use quire_protocol::limits;
 
 /// A counter for each key.
 #[derive(Debug)]
-pub(crate) struct Keyed<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
+pub(crate) struct KeyedCounters<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
 
-impl<K: Ord + Clone> Keyed<K> {
-    pub(super) fn new() -> Keyed<K> {
-        Keyed(RwLock::default())
+impl<K: Ord + Clone> KeyedCounters<K> {
+    pub(super) fn new() -> KeyedCounters<K> {
+        KeyedCounters(RwLock::default())
     }
 
     /// Returns the key's counter; cache it on hot paths. Keys beyond the limit are not counted, except one,
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn keys_are_bounded_and_forgotten_ones_make_room() {
-        let keyed = Keyed::<usize>::new();
+        let keyed = KeyedCounters::<usize>::new();
         (0..2 * limits::METRIC_SERIES_MAX).chain([0]).for_each(|key| keyed.of(&key).increment(1));
         assert_eq!(keyed.values().len(), limits::METRIC_SERIES_MAX + 1);
         let _in_use = [keyed.of(&0), keyed.of(&1)];

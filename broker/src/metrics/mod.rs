@@ -12,7 +12,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, 
 use quire_protocol::TopicId;
 
 use crate::log_throttle::LogThrottle;
-use keyed::Keyed;
+use keyed::KeyedCounters;
 pub(crate) use page::Page;
 
 /// One metric's name, unit and help.
@@ -264,15 +264,15 @@ pub(crate) struct Metrics {
     pub(crate) cannot_write: Gauge,
     pub(crate) ready_seconds: Gauge,
     pub(crate) start_time: Gauge,
-    pub(crate) topic_produce_bytes: Keyed<TopicId>,
-    pub(crate) topic_consume_bytes: Keyed<TopicId>,
-    pub(crate) principal_produce_bytes: Keyed<String>,
+    pub(crate) topic_produce_bytes: KeyedCounters<TopicId>,
+    pub(crate) topic_consume_bytes: KeyedCounters<TopicId>,
+    pub(crate) principal_produce_bytes: KeyedCounters<String>,
     /// By request type and error code.
-    pub(crate) responses: Keyed<(&'static str, &'static str)>,
+    pub(crate) responses: KeyedCounters<(&'static str, &'static str)>,
     /// By error code.
-    pub(crate) produce_errors: Keyed<&'static str>,
+    pub(crate) produce_errors: KeyedCounters<&'static str>,
     /// By Kafka API and error code; `None` if the request closed its connection.
-    pub(crate) kafka_responses: Keyed<(&'static str, Option<i16>)>,
+    pub(crate) kafka_responses: KeyedCounters<(&'static str, Option<i16>)>,
     pub(crate) spans_exported: Counter,
     pub(crate) spans_dropped: Counter,
     pub(crate) trace_batches_skipped: Counter,
@@ -341,12 +341,12 @@ impl Metrics {
             cannot_write: registry.gauge(&CANNOT_WRITE),
             ready_seconds: registry.gauge(&READY_SECONDS),
             start_time: registry.gauge(&START_TIME),
-            topic_produce_bytes: Keyed::new(),
-            topic_consume_bytes: Keyed::new(),
-            principal_produce_bytes: Keyed::new(),
-            responses: Keyed::new(),
-            produce_errors: Keyed::new(),
-            kafka_responses: Keyed::new(),
+            topic_produce_bytes: KeyedCounters::new(),
+            topic_consume_bytes: KeyedCounters::new(),
+            principal_produce_bytes: KeyedCounters::new(),
+            responses: KeyedCounters::new(),
+            produce_errors: KeyedCounters::new(),
+            kafka_responses: KeyedCounters::new(),
             spans_exported: registry.counter(&SPANS_EXPORTED),
             spans_dropped: registry.counter(&SPANS_DROPPED),
             trace_batches_skipped: registry.counter(&TRACE_BATCHES_SKIPPED),
@@ -389,7 +389,7 @@ impl Metrics {
 
     /// Counts a response once for each of its error codes, or as code 0 if it has none. `None`: the
     /// connection was closed instead.
-    pub(crate) fn kafka_answered(&self, api: &'static str, errors: Option<&[i16]>) {
+    pub(crate) fn count_kafka_response(&self, api: &'static str, errors: Option<&[i16]>) {
         let count = |code| self.kafka_responses.of(&(api, code)).increment(1);
         match errors {
             None => count(None),
@@ -414,7 +414,7 @@ impl Metrics {
 
     /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples
     /// accumulate.
-    pub(crate) fn upkeep(&self) {
+    pub(crate) fn run_upkeep(&self) {
         self.handle.run_upkeep();
     }
 }
@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_is_rendered_with_its_help() {
+    fn metrics_are_rendered_with_their_help() {
         let metrics = Metrics::new();
         metrics.produce_batches.increment(3);
         metrics.connections.set(1);
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn two_brokers_count_apart() {
+    fn brokers_in_one_process_have_separate_metrics() {
         let (first, second) = (Metrics::new(), Metrics::new());
         first.requests.increment(1);
         assert!(second.render().contains("quire_requests_total 0"));

@@ -13,7 +13,7 @@ use quinn::{
 use quire_protocol::limits;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::reset::{AnyIds, ResetKey};
+use super::reset::{RandomConnectionIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
 
@@ -65,7 +65,7 @@ fn open_with(
     // After a restart every client waits for a stateless reset. It is smaller than the packet that triggers
     // it, so it cannot amplify an attack.
     endpoint.min_reset_interval(std::time::Duration::ZERO);
-    endpoint.cid_generator(|| Box::new(AnyIds));
+    endpoint.cid_generator(|| Box::new(RandomConnectionIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
     let opened = quire_quic::endpoint(endpoint, server, socket)?;
     Ok((opened, held))
@@ -164,9 +164,9 @@ mod tests {
 
     use super::*;
     use crate::tls::clients::{self, BrokerCertificate};
-    use crate::tls::member::{self, Before, Member};
+    use crate::tls::member::{self, BrokerCredentials, ExistingAuthority};
 
-    fn open_broker(socket: Socket, made: &Member) -> Endpoint {
+    fn open_broker(socket: Socket, made: &BrokerCredentials) -> Endpoint {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
@@ -174,13 +174,13 @@ mod tests {
         open_with(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
     }
 
-    fn client(made: &Member) -> Endpoint {
+    fn client(made: &BrokerCredentials) -> Endpoint {
         let mut endpoint = Endpoint::client("127.0.0.1:0".parse().expect("an address")).expect("a port");
         endpoint.set_default_client_config(client_config(made));
         endpoint
     }
 
-    fn client_config(made: &Member) -> quinn::ClientConfig {
+    fn client_config(made: &BrokerCredentials) -> quinn::ClientConfig {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(made.authority_pem.as_bytes()).expect("PEM");
         roots.add(authority).expect("an authority");
@@ -193,8 +193,9 @@ mod tests {
     }
 
     /// Loads the broker's certificates, and creates them at the first call.
-    fn read(dir: &std::path::Path) -> Member {
-        member::found(dir, BrokerId(1), &["localhost".to_owned()], Before::Served).expect("made");
+    fn read(dir: &std::path::Path) -> BrokerCredentials {
+        member::create_first(dir, BrokerId(1), &["localhost".to_owned()], ExistingAuthority::Trusted)
+            .expect("made");
         member::open(dir, None).expect("it is there")
     }
 
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_learns_from_the_next_start_that_the_broker_was_killed() {
+    fn restarted_broker_resets_its_old_connections() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let made = read(dir.path());
         let killed = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -281,7 +282,7 @@ mod tests {
             // The write may fail already, if an earlier packet triggered the reset.
             let _ = send.write_all(b"anything").await;
             let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed()).await;
-            assert_eq!(closed.expect("it is told at once"), ConnectionError::Reset);
+            assert_eq!(closed.expect("it is reset at once"), ConnectionError::Reset);
         });
     }
 

@@ -46,9 +46,9 @@ impl HmacKey for ResetKey {
 }
 
 /// Generates connection ids that a restarted broker accepts too, unlike those of quinn's default generator.
-pub(super) struct AnyIds;
+pub(super) struct RandomConnectionIds;
 
-impl ConnectionIdGenerator for AnyIds {
+impl ConnectionIdGenerator for RandomConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
         ConnectionId::new(&random::<CONNECTION_ID_LEN>())
     }

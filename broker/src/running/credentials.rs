@@ -19,7 +19,7 @@ use crate::threads::blocking;
 use crate::tls::authority::Subject;
 use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
 use crate::tls::external::External;
-use crate::tls::member::{self, Member};
+use crate::tls::member::{self, BrokerCredentials};
 use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 use crate::tls::signer::{Authorities, Signer};
@@ -56,12 +56,13 @@ impl ClientCredentials {
         let failed = |source| CertificatesError::File { path: data_dir.to_owned(), source };
         OsDisk.list(&tls_dir(data_dir)).map_err(failed)?;
         let member = member::open(&tls_dir(data_dir), passphrase)?;
-        let signed =
-            Stored::read(&OsDisk, data_dir, &member).and_then(|Stored { image, authorities, signer }| {
+        let signed = StoredAuthorities::read(&OsDisk, data_dir, &member).and_then(
+            |StoredAuthorities { image, authorities, signer }| {
                 let subject = Subject::client(ADMINISTRATOR, image.logins().series(ADMINISTRATOR));
                 let identity = renewal::new_identity(&signer, &authorities.of_clients, &subject)?;
                 Ok(ClientCredentials::new(authorities.broker_issuers_pem, identity))
-            });
+            },
+        );
         signed.map_err(|why| failed(std::io::Error::other(why)))
     }
 }
@@ -77,7 +78,7 @@ pub(super) async fn prepare(
     settings: &Settings,
     disk: Arc<dyn Disk>,
     clock: &SystemClock,
-) -> Result<(DataDirectory, Member), StartError> {
+) -> Result<(DataDirectory, BrokerCredentials), StartError> {
     let names = certificate_names(settings);
     let directory = cluster::open_data_directory(settings, Arc::clone(&disk), names.clone(), clock).await?;
     let (dir, passphrase, broker) =
@@ -86,7 +87,7 @@ pub(super) async fn prepare(
         cluster::renew_authority(&*disk, &dir, broker, &names)?;
         warn_if_open_to_others(&dir);
         let member = member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))?;
-        let renewed = renew_alone(&*disk, &dir, &member, &broker_subject(broker, &names));
+        let renewed = renew_before_connecting(&*disk, &dir, &member, &broker_subject(broker, &names));
         let renewed = renewed.inspect_err(|why| {
             tracing::debug!(why, "the broker's certificate is checked after it has registered")
         });
@@ -110,7 +111,7 @@ pub(super) fn certificate_names(settings: &Settings) -> Vec<String> {
     names
 }
 
-pub(super) async fn set_up_tls(settings: &Settings, member: &Member) -> Result<Tls, StartError> {
+pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) -> Result<Tls, StartError> {
     let (tls, files) = (Tls::new(member)?, settings.tls.external.clone());
     let external =
         blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
@@ -121,40 +122,45 @@ pub(super) async fn set_up_tls(settings: &Settings, member: &Member) -> Result<T
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The certificate authorities, as read from the metadata log's files.
-struct Stored {
+struct StoredAuthorities {
     image: Arc<Image>,
     authorities: Authorities,
     signer: Signer,
 }
 
-impl Stored {
-    fn read(disk: &dyn Disk, data_dir: &Path, member: &Member) -> Result<Stored, Failure> {
+impl StoredAuthorities {
+    fn read(
+        disk: &dyn Disk,
+        data_dir: &Path,
+        member: &BrokerCredentials,
+    ) -> Result<StoredAuthorities, Failure> {
         let image = offline::read(disk, &data_dir.join("metadata"))?.image;
         let signer = Signer::new(image.cluster_id().unwrap_or_default().to_owned(), member.seal_key.clone());
-        Ok(Stored { authorities: Authorities::of(&image)?, image, signer })
+        Ok(StoredAuthorities { authorities: Authorities::of(&image)?, image, signer })
     }
 }
 
 /// Renews the broker's certificate, if due, before it connects to other brokers. They would reject one that
 /// has expired or missed a rotation.
-fn renew_alone(
+fn renew_before_connecting(
     disk: &dyn Disk,
     data_dir: &Path,
-    member: &Member,
+    member: &BrokerCredentials,
     subject: &Subject,
-) -> Result<Option<Member>, Failure> {
+) -> Result<Option<BrokerCredentials>, Failure> {
     // An authority whose key is still in its file is not in the metadata yet.
     if member.authority_key_pem.is_some() {
         return Ok(None);
     }
-    let Stored { authorities, signer, .. } = Stored::read(disk, data_dir, member)?;
+    let StoredAuthorities { authorities, signer, .. } = StoredAuthorities::read(disk, data_dir, member)?;
     let is_behind = member.authority_pem != authorities.broker_issuers_pem;
     if !is_behind && !renewal::is_due(&member.broker, subject, &authorities.of_brokers.name) {
         return Ok(None);
     }
     let broker = renewal::new_identity(&signer, &authorities.of_brokers, subject)?;
-    let renewed = Member { broker, authority_pem: authorities.broker_issuers_pem, ..member.clone() };
-    member::keep_renewed(&tls_dir(data_dir), member, &renewed)?;
+    let renewed =
+        BrokerCredentials { broker, authority_pem: authorities.broker_issuers_pem, ..member.clone() };
+    member::store_renewed(&tls_dir(data_dir), member, &renewed)?;
     Ok(Some(renewed))
 }
 

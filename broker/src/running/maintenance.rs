@@ -19,7 +19,7 @@ pub(super) async fn run(context: Arc<Context>) {
             () = stopping.requested() => return,
         }
         let (metrics, image) = (&context.metrics, context.metadata.image());
-        metrics.upkeep();
+        metrics.run_upkeep();
         metrics.principal_produce_bytes.make_room();
         for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
             counters.retain(|topic| image.topic(*topic).is_some());

@@ -32,18 +32,18 @@ use crate::handlers::producer_ids::ProducerIds;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::quic::connection;
-use crate::metadata_log::{Metadata, Throttle};
+use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::progress::{StartPhase, StartProgress};
-use crate::shutdown::{ShutdownReport, StopBudget, StopSignal, Stopping, Underway};
+use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
 use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
 use credentials::{prepare, set_up_tls};
 use listening::{bind_admin, bind_kafka};
-use opening::{ClosedLogs, Logs, Opening};
+use opening::{ClosedLogs, LogOpener, Logs};
 
 pub use credentials::ClientCredentials;
 pub use error::{StartError, TokenError};
@@ -85,7 +85,7 @@ impl Running {
         disk: Arc<dyn Disk>,
         progress: StartProgress,
     ) -> Result<Running, StartError> {
-        let began = Instant::now();
+        let started = Instant::now();
         descriptors::raise_limit();
         crate::controller::raft::prepare();
         let clock = SystemClock::of_member();
@@ -120,7 +120,7 @@ impl Running {
         let metrics = Metrics::new();
         metrics.start_time.set(clock.now().wall.0 as f64 / 1000.0);
         let advertised = settings.network.advertise.clone().unwrap_or_else(|| reachable(address));
-        let opening = Opening {
+        let opening = LogOpener {
             settings: &settings,
             disk: Arc::clone(&disk),
             directory,
@@ -172,7 +172,7 @@ impl Running {
             ready_in: Duration::ZERO,
         };
         context.partitions.all_opened().await;
-        running.ready_in = began.elapsed();
+        running.ready_in = started.elapsed();
         progress.enter(StartPhase::Serving);
         context.metrics.ready_seconds.set(running.ready_in.as_secs_f64());
         let partitions = context.partitions.all().len();
@@ -231,12 +231,12 @@ impl Running {
     }
 
     fn parts(&self) -> &Parts {
-        self.parts.as_ref().expect("taken only by what consumes or drops the broker")
+        self.parts.as_ref().expect("taken only on shutdown or drop")
     }
 
     /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
-        let began = Instant::now();
+        let started = Instant::now();
         let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
             self.parts.take().expect("a broker is shut down once");
         let budget = StopBudget::begin(context.settings.broker.drain);
@@ -247,7 +247,7 @@ impl Running {
             logs.cluster.drain(budget).await;
         }
         stop.request();
-        if timeout(budget.answers(), context.streams.idle()).await.is_err() {
+        if timeout(budget.responses(), context.streams.idle()).await.is_err() {
             tracing::warn!(
                 streams = context.streams.count(),
                 "some clients did not receive all their answers in time"
@@ -258,17 +258,17 @@ impl Running {
         }
         endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
         // Bounded, because a disconnected client never acknowledges the close.
-        let _ = timeout(budget.farewell(), endpoint.wait_idle()).await;
+        let _ = timeout(budget.closing_message(), endpoint.wait_idle()).await;
         drop(endpoint);
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
             logs.close(budget).await;
         if let Some(admin) = admin {
-            admin.close(budget.farewell()).await;
+            admin.close(budget.closing_message()).await;
         }
         // The context holds the metadata handle, which holds the peer socket.
         drop(context);
         if let Some(exporter) = exporter {
-            exporter.finish(budget.farewell()).await;
+            exporter.finish(budget.closing_message()).await;
         }
         if timeout(CLOSE_TIME_MAX, socket.released()).await.is_err() {
             tracing::warn!("the address for clients is still in use");
@@ -280,7 +280,7 @@ impl Running {
         }
         // Unlock the directory last, because a broker that waits for it binds the addresses at once.
         drop(directory);
-        let report = ShutdownReport { connections, partitions, clean, took: began.elapsed() };
+        let report = ShutdownReport { connections, partitions, clean, took: started.elapsed() };
         tracing::info!(partitions, clean, took = ?report.took, "broker stopped");
         report
     }
@@ -337,7 +337,7 @@ fn context(
     );
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
-        topic_changes: Throttle::new(limits::PROPOSE_TIME_MAX),
+        topic_changes: ProposalThrottle::new(limits::PROPOSE_TIME_MAX),
         memory: Memory::new(&settings),
         settings,
         identity: logs.directory.identity.clone(),
@@ -347,8 +347,8 @@ fn context(
         producer_ids: ProducerIds::default(),
         metrics,
         tracer,
-        streams: Underway::new(),
-        connections: Underway::new(),
+        streams: ActiveCount::new(),
+        connections: ActiveCount::new(),
         stopping,
         gate: Arc::clone(&logs.cluster.gate),
         is_alive: logs.cluster.has_session(),

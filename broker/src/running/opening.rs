@@ -21,7 +21,7 @@ use crate::progress::{StartPhase, StartProgress};
 use crate::random::random;
 use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
 use crate::shutdown::StopBudget;
-use crate::tls::member::Member;
+use crate::tls::member::BrokerCredentials;
 
 /// The components that hold open files.
 pub(super) struct Logs {
@@ -42,12 +42,12 @@ pub(super) struct ClosedLogs {
 }
 
 /// The inputs for opening the logs.
-pub(super) struct Opening<'a> {
+pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: DataDirectory,
     pub(super) clock: SystemClock,
-    pub(super) member: &'a Member,
+    pub(super) member: &'a BrokerCredentials,
     pub(super) tls: Tls,
     pub(super) advertised: &'a HostPort,
     pub(super) kafka: Vec<KafkaAddress>,
@@ -55,7 +55,7 @@ pub(super) struct Opening<'a> {
     pub(super) progress: &'a StartProgress,
 }
 
-impl Opening<'_> {
+impl LogOpener<'_> {
     fn registration(&self) -> RegisterBroker {
         let identity = &self.directory.identity;
         RegisterBroker {

@@ -26,7 +26,7 @@ use super::missing;
 use super::partitions::{Held, Partitions};
 use super::router::{WayIn, shard_of};
 use crate::clock::Clock;
-use crate::metadata_log::{Metadata, ProposeError, Throttle};
+use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 
 /// A replica that is held elsewhere now stays at least so long.
 const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ pub(super) struct Assigner {
     /// See [`super::ShardsOptions::registration`].
     pub(super) registration: watch::Receiver<Option<u64>>,
     /// For the reports of opened and removed topics.
-    pub(super) reports: Throttle,
+    pub(super) reports: ProposalThrottle,
 }
 
 /// What partitions were told.

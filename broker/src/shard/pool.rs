@@ -22,7 +22,7 @@ use super::run::{self, Exits, Inbox};
 use super::scrubbing::ScrubOptions;
 use super::{Shard, Store};
 use crate::clock::Clock;
-use crate::metadata_log::{Metadata, Throttle};
+use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::ShardMetrics;
 use crate::threads;
 
@@ -110,7 +110,7 @@ impl Shards {
             deletion_grace: options.deletion_grace,
             retry_interval: options.retention_interval,
             registration: options.registration,
-            reports: Throttle::new(Duration::MAX),
+            reports: ProposalThrottle::new(Duration::MAX),
         };
         Ok(Shards {
             partitions,

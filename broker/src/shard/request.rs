@@ -11,7 +11,7 @@ use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::reply::Reply;
-use crate::budget::Held;
+use crate::budget::Reservation;
 
 /// A request in a shard's bounded queue. The shard applies it as the event of the same name.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ pub struct Permit {
     _memory: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
-impl From<Held> for Permit {
-    fn from(memory: Held) -> Permit {
+impl From<Reservation> for Permit {
+    fn from(memory: Reservation) -> Permit {
         Permit { _memory: Some(Arc::new(memory)) }
     }
 }

@@ -9,7 +9,7 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm,
 };
 
-use super::parsed::{Parsed, SERIAL_WITH_SERIES_LEN};
+use super::parsed::{CertificateInfo, SERIAL_WITH_SERIES_LEN};
 use crate::hex::hex;
 use crate::random::random;
 
@@ -20,7 +20,7 @@ pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFE;
 /// How far certificates are backdated, for peers whose clock is behind.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// A clock that shows an earlier time than 2026-01-01 is wrong.
-const CLOCKS_SHOW_AT_LEAST: Duration = Duration::from_secs(1_767_225_600);
+const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 
 /// A certificate authority with its private key.
 pub(crate) struct Authority {
@@ -98,7 +98,7 @@ impl Authority {
     /// start and replace it.
     pub(crate) fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| UnusableAuthority("has a damaged key"))?;
-        let parsed = Parsed::from_pem(&pem).ok_or(UnusableAuthority("is damaged"))?;
+        let parsed = CertificateInfo::from_pem(&pem).ok_or(UnusableAuthority("is damaged"))?;
         if parsed.public_key != key.der_bytes() {
             return Err(UnusableAuthority("does not belong to the key beside it"));
         }
@@ -134,19 +134,21 @@ impl Subject {
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial_number(self.series));
-        set_life(&mut params, LEAF_LIFE);
+        set_validity(&mut params, LEAF_LIFE);
         Ok(params)
     }
 
     /// Returns why this subject's certificate must be reissued, or `None` if it is still good.
-    pub(crate) fn refuse(
+    pub(crate) fn reissue_reason(
         &self,
         certificate_pem: &str,
         key_pem: &str,
         authority: &str,
     ) -> Option<&'static str> {
         let Ok(key) = KeyPair::from_pem(key_pem) else { return Some("its key is damaged") };
-        let Some(mut parsed) = Parsed::from_pem(certificate_pem) else { return Some("it is damaged") };
+        let Some(mut parsed) = CertificateInfo::from_pem(certificate_pem) else {
+            return Some("it is damaged");
+        };
         let mut wanted = self.names.clone();
         wanted.sort();
         parsed.hosts.sort();
@@ -188,14 +190,14 @@ fn authority_params(name: &str) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    set_life(&mut params, AUTHORITY_LIFE);
+    set_validity(&mut params, AUTHORITY_LIFE);
     params
 }
 
 /// Sets a validity that covers both the clock's time and the true time, because the clock may be wrong: a
 /// machine without a battery starts in 1970, and a clock that is ahead is later set back.
-fn set_life(params: &mut CertificateParams, life: Duration) {
-    let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + CLOCKS_SHOW_AT_LEAST);
+fn set_validity(params: &mut CertificateParams, life: Duration) {
+    let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + PLAUSIBLE_TIME_MIN);
     params.not_before = (now.min(earliest) - BACKDATED).into();
     params.not_after = (now.max(earliest) + life).into();
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use quire_engine::controller::logins::Series;
 
 use super::authority::{self, Authority, Subject};
-use super::folder::{Folder, Secrecy};
+use super::folder::{FileKind, Folder};
 use crate::hex::hex;
 use crate::net::reset::ResetKey;
 use crate::random::random;
@@ -80,15 +80,15 @@ pub(super) fn reset_key(folder: &mut Folder<'_>) -> Result<ResetKey, Certificate
         return Ok(ResetKey(key.into()));
     }
     let key = random::<{ ResetKey::LEN }>();
-    folder.replace("reset.key", format!("{}\n", hex(&key)), Secrecy::Key);
+    folder.replace("reset.key", format!("{}\n", hex(&key)), FileKind::Key);
     Ok(ResetKey(key))
 }
 
 /// Creates a certificate authority, replacing any existing one.
 pub(super) fn create_authority(folder: &mut Folder<'_>) -> Result<Authority, CertificatesError> {
     let authority = Authority::create()?;
-    folder.replace("authority.key", authority.key_pem(), Secrecy::Key);
-    folder.replace("authority.pem", &*authority.pem, Secrecy::Certificate);
+    folder.replace("authority.key", authority.key_pem(), FileKind::Key);
+    folder.replace("authority.pem", &*authority.pem, FileKind::Certificate);
     let file = folder.path("authority.pem");
     tracing::info!(authority = authority.name, file = %file.display(), "made a certificate authority");
     Ok(authority)
@@ -112,14 +112,14 @@ pub(super) fn ensure_leaf(
 ) -> Result<(), CertificatesError> {
     let (certificate, key) = (format!("{file}.pem"), format!("{file}.key"));
     if let (Some(certificate_pem), Some(key_pem)) = (folder.read(&certificate)?, folder.read(&key)?) {
-        match subject.refuse(&certificate_pem, &key_pem, &authority.name) {
+        match subject.reissue_reason(&certificate_pem, &key_pem, &authority.name) {
             None => return Ok(()),
             Some(why) => tracing::info!(certificate, why, "making a new certificate"),
         }
     }
     let new_key = authority::new_key()?;
     let certificate_pem = authority.sign(subject, &new_key)?;
-    folder.replace(key, new_key.serialize_pem(), Secrecy::Key);
-    folder.replace(certificate, certificate_pem, Secrecy::Certificate);
+    folder.replace(key, new_key.serialize_pem(), FileKind::Key);
+    folder.replace(certificate, certificate_pem, FileKind::Certificate);
     Ok(())
 }

@@ -33,7 +33,7 @@ pub(crate) fn server_config(
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier(Arc::clone(&trust), false))
-        .with_cert_resolver(Arc::new(Shown { trust, certificate }));
+        .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
     config.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_JOIN.to_vec()];
     config.max_early_data_size = 0;
     // A resumed session would outlive its client's certificate.
@@ -62,12 +62,12 @@ pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
 
 /// Presents the external certificate if it has the name that the client connects to, or else the cluster's.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct CertificateResolver {
     pub(super) trust: Arc<Trust>,
     pub(super) certificate: Arc<BrokerCertificate>,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         // A joining broker trusts only the cluster's authority, which its token pins.
         let is_joining = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_JOIN));

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use super::certificates::CertificatesError;
 use super::issuers::{Issuers, provider};
-use super::parsed::Parsed;
+use super::parsed::CertificateInfo;
 use super::roots::Bundle;
 
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
@@ -108,8 +108,8 @@ impl External {
     }
 
     /// Returns the certificate that is presented to clients.
-    pub(crate) fn certificate(&self) -> Option<Parsed> {
-        Parsed::from_der(self.identity.as_ref()?.cert.first()?)
+    pub(crate) fn certificate(&self) -> Option<CertificateInfo> {
+        CertificateInfo::from_der(self.identity.as_ref()?.cert.first()?)
     }
 
     /// Returns the external identity if it covers this server name. Clients that connect to an IP address
@@ -122,11 +122,13 @@ impl External {
                 verify_server_name(&certificate, &ServerName::try_from(name).ok()?).is_ok()
             }
             None => {
-                let addresses = |parsed: Parsed| -> Vec<IpAddr> {
+                let addresses = |parsed: CertificateInfo| -> Vec<IpAddr> {
                     parsed.hosts.iter().filter_map(|host| host.parse().ok()).collect()
                 };
-                let (named, own) =
-                    (addresses(self.certificate()?), addresses(Parsed::from_der(own.cert.first()?)?));
+                let (named, own) = (
+                    addresses(self.certificate()?),
+                    addresses(CertificateInfo::from_der(own.cert.first()?)?),
+                );
                 !named.is_empty()
                     && own.iter().all(|address| address.is_loopback() || named.contains(address))
             }
@@ -134,7 +136,7 @@ impl External {
         is_named.then(|| Arc::clone(identity))
     }
 
-    pub(super) fn principal(&self, certificate: &Parsed) -> Option<String> {
+    pub(super) fn principal(&self, certificate: &CertificateInfo) -> Option<String> {
         match self.principal {
             PrincipalRule::CommonName => certificate.common_name.clone(),
             PrincipalRule::Dns => certificate.hosts.first().cloned(),

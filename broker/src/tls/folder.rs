@@ -15,7 +15,7 @@ const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Secrecy {
+pub(super) enum FileKind {
     Key,
     Certificate,
 }
@@ -29,7 +29,7 @@ pub(super) struct Folder<'a> {
 struct Replaced {
     name: String,
     text: String,
-    secrecy: Secrecy,
+    kind: FileKind,
 }
 
 impl<'a> Folder<'a> {
@@ -58,8 +58,8 @@ impl<'a> Folder<'a> {
     }
 
     /// Queues a replacement for [`Folder::store`].
-    pub(super) fn replace(&mut self, name: impl Into<String>, text: impl Into<String>, secrecy: Secrecy) {
-        self.replaced.push(Replaced { name: name.into(), text: text.into(), secrecy });
+    pub(super) fn replace(&mut self, name: impl Into<String>, text: impl Into<String>, kind: FileKind) {
+        self.replaced.push(Replaced { name: name.into(), text: text.into(), kind });
     }
 
     /// Writes the pending replacements, in parallel, because the disk syncs many files as fast as one.
@@ -76,8 +76,8 @@ impl<'a> Folder<'a> {
         for (file, written) in self.replaced.iter().zip(written) {
             written.map_err(|source| CertificatesError::File { path: self.path(&file.name), source })?;
         }
-        for secrecy in [Secrecy::Key, Secrecy::Certificate] {
-            self.put_in_place(secrecy)?;
+        for kind in [FileKind::Key, FileKind::Certificate] {
+            self.put_in_place(kind)?;
         }
         // The directory itself may be new.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -94,8 +94,8 @@ impl<'a> Folder<'a> {
         }
     }
 
-    fn put_in_place(&self, secrecy: Secrecy) -> Result<(), CertificatesError> {
-        for Replaced { name, .. } in self.replaced.iter().filter(|file| file.secrecy == secrecy) {
+    fn put_in_place(&self, kind: FileKind) -> Result<(), CertificatesError> {
+        for Replaced { name, .. } in self.replaced.iter().filter(|file| file.kind == kind) {
             let renamed = fs::rename(self.path(&new_name(name)), self.path(name));
             renamed.map_err(|source| CertificatesError::File { path: self.path(name), source })?;
         }

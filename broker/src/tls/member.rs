@@ -18,7 +18,7 @@ use rcgen::KeyPair;
 
 use super::authority::{self, PublicKey};
 use super::certificates::{self, CertificatesError, Identity, administrator};
-use super::folder::{Folder, Secrecy};
+use super::folder::{FileKind, Folder};
 use super::peers::broker_subject;
 use super::seal::SealKey;
 use crate::hex::{hex, unhex};
@@ -28,7 +28,7 @@ use quire_protocol::BrokerId;
 
 /// The certificates and keys of a cluster member.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct BrokerCredentials {
     pub(crate) authority_pem: String,
     pub(crate) broker: Identity,
     pub(crate) client: Identity,
@@ -47,23 +47,23 @@ pub(crate) struct JoiningKeys {
 
 /// Whether clients may already trust an authority that a founding broker finds on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Before {
+pub(crate) enum ExistingAuthority {
     /// An interrupted start left it, so it may be replaced.
-    Nothing,
+    Unused,
     /// Clients trust it, and could not connect if it were replaced.
-    Served,
+    Trusted,
 }
 
 /// Creates the missing certificates and keys of a cluster's first broker. Safe to repeat after a crash.
-pub(crate) fn found(
+pub(crate) fn create_first(
     dir: &Path,
     broker: BrokerId,
     names: &[String],
-    before: Before,
+    before: ExistingAuthority,
 ) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let authority = match certificates::ensure_authority(&mut folder) {
-        Err(CertificatesError::Authority { .. }) if before == Before::Nothing => {
+        Err(CertificatesError::Authority { .. }) if before == ExistingAuthority::Unused => {
             certificates::create_authority(&mut folder)?
         }
         authority => authority?,
@@ -71,7 +71,7 @@ pub(crate) fn found(
     certificates::ensure_leaf(&authority, &mut folder, "broker", &broker_subject(broker, names))?;
     certificates::ensure_leaf(&authority, &mut folder, "client", &administrator())?;
     if folder.read("seal.key")?.is_none() {
-        folder.replace("seal.key", format!("{}\n", hex(&random::<{ SealKey::LEN }>())), Secrecy::Key);
+        folder.replace("seal.key", format!("{}\n", hex(&random::<{ SealKey::LEN }>())), FileKind::Key);
     }
     certificates::reset_key(&mut folder)?;
     folder.store()
@@ -93,13 +93,13 @@ fn joining_key(folder: &mut Folder<'_>, file: &str) -> Result<PublicKey, Certifi
         return Ok(PublicKey::of(&key));
     }
     let key = authority::new_key()?;
-    folder.replace(file, key.serialize_pem(), Secrecy::Key);
+    folder.replace(file, key.serialize_pem(), FileKind::Key);
     Ok(PublicKey::of(&key))
 }
 
 /// The certificates that a joining broker received from the cluster.
 #[derive(Debug)]
-pub(crate) struct Joined<'a> {
+pub(crate) struct IssuedCertificates<'a> {
     pub(crate) authority_pem: &'a str,
     pub(crate) broker_certificate_pem: &'a str,
     pub(crate) client_certificate_pem: &'a str,
@@ -108,14 +108,14 @@ pub(crate) struct Joined<'a> {
 }
 
 /// Stores the received certificates beside their keys.
-pub(crate) fn keep_joined(dir: &Path, joined: &Joined<'_>) -> Result<(), CertificatesError> {
+pub(crate) fn store_issued(dir: &Path, joined: &IssuedCertificates<'_>) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     if !joined.seal_key.is_empty() {
-        folder.replace("seal.key", format!("{}\n", hex(joined.seal_key)), Secrecy::Key);
+        folder.replace("seal.key", format!("{}\n", hex(joined.seal_key)), FileKind::Key);
     }
-    folder.replace("authority.pem", joined.authority_pem, Secrecy::Certificate);
-    folder.replace("broker.pem", joined.broker_certificate_pem, Secrecy::Certificate);
-    folder.replace("client.pem", joined.client_certificate_pem, Secrecy::Certificate);
+    folder.replace("authority.pem", joined.authority_pem, FileKind::Certificate);
+    folder.replace("broker.pem", joined.broker_certificate_pem, FileKind::Certificate);
+    folder.replace("client.pem", joined.client_certificate_pem, FileKind::Certificate);
     folder.store()
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn keep_joined(dir: &Path, joined: &Joined<'_>) -> Result<(), Certifi
 ///
 /// # Errors
 /// If a file that cannot be recreated is missing. The broker must then join again.
-pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<Member, CertificatesError> {
+pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredentials, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let read =
         |name: &str| folder.read(name)?.ok_or_else(|| CertificatesError::Missing { path: folder.path(name) });
@@ -135,7 +135,7 @@ pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<Member, Certi
     };
     let (authority_pem, broker, client) = (read("authority.pem")?, identity("broker")?, identity("client")?);
     let held = folder.read("seal.key")?.and_then(|digits| unhex(digits.trim())).map(SealKey::Held);
-    let member = Member {
+    let member = BrokerCredentials {
         authority_pem,
         broker,
         client,
@@ -153,17 +153,21 @@ pub(crate) fn forget_authority_key(dir: &Path) -> Result<(), CertificatesError> 
 }
 
 /// Stores the files that differ between `before` and `now`.
-pub(crate) fn keep_renewed(dir: &Path, before: &Member, now: &Member) -> Result<(), CertificatesError> {
+pub(crate) fn store_renewed(
+    dir: &Path,
+    before: &BrokerCredentials,
+    now: &BrokerCredentials,
+) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     if before.authority_pem != now.authority_pem {
-        folder.replace("authority.pem", &*now.authority_pem, Secrecy::Certificate);
+        folder.replace("authority.pem", &*now.authority_pem, FileKind::Certificate);
     }
     for (file, before, now) in
         [("broker", &before.broker, &now.broker), ("client", &before.client, &now.client)]
     {
         if before.certificate_pem != now.certificate_pem {
-            folder.replace(format!("{file}.key"), &*now.key_pem, Secrecy::Key);
-            folder.replace(format!("{file}.pem"), &*now.certificate_pem, Secrecy::Certificate);
+            folder.replace(format!("{file}.key"), &*now.key_pem, FileKind::Key);
+            folder.replace(format!("{file}.pem"), &*now.certificate_pem, FileKind::Certificate);
         }
     }
     folder.store().inspect(|()| tracing::info!(dir = %dir.display(), "certificates renewed"))
@@ -175,20 +179,20 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::super::authority::Authority;
-    use super::super::parsed::Parsed;
+    use super::super::parsed::CertificateInfo;
     use super::super::seal;
     use super::*;
 
     const BROKER: BrokerId = BrokerId(1);
 
-    fn founded(dir: &Path, names: &[&str]) -> Member {
+    fn founded(dir: &Path, names: &[&str]) -> BrokerCredentials {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-        found(dir, BROKER, &names, Before::Served).expect("made");
+        create_first(dir, BROKER, &names, ExistingAuthority::Trusted).expect("made");
         open(dir, None).expect("all is there")
     }
 
     #[test]
-    fn a_founder_that_was_interrupted_keeps_everything() {
+    fn repeated_creation_keeps_all_certificates_and_keys() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let first = founded(dir.path(), &["localhost"]);
         let again = founded(dir.path(), &["localhost"]);
@@ -212,12 +216,12 @@ mod tests {
     fn the_clients_certificate_names_the_administrator() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let made = founded(dir.path(), &[]);
-        let parsed = Parsed::from_pem(&made.client.certificate_pem).expect("PEM");
+        let parsed = CertificateInfo::from_pem(&made.client.certificate_pem).expect("PEM");
         assert_eq!(parsed.common_name.as_deref(), Some(certificates::ADMINISTRATOR));
     }
 
     #[test]
-    fn a_certificate_that_does_not_fit_is_made_again_below_the_same_authority() {
+    fn mismatched_certificate_is_reissued_by_the_same_authority() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let first = founded(dir.path(), &["localhost"]);
         let renamed = founded(dir.path(), &["localhost", "log.example"]);
@@ -234,14 +238,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let first = founded(dir.path(), &[]);
         fs::remove_file(dir.path().join("authority.key")).expect("removed");
-        let refused = found(dir.path(), BROKER, &[], Before::Served);
+        let refused = create_first(dir.path(), BROKER, &[], ExistingAuthority::Trusted);
         assert!(matches!(refused, Err(CertificatesError::Authority { .. })), "{refused:?}");
-        found(dir.path(), BROKER, &[], Before::Nothing).expect("nobody relies on it");
+        create_first(dir.path(), BROKER, &[], ExistingAuthority::Unused).expect("no client trusts it");
         assert_ne!(open(dir.path(), None).expect("made").authority_pem, first.authority_pem);
     }
 
     #[test]
-    fn a_joining_broker_asks_with_the_same_keys_after_a_crash() {
+    fn joining_broker_reuses_its_keys_after_a_crash() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let (first, again) =
             (joining_keys(dir.path()).expect("made"), joining_keys(dir.path()).expect("read"));

@@ -15,7 +15,7 @@ pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
 
 /// The fields of a certificate that brokers use.
 #[derive(Debug, Clone)]
-pub(crate) struct Parsed {
+pub(crate) struct CertificateInfo {
     pub(crate) common_name: Option<String>,
     /// The common name of the issuing authority.
     pub(crate) issuer: String,
@@ -29,12 +29,12 @@ pub(crate) struct Parsed {
     pub(crate) expires_at: Timestamp,
 }
 
-impl Parsed {
-    pub(crate) fn from_der(certificate: &[u8]) -> Option<Parsed> {
+impl CertificateInfo {
+    pub(crate) fn from_der(certificate: &[u8]) -> Option<CertificateInfo> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let extension = parsed.subject_alternative_name().ok()?;
         let names = extension.map_or(&[][..], |extension| &extension.value.general_names);
-        Some(Parsed {
+        Some(CertificateInfo {
             common_name: common_name(parsed.subject()),
             issuer: common_name(parsed.issuer()).unwrap_or_default(),
             hosts: names.iter().filter_map(host).collect(),
@@ -54,8 +54,8 @@ impl Parsed {
     }
 
     /// Parses the first certificate in the text.
-    pub(crate) fn from_pem(pem: &str) -> Option<Parsed> {
-        Parsed::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
+    pub(crate) fn from_pem(pem: &str) -> Option<CertificateInfo> {
+        CertificateInfo::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
     }
 
     /// Returns the series in the serial number. Only certificates of the cluster's authority have one.

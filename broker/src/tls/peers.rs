@@ -86,11 +86,11 @@ pub(crate) struct Revoked(ArcSwap<BTreeSet<Serial>>);
 impl Revoked {
     /// Replaces the set, and returns whether it changed.
     pub(crate) fn replace(&self, serials: BTreeSet<Serial>) -> bool {
-        let is_news = **self.0.load() != serials;
-        if is_news {
+        let is_changed = **self.0.load() != serials;
+        if is_changed {
             self.0.store(Arc::new(serials));
         }
-        is_news
+        is_changed
     }
 
     pub(crate) fn contains(&self, serial: &[u8]) -> bool {
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_for_one_broker_and_is_written_one_way() {
+    fn only_canonical_broker_names_parse() {
         assert_eq!(broker_named(&broker_name(BrokerId(7))), Some(BrokerId(7)));
         for name in
             ["broker-", "broker-+1", "broker-01", "broker-4294967296", "Broker-1", "admin", "broker-1.x"]

@@ -7,7 +7,7 @@ use quire_protocol::Timestamp;
 
 use super::authority::{self, AUTHORITY_LIFE, LEAF_LIFE, PublicKey, RENEWAL_GRACE, Subject};
 use super::certificates::Identity;
-use super::signer::{Sealed, SignError, Signer};
+use super::signer::{SealedAuthority, SignError, Signer};
 
 /// How long the old authority stays trusted after a switch. Brokers replace their certificates at once; this
 /// covers one that died just then and is not fenced yet.
@@ -39,12 +39,16 @@ pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: 
 
 /// Returns whether a certificate must be renewed, and logs the reason.
 pub(crate) fn is_due(identity: &Identity, subject: &Subject, authority: &str) -> bool {
-    let why = subject.refuse(&identity.certificate_pem, &identity.key_pem, authority);
+    let why = subject.reissue_reason(&identity.certificate_pem, &identity.key_pem, authority);
     why.inspect(|why| tracing::debug!(principal = subject.principal, why, "a certificate is due")).is_some()
 }
 
 /// Creates a key and signs its certificate. Blocking.
-pub(crate) fn new_identity(signer: &Signer, by: &Sealed, subject: &Subject) -> Result<Identity, SignError> {
+pub(crate) fn new_identity(
+    signer: &Signer,
+    by: &SealedAuthority,
+    subject: &Subject,
+) -> Result<Identity, SignError> {
     let key = authority::new_key()?;
     let certificate_pem = signer.sign(by, subject, &PublicKey::of(&key))?;
     Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
@@ -55,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switch_by_a_clock_that_was_ahead_does_not_delay_the_end() {
+    fn switch_time_in_the_future_does_not_delay_the_rotation() {
         let switched = Rotation { other: [].into(), is_switched: true, since: Timestamp(1_000_000) };
         let due =
             [0, 999_000, 1_300_000].map(|now| step_due(Timestamp(i64::MAX), Some(&switched), Timestamp(now)));
@@ -63,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn in_twenty_years_no_authority_in_use_comes_near_its_end() {
+    fn rotation_replaces_authorities_long_before_expiry() {
         let day = |day: i64| Timestamp(day * 86_400_000);
         let (mut made, mut next_made, mut rotation, mut steps) = (0, 0, None, Vec::new());
         for today in 0..20 * 365 {

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_is_had_again_with_the_same_key_in_the_same_cluster_alone() {
+    fn unsealing_needs_the_same_key_and_cluster_id() {
         let authority = Authority::create().expect("made");
         let phrase = |text: &str| SealKey::Passphrase(text.to_owned());
         for (key, other) in [
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn unseal_error_names_the_missing_kind_of_key() {
         let authority = Authority::create().expect("made");
         let (held, phrase) = (SealKey::Held([1; KEY_LEN]), SealKey::Passphrase("p".to_owned()));
         let error = |key: &SealKey, with: Option<&SealKey>| {

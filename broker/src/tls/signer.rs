@@ -7,14 +7,14 @@ use quire_engine::controller::Image;
 use quire_protocol::Timestamp;
 
 use super::authority::{Authority, PublicKey, Subject};
-use super::parsed::Parsed;
+use super::parsed::CertificateInfo;
 use super::seal::{self, SealKey, UnsealError};
 
 /// The authorities that sign broker and client certificates. They differ only during a rotation.
 #[derive(Debug, Clone)]
 pub(crate) struct Authorities {
-    pub(crate) of_brokers: Sealed,
-    pub(crate) of_clients: Sealed,
+    pub(crate) of_brokers: SealedAuthority,
+    pub(crate) of_clients: SealedAuthority,
     /// The trusted issuers of broker certificates, `of_brokers` first.
     pub(crate) broker_issuers_pem: String,
     /// The trusted issuers of client certificates.
@@ -23,7 +23,7 @@ pub(crate) struct Authorities {
 
 /// An authority from the metadata, with its key still encrypted.
 #[derive(Debug, Clone)]
-pub(crate) struct Sealed {
+pub(crate) struct SealedAuthority {
     bytes: Arc<[u8]>,
     pem: String,
     pub(crate) name: String,
@@ -51,7 +51,7 @@ pub(crate) struct Signer {
 
 impl Authorities {
     pub(crate) fn of(image: &Image) -> Result<Authorities, SignError> {
-        let current = Sealed::read(image.authority().ok_or(SignError::NoAuthority)?)?;
+        let current = SealedAuthority::read(image.authority().ok_or(SignError::NoAuthority)?)?;
         let mut authorities = Authorities {
             broker_issuers_pem: current.pem.clone(),
             client_issuers_pem: current.pem.clone(),
@@ -59,7 +59,7 @@ impl Authorities {
             of_brokers: current,
         };
         if let Some(rotation) = image.logins().rotation() {
-            let other = Sealed::read(&rotation.other)?;
+            let other = SealedAuthority::read(&rotation.other)?;
             authorities.broker_issuers_pem.push_str(&other.pem);
             if !rotation.is_switched {
                 authorities.client_issuers_pem.push_str(&other.pem);
@@ -70,12 +70,17 @@ impl Authorities {
     }
 }
 
-impl Sealed {
-    fn read(bytes: &Arc<[u8]>) -> Result<Sealed, UnsealError> {
+impl SealedAuthority {
+    fn read(bytes: &Arc<[u8]>) -> Result<SealedAuthority, UnsealError> {
         let pem = seal::certificate(bytes).ok_or(UnsealError::Damaged("it is cut short"))?;
-        let parsed = Parsed::from_pem(pem).ok_or(UnsealError::Damaged("it has no certificate"))?;
+        let parsed = CertificateInfo::from_pem(pem).ok_or(UnsealError::Damaged("it has no certificate"))?;
         let name = parsed.common_name.unwrap_or_default();
-        Ok(Sealed { bytes: Arc::clone(bytes), pem: pem.to_owned(), name, expires_at: parsed.expires_at })
+        Ok(SealedAuthority {
+            bytes: Arc::clone(bytes),
+            pem: pem.to_owned(),
+            name,
+            expires_at: parsed.expires_at,
+        })
     }
 }
 
@@ -85,19 +90,24 @@ impl Signer {
     }
 
     /// Signs a certificate for `key`, and returns it as PEM.
-    pub(crate) fn sign(&self, by: &Sealed, subject: &Subject, key: &PublicKey) -> Result<String, SignError> {
+    pub(crate) fn sign(
+        &self,
+        by: &SealedAuthority,
+        subject: &Subject,
+        key: &PublicKey,
+    ) -> Result<String, SignError> {
         Ok(self.unseal(by)?.sign(subject, key)?)
     }
 
     /// Creates a new authority, encrypted with the same key as `current`.
-    pub(crate) fn successor(&self, current: &Sealed) -> Result<Arc<[u8]>, SignError> {
+    pub(crate) fn successor(&self, current: &SealedAuthority) -> Result<Arc<[u8]>, SignError> {
         // Check the key first: with a mistyped passphrase, no other broker could decrypt the result.
         self.unseal(current)?;
         let key = self.seal_key.as_ref().ok_or(UnsealError::NeedsKey)?;
         Ok(seal::seal(&Authority::create()?, key, &self.cluster_id).into())
     }
 
-    fn unseal(&self, sealed: &Sealed) -> Result<Arc<Authority>, UnsealError> {
+    fn unseal(&self, sealed: &SealedAuthority) -> Result<Arc<Authority>, UnsealError> {
         let mut last = self.unsealed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(authority) = last.as_ref().filter(|last| last.pem == sealed.pem) {
             return Ok(Arc::clone(authority));

@@ -8,7 +8,7 @@ use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::clients::{BrokerCertificate, Shown, verifier};
+use super::clients::{BrokerCertificate, CertificateResolver, verifier};
 use super::issuers::{self, Issuers, TlsError};
 use super::trust::Trust;
 
@@ -25,7 +25,7 @@ pub(crate) fn server_config(
         true => builder.with_client_cert_verifier(verifier(Arc::clone(trust), true)),
         false => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_cert_resolver(Arc::new(Shown {
+    let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver {
         trust: Arc::clone(trust),
         certificate: Arc::clone(certificate),
     }));

@@ -53,7 +53,7 @@ impl Fingerprint {
 
 impl JoinToken {
     /// Generates a token with a new secret.
-    pub(crate) fn draw(fingerprint: Fingerprint) -> JoinToken {
+    pub(crate) fn generate(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
     }
 
@@ -102,8 +102,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_was_written_and_keeps_its_secret() {
-        let token = JoinToken::draw(Fingerprint([0xab; LEN]));
+    fn token_round_trips_and_debug_hides_the_secret() {
+        let token = JoinToken::generate(Fingerprint([0xab; LEN]));
         let text = token.to_string();
         assert_eq!(format!(" {text}\n").parse(), Ok(token.clone()));
         assert!(!format!("{token:?}").contains(&hex(&token.secret)));

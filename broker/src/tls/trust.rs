@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::authority::RENEWAL_GRACE;
 use super::external::External;
 use super::issuers::{Issuers, TlsError};
-use super::parsed::Parsed;
+use super::parsed::CertificateInfo;
 use super::signer::Authorities;
 
 /// The trusted authorities for brokers and for clients.
@@ -24,10 +24,10 @@ pub(crate) struct Trust {
 
 /// A client whose certificate a trusted authority has signed. The certificate may be revoked.
 #[derive(Debug)]
-pub(crate) struct Holder {
+pub(crate) struct VerifiedClient {
     pub(crate) principal: Option<String>,
     /// A certificate from the cluster's authority may have expired, by at most [`RENEWAL_GRACE`].
-    pub(crate) certificate: Parsed,
+    pub(crate) certificate: CertificateInfo,
     pub(crate) is_external: bool,
 }
 
@@ -54,13 +54,13 @@ impl Trust {
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Holder, Error> {
-        let certificate = Parsed::from_der(leaf).ok_or(CertificateError::BadEncoding)?;
+    ) -> Result<VerifiedClient, Error> {
+        let certificate = CertificateInfo::from_der(leaf).ok_or(CertificateError::BadEncoding)?;
         let end = Duration::from_millis(certificate.expires_at.0.max(0) as u64);
         let is_renewable = now.as_secs() <= (end + RENEWAL_GRACE).as_secs();
         let at = if is_renewable { now.min(UnixTime::since_unix_epoch(end)) } else { now };
         let Err(refused) = self.of_clients.load().verifier.verify_client_cert(leaf, &[], at) else {
-            return Ok(Holder {
+            return Ok(VerifiedClient {
                 principal: certificate.common_name.clone(),
                 certificate,
                 is_external: false,
@@ -68,6 +68,6 @@ impl Trust {
         };
         let external = self.external.load();
         external.client_issuers.as_ref().ok_or(refused)?.verifier.verify_client_cert(leaf, rest, now)?;
-        Ok(Holder { principal: external.principal(&certificate), certificate, is_external: true })
+        Ok(VerifiedClient { principal: external.principal(&certificate), certificate, is_external: true })
     }
 }

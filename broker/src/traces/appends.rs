@@ -13,7 +13,7 @@ use quire_protocol::batch::{BatchHeader, Header, Records};
 use quire_protocol::{Offset, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::export::{Exporter, Reports};
+use super::export::{ExportReporter, Exporter};
 use super::otlp::{Attribute, Span};
 use super::parent::TraceParent;
 use crate::findings::Findings;
@@ -32,43 +32,43 @@ const STATE_BYTES_MAX: usize = 512;
 
 /// Traces produced batches.
 pub(crate) struct Tracer {
-    copies: mpsc::Sender<Copied>,
+    copies: mpsc::Sender<BatchCopy>,
     memory: Arc<Semaphore>,
     skipped: Counter,
 }
 
 /// The trace of one batch. Dropping it ends its spans.
 pub(crate) struct AppendTrace {
-    joint: Arc<Joint>,
+    pending: Arc<PendingSpans>,
     span: Span,
     base_offset: Option<Offset>,
     error: Option<String>,
 }
 
-struct Copied {
+struct BatchCopy {
     header: BatchHeader,
     bytes: Bytes,
     made_at: Instant,
-    joint: Arc<Joint>,
+    pending: Arc<PendingSpans>,
     _memory: OwnedSemaphorePermit,
 }
 
 /// Collects the results of the header scan and of the append. Dropping it exports the spans.
 #[derive(Default)]
-struct Joint {
-    parents: OnceLock<BTreeMap<TraceParent, Traced>>,
+struct PendingSpans {
+    parents: OnceLock<BTreeMap<TraceParent, TracedRecords>>,
     ended: OnceLock<(Span, Option<Offset>)>,
 }
 
 /// The records of a batch that share a parent span.
-struct Traced {
+struct TracedRecords {
     /// The index of the first such record in the batch.
     first: u64,
     count: u64,
     state: String,
     /// A slot in the export queue. Reserved early, so that the queue also bounds the spans that wait for a
     /// response.
-    place: mpsc::OwnedPermit<Span>,
+    slot: mpsc::OwnedPermit<Span>,
 }
 
 impl Tracer {
@@ -80,7 +80,7 @@ impl Tracer {
         findings: Findings,
     ) -> Option<(Tracer, Exporter)> {
         let (exported, dropped) = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
-        let reports = Reports {
+        let reports = ExportReporter {
             findings,
             who: format!("broker {}", identity.broker),
             exported,
@@ -92,7 +92,7 @@ impl Tracer {
             Duration::MAX,
             reports,
         )?;
-        let (queue, (copies, mut waiting)) = (exporter.queue.clone(), mpsc::channel::<Copied>(COPIES_MAX));
+        let (queue, (copies, mut waiting)) = (exporter.queue.clone(), mpsc::channel::<BatchCopy>(COPIES_MAX));
         let skipped = metrics.trace_batches_skipped.clone();
         let reader = threads::spawn("traces".to_owned(), move || {
             while let Some(copy) = waiting.blocking_recv() {
@@ -100,7 +100,7 @@ impl Tracer {
                     skipped.increment(1);
                     continue;
                 }
-                copy.joint.parents.get_or_init(|| copy.parents(&queue, &dropped));
+                copy.pending.parents.get_or_init(|| copy.parents(&queue, &dropped));
             }
         });
         reader.inspect_err(|error| tracing::warn!(%error, "cannot start the thread for traces")).ok()?;
@@ -115,23 +115,23 @@ impl Tracer {
         header: BatchHeader,
         batch: &[u8],
         span: Span,
-        is_answered: bool,
+        expects_response: bool,
     ) -> Option<Box<AppendTrace>> {
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(batch.len() as u32);
-        let (Ok(memory), Ok(place)) = (memory, self.copies.try_reserve()) else {
+        let (Ok(memory), Ok(slot)) = (memory, self.copies.try_reserve()) else {
             self.skipped.increment(1);
             return None;
         };
-        let joint = Arc::<Joint>::default();
-        place.send(Copied {
+        let pending = Arc::<PendingSpans>::default();
+        slot.send(BatchCopy {
             header,
             bytes: Bytes::copy_from_slice(batch),
             made_at: Instant::now(),
-            joint: Arc::clone(&joint),
+            pending: Arc::clone(&pending),
             _memory: memory,
         });
-        let error = is_answered.then(|| "the batch was not acknowledged".to_owned());
-        Some(Box::new(AppendTrace { joint, span, base_offset: None, error }))
+        let error = expects_response.then(|| "the batch was not acknowledged".to_owned());
+        Some(Box::new(AppendTrace { pending, span, base_offset: None, error }))
     }
 }
 
@@ -150,14 +150,14 @@ impl AppendTrace {
 impl Drop for AppendTrace {
     fn drop(&mut self) {
         self.span.end(self.error.as_deref());
-        self.joint.ended.get_or_init(|| (std::mem::take(&mut self.span), self.base_offset));
+        self.pending.ended.get_or_init(|| (std::mem::take(&mut self.span), self.base_offset));
     }
 }
 
-impl Copied {
+impl BatchCopy {
     /// Groups the readable records by sampled parent.
-    fn parents(&self, queue: &mpsc::Sender<Span>, dropped: &Counter) -> BTreeMap<TraceParent, Traced> {
-        let (mut parents, mut last_dropped) = (BTreeMap::<_, Traced>::new(), None);
+    fn parents(&self, queue: &mpsc::Sender<Span>, dropped: &Counter) -> BTreeMap<TraceParent, TracedRecords> {
+        let (mut parents, mut last_dropped) = (BTreeMap::<_, TracedRecords>::new(), None);
         // Ignore the base offset that the producer sent.
         let records = Records::open(&BatchHeader { base_offset: Offset::ZERO, ..self.header }, &self.bytes);
         for record in records.into_iter().flatten().flatten() {
@@ -165,11 +165,11 @@ impl Copied {
             let Some(parent) = parent.filter(|parent| parent.is_sampled) else { continue };
             if let Some(traced) = parents.get_mut(&parent) {
                 traced.count += 1;
-            } else if let Ok(place) = queue.clone().try_reserve_owned() {
+            } else if let Ok(slot) = queue.clone().try_reserve_owned() {
                 let state = value(&record.headers, "tracestate")
                     .filter(|it| it.len() <= STATE_BYTES_MAX && it.is_ascii());
                 let state = String::from_utf8_lossy(state.unwrap_or_default()).into_owned();
-                parents.insert(parent, Traced { first: record.offset.0, count: 1, state, place });
+                parents.insert(parent, TracedRecords { first: record.offset.0, count: 1, state, slot });
             } else if last_dropped.replace(parent) != Some(parent) {
                 dropped.increment(1);
             }
@@ -183,19 +183,19 @@ fn value<'a>(headers: &'a [Header], name: &str) -> Option<&'a [u8]> {
     headers.iter().rfind(|header| header.key.eq_ignore_ascii_case(name))?.value.as_deref()
 }
 
-impl Drop for Joint {
+impl Drop for PendingSpans {
     fn drop(&mut self) {
         let (Some(parents), Some((span, base_offset))) = (self.parents.take(), self.ended.take()) else {
             return;
         };
-        for (parent, Traced { first, count, state, place }) in parents {
+        for (parent, TracedRecords { first, count, state, slot }) in parents {
             let mut span =
                 Span { trace_state: state, ..span.clone() }.identified(parent.child(), Some(parent));
             span.attributes.push(Attribute::number("messaging.batch.message_count", count));
             let offset = base_offset.and_then(|base| base.checked_add(first));
             span.attributes
                 .extend(offset.map(|offset| Attribute::number("messaging.quire.offset", offset.0)));
-            place.send(span);
+            slot.send(span);
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::otlp::{Attribute, Request, Response, Span};
-use super::settings::Settings;
+use super::settings::ExportSettings;
 use crate::findings::{Check, Finding, Findings};
 use crate::random::random;
 
@@ -26,7 +26,7 @@ pub struct Exporter {
 }
 
 /// The findings and counters that an exporter reports to.
-pub(super) struct Reports {
+pub(super) struct ExportReporter {
     pub(super) findings: Findings,
     /// Names the process in a finding.
     pub(super) who: String,
@@ -36,7 +36,7 @@ pub(super) struct Reports {
 
 /// Spans that the collector did not accept, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-struct Loss {
+struct DroppedSpans {
     spans: u64,
     why: String,
 }
@@ -46,15 +46,19 @@ impl Exporter {
     /// takes at most `time_max`, and a failure is logged as a warning.
     pub fn of_command(time_max: Duration) -> Option<Exporter> {
         let (findings, who) = (Findings::default(), "this command".to_owned());
-        let reports = Reports { findings, who, exported: Counter::noop(), dropped: Counter::noop() };
+        let reports = ExportReporter { findings, who, exported: Counter::noop(), dropped: Counter::noop() };
         Exporter::start(&[("service.name", "quire-cli")], time_max, reports)
     }
 
     /// Starts an exporter. Invalid variables only disable tracing, because they are often set for all
     /// programs of a machine.
-    pub(super) fn start(defaults: &[(&str, &str)], time_max: Duration, reports: Reports) -> Option<Exporter> {
-        let settings = Settings::read(&|name| std::env::var(name).ok());
-        let mut settings = settings.map_err(|why| reports.trouble(Some(why))).ok()??;
+    pub(super) fn start(
+        defaults: &[(&str, &str)],
+        time_max: Duration,
+        reports: ExportReporter,
+    ) -> Option<Exporter> {
+        let settings = ExportSettings::read(&|name| std::env::var(name).ok());
+        let mut settings = settings.map_err(|why| reports.report_error(Some(why))).ok()??;
         settings.timeout = settings.timeout.min(time_max);
         for (key, value) in defaults.iter().chain(&[("service.version", env!("CARGO_PKG_VERSION"))]) {
             settings.resource.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
@@ -80,15 +84,15 @@ impl Exporter {
     }
 }
 
-impl Reports {
-    fn trouble(&self, why: Option<String>) {
+impl ExportReporter {
+    fn report_error(&self, why: Option<String>) {
         let summary = format!("{} cannot export traces", self.who);
         let finding = why.map(|detail| Finding { summary, detail, needs_action: false });
         self.findings.report(Check::Traces, Vec::from_iter(finding));
     }
 }
 
-async fn run(settings: Settings, mut queue: mpsc::Receiver<Span>, reports: Reports) {
+async fn run(settings: ExportSettings, mut queue: mpsc::Receiver<Span>, reports: ExportReporter) {
     while let Some(first) = queue.recv().await {
         let (mut spans, due) = (vec![first], Instant::now() + settings.delay);
         while spans.len() < settings.request_spans
@@ -101,28 +105,28 @@ async fn run(settings: Settings, mut queue: mpsc::Receiver<Span>, reports: Repor
         let lost = loss.as_ref().map_or(0, |loss| loss.spans);
         reports.exported.increment(count - lost);
         reports.dropped.increment(lost);
-        reports.trouble(
+        reports.report_error(
             loss.map(|loss| format!("collector {}: {}", settings.collector.url.authority, loss.why)),
         );
     }
 }
 
 /// Sends spans, and retries the failures that OTLP calls retryable until the timeout.
-async fn export(settings: &Settings, spans: Vec<Span>) -> Result<(), Loss> {
+async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), DroppedSpans> {
     let count = spans.len() as u64;
     let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
     let message = Request::new(resource, spans).encode_to_vec();
     let (due, mut backoff) = (Instant::now() + settings.timeout, RETRY_PAUSE);
     loop {
         let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
-            Ok(Ok(answer)) if answer.status < 300 => {
-                return rejected(&answer.body, count).map_or(Ok(()), Err);
+            Ok(Ok(response)) if response.status < 300 => {
+                return rejected(&response.body, count).map_or(Ok(()), Err);
             }
-            Ok(Ok(answer)) => {
-                let may_retry = matches!(answer.status, 429 | 502..=504);
+            Ok(Ok(response)) => {
+                let may_retry = matches!(response.status, 429 | 502..=504);
                 (
-                    format!("it answers with HTTP status {}", answer.status),
-                    may_retry.then_some(answer.retry_after),
+                    format!("it answers with HTTP status {}", response.status),
+                    may_retry.then_some(response.retry_after),
                 )
             }
             Ok(Err(error)) => (error.to_string(), Some(Duration::ZERO)),
@@ -130,16 +134,17 @@ async fn export(settings: &Settings, spans: Vec<Span>) -> Result<(), Loss> {
         };
         let jittered = backoff + backoff * u32::from(random::<1>()[0]) / 512;
         let pause = pause_min.map(|least| least.max(jittered));
-        sleep(pause.filter(|pause| *pause < due - Instant::now()).ok_or(Loss { spans: count, why })?).await;
+        sleep(pause.filter(|pause| *pause < due - Instant::now()).ok_or(DroppedSpans { spans: count, why })?)
+            .await;
         backoff *= 2;
     }
 }
 
 /// Returns the spans that a partial-success response rejects.
-fn rejected(body: &[u8], sent: u64) -> Option<Loss> {
+fn rejected(body: &[u8], sent: u64) -> Option<DroppedSpans> {
     let partial = Response::decode(body).ok()?.partial_success.filter(|it| it.rejected_spans > 0)?;
     let message: String = partial.error_message.chars().take(MESSAGE_CHARS_MAX).collect();
-    Some(Loss {
+    Some(DroppedSpans {
         spans: sent.min(partial.rejected_spans as u64),
         why: format!("it rejects spans: {message:?}"),
     })
@@ -156,24 +161,24 @@ mod tests {
     use super::super::settings::tests::read;
     use super::*;
     use crate::tls::clients::BrokerCertificate;
-    use crate::tls::member::{self, Before};
+    use crate::tls::member::{self, ExistingAuthority};
     use crate::tls::trust::Trust;
 
     const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
     /// Responds once the request starts to arrive, and keeps the connection open until the client closes it.
-    async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) {
+    async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) {
         let _ = stream.read_u8().await;
-        let _ = stream.write_all(answer.as_bytes()).await;
+        let _ = stream.write_all(response.as_bytes()).await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
 
-    async fn export_three(variables: &str) -> Result<(), Loss> {
+    async fn export_three(variables: &str) -> Result<(), DroppedSpans> {
         export(&read(variables).expect("valid").expect("on"), vec![Span::default(); 3]).await
     }
 
     #[tokio::test]
-    async fn only_passing_failures_are_retried() {
+    async fn only_transient_failures_are_retried() {
         let partial = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n\x0a\x05\r\n5\r\n\x08\x02\x12\x01x\r\n0\r\n\r\n";
         for (first, expected) in [
             ("HTTP/1.1 503 Busy\r\n\r\n", None),
@@ -189,12 +194,12 @@ mod tests {
                 format!("~ENDPOINT=http://{} ~TIMEOUT=60000", listener.local_addr().expect("bound"));
             tokio::spawn(async move {
                 for text in [first, OK] {
-                    answer(listener.accept().await.expect("a client").0, text).await;
+                    respond(listener.accept().await.expect("a client").0, text).await;
                 }
             });
             assert_eq!(
                 export_three(&variables).await.err(),
-                expected.map(|(spans, why)| Loss { spans, why: why.into() })
+                expected.map(|(spans, why)| DroppedSpans { spans, why: why.into() })
             );
         }
     }
@@ -223,10 +228,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn https_verifies_the_collector_and_shows_a_certificate() {
+    async fn https_verifies_the_collector_and_presents_a_certificate() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let [own, other] = dirs.each_ref().map(|dir| {
-            member::found(dir.path(), BrokerId(1), &["127.0.0.1".to_owned()], Before::Served).expect("made");
+            member::create_first(
+                dir.path(),
+                BrokerId(1),
+                &["127.0.0.1".to_owned()],
+                ExistingAuthority::Trusted,
+            )
+            .expect("made");
             member::open(dir.path(), None).expect("it is there")
         });
         let certificate = Arc::new(BrokerCertificate::new(&own.broker, &own.authority_pem).expect("usable"));
@@ -237,7 +248,7 @@ mod tests {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 if let Ok(stream) = tls.accept(stream).await {
-                    answer(stream, OK).await;
+                    respond(stream, OK).await;
                 }
             }
         });
@@ -252,8 +263,8 @@ mod tests {
                 std::fs::write(&path, pem).expect("room");
                 variables += &format!(" ~{option}={}", path.display());
             }
-            let answer = read(&variables).expect("valid").expect("on").collector.post(b"").await;
-            assert_eq!(answer.ok().map(|answer| answer.status), status);
+            let response = read(&variables).expect("valid").expect("on").collector.post(b"").await;
+            assert_eq!(response.ok().map(|response| response.status), status);
         }
     }
 }

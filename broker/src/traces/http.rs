@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// The limit for the head of a response, and for its body.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const NOT_HTTP: &str =
     "it does not answer in HTTP/1.1; gRPC (port 4317) is not supported, use its HTTP port (4318)";
 
@@ -41,7 +41,7 @@ pub(super) struct Url {
     pub(super) target: String,
 }
 
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: u16,
     pub(super) retry_after: Duration,
     pub(super) body: Bytes,
@@ -74,7 +74,7 @@ impl Url {
 }
 
 impl Collector {
-    pub(super) async fn post(&self, message: &[u8]) -> io::Result<Answer> {
+    pub(super) async fn post(&self, message: &[u8]) -> io::Result<HttpResponse> {
         let request = self.request(message)?;
         let stream = TcpStream::connect((&*self.url.host.to_str(), self.url.port)).await?;
         stream.set_nodelay(true)?;
@@ -103,8 +103,8 @@ impl Collector {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     request: Request<Full<Bytes>>,
-) -> io::Result<Answer> {
-    let handshake = http1::Builder::new().max_buf_size(ANSWER_BYTES_MAX).handshake(TokioIo::new(stream));
+) -> io::Result<HttpResponse> {
+    let handshake = http1::Builder::new().max_buf_size(RESPONSE_BYTES_MAX).handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(explain)?;
     let sent = sender.send_request(request);
     let mut response = std::pin::pin!(async {
@@ -114,10 +114,10 @@ async fn exchange(
         let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
         // The status counts even if the body is truncated or too long.
         let body = match head.status.is_success() {
-            true => Limited::new(body, ANSWER_BYTES_MAX).collect().await.unwrap_or_default().to_bytes(),
+            true => Limited::new(body, RESPONSE_BYTES_MAX).collect().await.unwrap_or_default().to_bytes(),
             false => Bytes::new(),
         };
-        Ok(Answer { status, retry_after, body })
+        Ok(HttpResponse { status, retry_after, body })
     });
     tokio::select! {
         response = &mut response => response,

@@ -19,5 +19,5 @@ pub use parent::TraceParent;
 
 /// Returns the error in this process's `OTEL_` variables, if any.
 pub fn variables_error() -> Option<String> {
-    settings::Settings::read(&|name| std::env::var(name).ok()).err()
+    settings::ExportSettings::read(&|name| std::env::var(name).ok()).err()
 }

@@ -10,7 +10,7 @@ use crate::tls::collector;
 /// Largest count, and longest time (ms), that a variable may give.
 const NUMBER_MAX: u64 = 1_000_000;
 
-pub(super) struct Settings {
+pub(super) struct ExportSettings {
     pub(super) collector: Collector,
     /// The resource attributes, which describe the process.
     pub(super) resource: BTreeMap<String, String>,
@@ -24,9 +24,9 @@ pub(super) struct Settings {
 
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
 
-impl Settings {
+impl ExportSettings {
     /// Returns `None` if tracing is off. Reads certificate files.
-    pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Settings>, String> {
+    pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<ExportSettings>, String> {
         let all = Variables(variable);
         let name = all.of_exporter("ENDPOINT");
         let Some(endpoint) = all.text(&name).filter(|_| !all.is_disabled()) else { return Ok(None) };
@@ -40,7 +40,7 @@ impl Settings {
         let mut resource = all.pairs("OTEL_RESOURCE_ATTRIBUTES")?;
         resource.extend(all.text("OTEL_SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
         let queue_spans = all.number("OTEL_BSP_MAX_QUEUE_SIZE", 2048)? as usize;
-        Ok(Some(Settings {
+        Ok(Some(ExportSettings {
             collector: all.collector(url)?,
             resource,
             timeout: Duration::from_millis(all.number(&all.of_exporter("TIMEOUT"), 10_000)?),
@@ -137,10 +137,10 @@ pub(super) mod tests {
     use super::*;
 
     /// `~` stands for the prefix of the exporter's variables.
-    pub(in crate::traces) fn read(variables: &str) -> Result<Option<Settings>, String> {
+    pub(in crate::traces) fn read(variables: &str) -> Result<Option<ExportSettings>, String> {
         let variables = variables.replace('~', "OTEL_EXPORTER_OTLP_");
         let all: BTreeMap<_, _> = variables.split(' ').filter_map(|it| it.split_once('=')).collect();
-        Settings::read(&|name| all.get(name).map(|value| (*value).to_owned()))
+        ExportSettings::read(&|name| all.get(name).map(|value| (*value).to_owned()))
     }
 
     #[test]
@@ -162,7 +162,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_mistake_names_its_variable_and_no_secret() {
+    fn error_names_the_variable_and_quotes_no_secret() {
         for (variable, expected) in [
             ("~PROTOCOL=grpc", "_PROTOCOL is \"grpc\", but only http/protobuf is supported"),
             ("~TRACES_ENDPOINT=c:4318", "_TRACES_ENDPOINT must be a URL"),

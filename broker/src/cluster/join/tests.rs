@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     fn token(&self) -> JoinToken {
-        let token = JoinToken::draw(self.fingerprint);
+        let token = JoinToken::generate(self.fingerprint);
         self.store.redeemed.lock().expect("the lock is not poisoned").insert(token.hash(), None);
         token
     }
@@ -185,7 +185,7 @@ async fn a_used_or_unknown_token_says_what_to_do() {
         message.contains("used by another broker; make a new one with 'quire cluster token'"),
         "{message}"
     );
-    let guessed = JoinToken::draw(cluster.fingerprint);
+    let guessed = JoinToken::generate(cluster.fingerprint);
     let (_, message) = refused(join_with_token(cluster.ask(&guessed, &keys())).await);
     assert!(message.contains("knows no such token"), "{message}");
 }
@@ -218,7 +218,7 @@ async fn broker_that_cannot_sign_does_not_use_up_the_token() {
 #[tokio::test]
 async fn join_requests_are_rate_limited() {
     let cluster = Cluster::plain();
-    let guessed = JoinToken::draw(cluster.fingerprint);
+    let guessed = JoinToken::generate(cluster.fingerprint);
     for _ in 0..limits::JOINS_AT_ONCE {
         assert_eq!(
             refused(join_with_token(cluster.ask(&guessed, &keys())).await).0,

@@ -13,7 +13,7 @@ use tokio::sync::{SemaphorePermit, watch};
 
 pub(crate) use self::ahead::ReadAheadState;
 use super::authorized::ReadablePartition;
-use crate::budget::Held;
+use crate::budget::Reservation;
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader};
 
@@ -28,7 +28,7 @@ pub(crate) struct Read<'a> {
 /// order.
 pub(crate) struct ColdRead<'a> {
     _permit: SemaphorePermit<'a>,
-    _memory: Held,
+    _memory: Reservation,
 }
 
 /// Reads frames of one partition for one consumer.

@@ -14,7 +14,7 @@ use super::{
     classic_group, configs, delete_records, epochs, fetch, group_admin, groups, isolation, offset_commit,
     offsets, producers, replicas, sasl, schemas, topics, versions,
 };
-use crate::budget::Held;
+use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
 
 /// One Kafka API.
@@ -177,7 +177,7 @@ pub(super) struct EncodedResponse<'a> {
     pub(super) pieces: Vec<Bytes>,
     pub(super) errors: Errors,
     pub(super) cold_read: Option<ColdRead<'a>>,
-    pub(super) control: Option<Held>,
+    pub(super) control: Option<Reservation>,
 }
 
 impl EncodedResponse<'_> {

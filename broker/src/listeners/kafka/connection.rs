@@ -22,7 +22,7 @@ use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
 use super::frames::{Close, Request, RequestMemory, RequestReader};
 use super::produce;
-use crate::budget::{Account, Pace};
+use crate::budget::{Account, StallDetector};
 use crate::handlers::producer_ids::is_producer;
 use crate::listeners::slots::{BusyGuard, Slot};
 use crate::metrics::{KafkaApiMetrics, Metrics};
@@ -89,7 +89,7 @@ async fn exchange(
                 true => Box::pin(
                     produce::start(client, request)
                         .await
-                        .inspect_err(|_| totals.kafka_answered(api, None))?,
+                        .inspect_err(|_| totals.count_kafka_response(api, None))?,
                 ),
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
@@ -152,7 +152,7 @@ async fn first<'a>(queue: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedR
         oldest.metrics.sent_bytes.increment(response.pieces.iter().map(|piece| piece.len() as u64).sum());
     }
     let errors = response.as_ref().ok().map(|response| response.as_ref().map_or(&[][..], |it| &it.errors.0));
-    oldest.totals.kafka_answered(oldest.api, errors);
+    oldest.totals.count_kafka_response(oldest.api, errors);
     queue.pop_front();
     response
 }
@@ -193,7 +193,7 @@ async fn write_all(
     pieces: Vec<Bytes>,
     accounts: &[&Account],
 ) -> Result<(), Close> {
-    let mut pace = Pace::new(pieces.iter().map(Bytes::len).sum());
+    let mut pace = StallDetector::new(pieces.iter().map(Bytes::len).sum());
     let mut pieces = VecDeque::from(pieces);
     while let Some(piece) = pieces.front() {
         if piece.is_empty() {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::api::{self, Api};
 use super::schema;
-use crate::budget::{Account, Held, Stalled, Upload, UploadError};
+use crate::budget::{Account, Reservation, Stalled, Upload, UploadError};
 
 /// Length, API key and version.
 const START_LEN: usize = 8;
@@ -29,7 +29,7 @@ pub(super) struct Request {
     pub(super) client_id: String,
     pub(super) body: BytesMut,
     /// The memory that the request holds; `None` for a short one.
-    pub(super) memory: Option<Held>,
+    pub(super) memory: Option<Reservation>,
 }
 
 /// Why a connection ends.
@@ -234,7 +234,7 @@ pub(super) fn parse(
     api: &'static Api,
     version: i16,
     mut body: BytesMut,
-    memory: Option<Held>,
+    memory: Option<Reservation>,
 ) -> Result<Request, Close> {
     let short = || Close::rejected(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;

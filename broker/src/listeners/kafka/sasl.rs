@@ -197,7 +197,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     }
 
     async fn respond(&mut self, api: &'static str, response: EncodedResponse<'_>) -> Result<(), Close> {
-        self.context.metrics.kafka_answered(api, Some(&response.errors.0));
+        self.context.metrics.count_kafka_response(api, Some(&response.errors.0));
         write(self.stream, response, &[]).await
     }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::session::Session;
 use super::{consume, message, produce};
-use crate::budget::{Budget, Held};
+use crate::budget::{Budget, Reservation};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -72,7 +72,7 @@ async fn serve(
     server: Arc<ServerConfig>,
     context: Arc<Context>,
     slots: Arc<Slots>,
-    handshake: Held,
+    handshake: Reservation,
 ) {
     let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
     drop(handshake);

@@ -7,7 +7,7 @@ use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
 use tokio::time::timeout;
 
-use crate::budget::{Account, Pace, Stalled, UploadError};
+use crate::budget::{Account, StallDetector, Stalled, UploadError};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
@@ -46,7 +46,7 @@ pub(super) async fn write_paced(
     mut chunks: &mut [Bytes],
     accounts: &[&Account],
 ) -> Result<Result<(), WriteError>, Stalled> {
-    let mut pace = Pace::new(chunks.iter().map(Bytes::len).sum());
+    let mut pace = StallDetector::new(chunks.iter().map(Bytes::len).sum());
     while !chunks.is_empty() {
         match pace.watch(accounts, send.write_chunks(chunks)).await? {
             Ok(written) => {

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::{control, hello};
-use crate::budget::{Held, Upload};
+use crate::budget::{Reservation, Upload};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 
@@ -104,7 +104,7 @@ async fn respond(session: &Session, request: Request) -> Result<response::Body, 
 /// The memory of one message, released on drop. Messages up to `HELLO_BYTES_MAX` take none, so heartbeats
 /// never wait for memory; the limit on a connection's requests bounds them.
 struct Memory<'a> {
-    _of_broker: Held,
+    _of_broker: Reservation,
     _of_connection: SemaphorePermit<'a>,
 }
 

@@ -21,7 +21,7 @@ use super::api::{EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::partitions;
-use crate::budget::Pace;
+use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use framing::FetchEncoder;
 use part::{FetchContext, PartitionRead};
@@ -94,7 +94,7 @@ async fn poll<'a>(
     for part in parts.iter_mut().flatten() {
         part.update(fetch).await;
     }
-    let (pace, memory) = (Pace::new(0), [&fetch.client.requests]);
+    let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests]);
     while !fetch.is_full && !is_enough(parts, bytes_min) && Instant::now() < due {
         let changed = tokio::select! {
             changed = fetch.state.changed() => changed,

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_to_listen_on_may_be_words() {
+    fn listen_address_accepts_localhost_and_wildcards() {
         let cases = [
             ("127.0.0.1:9440", "127.0.0.1:9440"),
             ("localhost:0", "127.0.0.1:0"),
