@@ -10,8 +10,8 @@ use quire_engine::replication::{Health, Mandate, Progress, Proposal, Trust};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Lack, Log, LogOptions, MergeSettings,
-    Retained, RetentionClocks, Want,
+    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, MergeSettings,
+    Retained, RetentionClocks, Shortage, Want,
 };
 
 use super::assignment::{Assignment, Election};
@@ -58,7 +58,7 @@ pub(super) struct Core {
     /// What the log tells of its producers; changes with it.
     pub(super) producers: ProducerStates,
     pub(super) metrics: Arc<ShardMetrics>,
-    pub(super) health: Health<RequestError, Lack>,
+    pub(super) health: Health<RequestError, Shortage>,
     /// What is wanted of others; taken at the end of each round.
     pub(super) wanted: Vec<Wanted>,
     /// Log start or high watermark moved since it was published.
@@ -133,7 +133,7 @@ impl Core {
         shared: Arc<Shared>,
         config: Arc<TopicConfig>,
         log: Log,
-        health: Health<RequestError, Lack>,
+        health: Health<RequestError, Shortage>,
         metrics: Arc<ShardMetrics>,
     ) -> Core {
         Core {
@@ -219,8 +219,8 @@ impl Core {
     /// Whether a log that failed is to be fetched anew, into other files. A disk that fails again is left alone until the
     /// broker is started again.
     pub(super) fn may_begin_anew(&self) -> bool {
-        let is_worthwhile = self.health.may_reset_after_failure() && self.log.failed_for_lack().is_none();
-        self.shared.is_replicated() && is_worthwhile && self.log.can_begin_anew()
+        let is_worthwhile = self.health.may_reset_after_failure() && self.log.poisoning_shortage().is_none();
+        self.shared.is_replicated() && is_worthwhile && self.log.can_reset()
     }
 
     /// Takes over settings and assignment, and shows them.
@@ -290,7 +290,7 @@ impl Core {
     /// Nothing is appended any more: the log refuses it.
     pub(super) fn fail(&mut self, why: &str) -> RequestError {
         let what = self.log.poisoned().map_or_else(|| why.to_owned(), ToString::to_string);
-        let lack = self.log.failed_for_lack();
+        let lack = self.log.poisoning_shortage();
         // Reported once, however often the log is opened in vain.
         let is_reported = lack.is_some() && matches!(*self.shared.state(), PartitionState::Failed { .. });
         match self.may_begin_anew() {
@@ -332,7 +332,7 @@ impl Core {
         }
         self.has_moved |= completed.log_start.is_some() || completed.cut.is_some();
         if completed.cut.is_some() {
-            self.forget_cut_batches(completed.begins_anew);
+            self.forget_cut_batches(completed.is_reset);
         }
         completed
     }
@@ -400,7 +400,7 @@ impl Core {
     /// Lets go of files that nobody uses.
     pub(super) fn rest(&mut self) {
         if !std::mem::take(&mut self.is_used) {
-            self.log.rest();
+            self.log.close_idle_files();
         }
     }
 
@@ -418,11 +418,11 @@ impl Core {
     pub(super) fn lacks(&mut self, what: &AppendErrorKind) {
         let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {
-                (Some(Lack::Resources), PartitionState::Exhausted { what: what.clone() })
+                (Some(Shortage::Resources), PartitionState::Exhausted { what: what.clone() })
             }
             // The broker's other partitions are not affected, and another replica would be as full.
             AppendErrorKind::TooManySegments => (None, PartitionState::Exhausted { what: what.to_string() }),
-            _ => (Some(Lack::Space), PartitionState::DiskFull),
+            _ => (Some(Shortage::Space), PartitionState::DiskFull),
         };
         self.health.on_shortage(shortage);
         if *self.shared.state() != state {
@@ -442,7 +442,7 @@ impl Core {
     /// Looks for what an append lacked, which may never be tried again: others may lead by now.
     pub(super) fn look_for_room(&mut self) {
         if self.health.awaits_room() {
-            self.log.look_for_room();
+            self.log.request_room();
             self.found_room();
         }
     }
@@ -455,8 +455,8 @@ impl Core {
         if self.log.has_room() {
             self.health.on_shortage(None);
             self.takes_records();
-        } else if !self.log.is_refused_room() {
-            self.log.look_for_room();
+        } else if !self.log.has_allocation_failed() {
+            self.log.request_room();
         }
     }
 
@@ -466,8 +466,8 @@ impl Core {
     }
 
     pub(super) fn next_jobs(&mut self, now: Now, sync: bool, tasks: &mut Vec<Task>) {
-        if self.log.wants_producers() {
-            self.log.keep_producers(self.producers.encode().into());
+        if self.log.wants_producer_snapshot() {
+            self.log.set_producer_snapshot(self.producers.encode().into());
         }
         while let Some(job) = self.log.next_job(Want { sync }) {
             if job.kind() == JobKind::Sync {
@@ -504,7 +504,7 @@ impl Core {
 
     /// The log, to be closed.
     pub(super) fn into_log(mut self) -> Log {
-        self.log.keep_producers(self.producers.encode().into());
+        self.log.set_producer_snapshot(self.producers.encode().into());
         self.log
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quire_engine::Time;
 use quire_protocol::{TopicPartition, limits};
-use quire_storage::Lack;
+use quire_storage::Shortage;
 
 use crate::metadata_log::Metadata;
 
@@ -33,11 +33,11 @@ impl Trouble {
     }
 }
 
-impl From<Lack> for Trouble {
-    fn from(lack: Lack) -> Trouble {
+impl From<Shortage> for Trouble {
+    fn from(lack: Shortage) -> Trouble {
         match lack {
-            Lack::Space => Trouble::DiskFull,
-            Lack::Resources => Trouble::Exhausted,
+            Shortage::Space => Trouble::DiskFull,
+            Shortage::Resources => Trouble::Exhausted,
         }
     }
 }

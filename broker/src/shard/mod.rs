@@ -52,7 +52,7 @@ use quire_engine::Time;
 use quire_engine::replication::{Progress, Trust};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, Lack, OpenError, RecoveryReport};
+use quire_storage::{CloseError, OpenError, RecoveryReport, Shortage};
 use tokio::sync::oneshot;
 
 use crate::error::RequestError;
@@ -112,7 +112,7 @@ pub struct Shard {
     /// When partitions want to be looked at, whatever happens.
     deadlines: BTreeSet<(Time, TopicPartition)>,
     /// What keeps logs from taking records for now.
-    shortages: BTreeMap<TopicPartition, Lack>,
+    shortages: BTreeMap<TopicPartition, Shortage>,
     retention_interval: Duration,
     retention_due: Time,
     scrubbing: Option<Scrubbing>,

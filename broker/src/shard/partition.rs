@@ -16,7 +16,7 @@ use quire_engine::replication::{Health, Trust, Writes};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
-use quire_storage::{Completed, JobDone, Lack, Log, LogReader, PoisonReason, ReadError};
+use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError, Shortage};
 
 use super::assignment::Assignment;
 use super::core::{Core, Limits, Wanted, log_options};
@@ -58,7 +58,7 @@ pub(super) struct Opened {
     pub(super) producers: ProducerStates,
     pub(super) trust: Trust,
     /// What it failed for the lack of before it was opened again; others are not to count on the broker until there is some.
-    pub(super) shortage: Option<Lack>,
+    pub(super) shortage: Option<Shortage>,
 }
 
 #[derive(Debug)]
@@ -157,7 +157,7 @@ impl Partition {
     }
 
     /// What keeps its log from taking records for now.
-    pub(super) fn shortage(&self) -> Option<Lack> {
+    pub(super) fn shortage(&self) -> Option<Shortage> {
         self.core.health.shortage()
     }
 
@@ -492,7 +492,7 @@ impl Partition {
 
     /// Whether its log failed for a lack of something, and nobody uses it any more.
     pub(super) fn is_to_be_opened_again(&self) -> bool {
-        self.core.log.failed_for_lack().is_some() && self.core.is_idle()
+        self.core.log.poisoning_shortage().is_some() && self.core.is_idle()
     }
 
     /// Plays no part any more.

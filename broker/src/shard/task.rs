@@ -9,7 +9,7 @@ use quire_protocol::TopicPartition;
 use quire_storage::disk::Disk;
 use quire_storage::{
     CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, ReadError, RecoveryReport,
-    Scrub, Scrubbed, prove_room, set_log_aside,
+    Scrub, Scrubbed, probe_disk_space, set_log_aside,
 };
 
 use super::producers;
@@ -111,7 +111,7 @@ impl Task {
                     (None, false) => Log::open(disk.clone(), &dir, partition, options),
                 };
                 // A log that failed for a lack of space would fail again.
-                let room = readers.as_ref().map_or(Ok(()), |_| prove_room(&*disk, &dir));
+                let room = readers.as_ref().map_or(Ok(()), |_| probe_disk_space(&*disk, &dir));
                 let opened = room
                     .map_err(|source| OpenError::Io {
                         operation: "looking for space",
@@ -148,7 +148,7 @@ fn opened_log(
 ) -> TaskDone {
     TaskDone::Opened(Box::new(opened.map(|(mut log, report)| {
         if let Some(readers) = readers {
-            log.serve(readers);
+            log.adopt_readers(readers);
         }
         let producers = producers::load(&log);
         OpenedLog { log, report, producers, is_salvaged }

@@ -38,7 +38,7 @@ pub struct EpochCache {
 
 /// Where a log diverges from what a reader has read of the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Parting {
+pub struct Divergence {
     /// The latest leader epoch in the log before the reader's position that is not later than the reader's.
     pub epoch: Option<LeaderEpoch>,
     /// The start offset of that epoch; equal to `end` if there is none.
@@ -119,7 +119,7 @@ impl EpochCache {
     /// is the leader epoch of the last record that was read: epoch and offset identify a record.
     ///
     /// Compacted logs have all entries too: compaction keeps the first frame of each leader epoch.
-    pub fn parting(&self, last: LeaderEpoch, position: Offset, log_end: Offset) -> Option<Parting> {
+    pub fn divergence(&self, last: LeaderEpoch, position: Offset, log_end: Offset) -> Option<Divergence> {
         let first = self.entries.first()?;
         if position <= first.start_offset {
             return None;
@@ -127,14 +127,18 @@ impl EpochCache {
         let after =
             self.entries.partition_point(|entry| entry.epoch <= last && entry.start_offset < position);
         let Some(found) = after.checked_sub(1).map(|at| self.entries[at]) else {
-            return Some(Parting { epoch: None, epoch_start: first.start_offset, end: first.start_offset });
+            return Some(Divergence {
+                epoch: None,
+                epoch_start: first.start_offset,
+                end: first.start_offset,
+            });
         };
         let end = self.entries.get(after).map_or(log_end, |next| next.start_offset.min(log_end));
         if position <= end && found.epoch == last {
             return None;
         }
         let end = end.min(Offset(position.0 - 1));
-        Some(Parting { epoch: Some(found.epoch), epoch_start: found.start_offset.min(end), end })
+        Some(Divergence { epoch: Some(found.epoch), epoch_start: found.start_offset.min(end), end })
     }
 
     /// Removes the epochs that start at or after `end`, after a truncation. Returns whether there were any.
@@ -345,8 +349,10 @@ mod tests {
     fn divergence_from_a_reader_is_located() {
         let cache = cache(&[(2, 100), (3, 110), (5, 130)]);
         let parts = |last, position| {
-            let parting = cache.parting(LeaderEpoch(last), Offset(position), Offset(142));
-            parting.map(|parting| (parting.epoch.map(|epoch| epoch.0), parting.epoch_start.0, parting.end.0))
+            let divergence = cache.divergence(LeaderEpoch(last), Offset(position), Offset(142));
+            divergence.map(|divergence| {
+                (divergence.epoch.map(|epoch| epoch.0), divergence.epoch_start.0, divergence.end.0)
+            })
         };
         // The record that was read last is in the log, or deleted.
         for (last, position) in [(5, 142), (5, 131), (3, 130), (2, 101), (2, 100), (1, 100), (1, 7)] {
@@ -363,7 +369,7 @@ mod tests {
         );
         assert_eq!(parts(4, 105), Some((Some(2), 100, 104)), "leader epoch 3 starts after the position");
         assert_eq!(parts(9, 142), Some((Some(5), 130, 141)), "the log was restored from a backup");
-        assert_eq!(EpochCache::new().parting(LeaderEpoch(1), Offset(5), Offset(0)), None);
+        assert_eq!(EpochCache::new().divergence(LeaderEpoch(1), Offset(5), Offset(0)), None);
     }
 
     #[test]

@@ -49,14 +49,14 @@ pub use aside::{is_aside_file, set_log_aside};
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
-pub use jobs::{Job, JobDone, JobKind, lack_of};
+pub use jobs::{Job, JobDone, JobKind, shortage_of};
 pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, MergeSettings, NewBatch, Want};
 pub use mmap::HeldMemory;
-pub use poison::{Lack, PoisonReason};
+pub use poison::{PoisonReason, Shortage};
 pub use producers::ProducerSnapshot;
 pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice};
 pub use recovery::{Corruption, RecoveryReport, TornTail};
 pub use retention::{Retained, RetentionClocks, RetentionReason, remove_log};
-pub use room::prove_room;
+pub use room::probe_disk_space;
 pub use salvage::{each_frame_with_aside, survey};
 pub use suspicion::Suspicion;

@@ -15,12 +15,12 @@ pub struct PoisonReason {
     pub error: String,
     /// The exhausted resource that caused the failure, if any. Once it is available, the log can be reopened
     /// as after a crash, without restarting the broker.
-    pub lack: Option<Lack>,
+    pub shortage: Option<Shortage>,
 }
 
 /// A resource that ran out and may become available again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lack {
+pub enum Shortage {
     /// Space on the disk.
     Space,
     /// File descriptors, or memory.
@@ -64,7 +64,7 @@ mod tests {
         let poison = Poison::default();
         assert_eq!(poison.reason(), None);
         for operation in ["sync", "write"] {
-            poison.set(PoisonReason { operation, error: "input/output error".into(), lack: None });
+            poison.set(PoisonReason { operation, error: "input/output error".into(), shortage: None });
         }
         assert_eq!(poison.reason().map(|reason| reason.operation), Some("sync"));
     }

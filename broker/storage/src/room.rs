@@ -18,7 +18,7 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 ///
 /// # Errors
 /// If any step fails.
-pub fn prove_room(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub fn probe_disk_space(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     match disk.remove(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

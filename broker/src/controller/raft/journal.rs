@@ -23,7 +23,7 @@ use quire_protocol::rpc::raft as wire;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_storage::{
     AppendContext, AppendErrorKind, CloseError, Log, LogOptions, NewBatch, OpenError, RecoveryReport,
-    Residency, Want, lack_of, prove_room,
+    Residency, Want, probe_disk_space, shortage_of,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -278,7 +278,7 @@ impl Journal {
             lens.extend(batches.iter().map(|batch| frame::HEADER_LEN + batch.bytes.len()));
             let appended = self.append(batches, now);
             self.log.run_jobs(Want { sync: true });
-            if self.log.failed_for_lack().is_some() {
+            if self.log.poisoning_shortage().is_some() {
                 self.reopen(synced_end)?;
                 continue;
             }
@@ -301,15 +301,15 @@ impl Journal {
             if self.is_closing.load(Ordering::Acquire) {
                 return Err("the disk is full".to_owned());
             }
-            let room = prove_room(&*disk, &dir).map_err(|source| OpenError::Io {
+            let room = probe_disk_space(&*disk, &dir).map_err(|source| OpenError::Io {
                 operation: "looking for space",
                 path: dir.clone(),
                 source,
             });
             match room.and_then(|()| Log::open_failed(disk.clone(), &dir, METADATA, options())) {
-                Err(OpenError::Io { source, .. }) if lack_of(&source).is_some() => {}
+                Err(OpenError::Io { source, .. }) if shortage_of(&source).is_some() => {}
                 Err(error) => return Err(error.to_string()),
-                Ok((log, _)) if log.failed_for_lack().is_some() => {}
+                Ok((log, _)) if log.poisoning_shortage().is_some() => {}
                 Ok((log, report)) => return self.resume_with(log, report, synced_end),
             }
             std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
@@ -377,7 +377,7 @@ impl Journal {
         // Wait for space, as the log does: a vote counts only once it is stored.
         loop {
             match self.files.store_vote(Some(vote)) {
-                Err(error) if lack_of(&error).is_some() && !self.is_closing.load(Ordering::Acquire) => {
+                Err(error) if shortage_of(&error).is_some() && !self.is_closing.load(Ordering::Acquire) => {
                     if !self.reserve.release() {
                         std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
                     }

@@ -14,7 +14,7 @@ use prost::Message;
 use quire_engine::controller::Image;
 use quire_engine::controller::proposals::RaftTerm;
 use quire_protocol::limits;
-use quire_storage::lack_of;
+use quire_storage::shortage_of;
 
 use super::driver::SharedDriver;
 use super::files::Files;
@@ -66,7 +66,7 @@ async fn store_snapshot(files: &Files, newest: &Newest, snapshot: Snapshot) -> i
         let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
         let kept = tokio::task::spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
         match kept.map_err(|_| io::Error::other("the snapshot's thread is gone"))? {
-            Err(error) if lack_of(&error).is_some() => tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await,
+            Err(error) if shortage_of(&error).is_some() => tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await,
             kept => return kept,
         }
     }

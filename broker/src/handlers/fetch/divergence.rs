@@ -2,7 +2,7 @@
 
 use quire_protocol::stream::Diverging;
 use quire_protocol::{LeaderEpoch, Offset};
-use quire_storage::epochs::Parting;
+use quire_storage::epochs::Divergence;
 
 use crate::error::RequestError;
 use crate::handlers::offsets;
@@ -19,14 +19,14 @@ pub(super) fn find(
 ) -> Result<Option<Diverging>, RequestError> {
     let (standing, reader) = (partition.standing(), partition.reader());
     let high_watermark = readable_end(partition);
-    let parting = match last_epoch {
+    let divergence = match last_epoch {
         Some(last) => {
             // Either another broker leads by now, or this one was restored from a backup. The consumer asks
             // other brokers to find out.
             if last > standing.leader_epoch {
                 offsets::end_is_known(partition)?;
             }
-            reader.epochs().parting(last, offset, reader.end_offset())
+            reader.epochs().divergence(last, offset, reader.end_offset())
         }
         None if !standing.is_leading || offset <= high_watermark => None,
         // A log only grows while one broker leads it: it was truncated before the current leader epoch started.
@@ -35,14 +35,14 @@ pub(super) fn find(
             let latest = reader.epochs().latest();
             latest.map(|latest| {
                 let end = latest.start_offset.min(high_watermark);
-                Parting { epoch: None, epoch_start: end, end }
+                Divergence { epoch: None, epoch_start: end, end }
             })
         }
     };
-    match parting {
+    match divergence {
         // A follower may simply be behind its leader.
         Some(_) if !standing.is_leading => Err(not_leader(standing.leader)),
-        Some(Parting { epoch, epoch_start, end }) => {
+        Some(Divergence { epoch, epoch_start, end }) => {
             let (leader_epoch, log_start) = (standing.leader_epoch, reader.log_start());
             Ok(Some(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark }))
         }

@@ -19,7 +19,7 @@ use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
 use crate::manifest::{Manifest, Sealed, SegmentEntry, SegmentFile, SegmentName};
-use crate::poison::Lack;
+use crate::poison::Shortage;
 use crate::producers::ProducerSnapshot;
 use crate::recovery;
 use crate::room::write_zeros;
@@ -57,13 +57,13 @@ pub enum JobKind {
     /// Truncates or resets the log.
     Cut,
     /// Stores or clears the replica's suspicion.
-    Judge,
+    UpdateSuspicion,
     /// Runs one step of a compaction. It may be slow, so the owner must not queue syncs behind it.
     Compact,
     /// Replaces segments in the manifest with their compacted copies.
     Swap,
     /// Records in the manifest that the log holds frames that its leader compacted.
-    Mark,
+    MarkCompacted,
 }
 
 /// The result of a job, for [`crate::Log::complete`].
@@ -126,7 +126,7 @@ pub(crate) enum MaintenanceWork {
     UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
     /// Stores a manifest whose only change is to allow compacted frames.
-    Mark(Manifest),
+    MarkCompacted(Manifest),
 }
 
 /// A change to the replica's stored suspicion.
@@ -269,9 +269,9 @@ impl Job {
             }
             Task::Maintenance(_, MaintenanceWork::Checkpoint(_)) => JobKind::Checkpoint,
             Task::Maintenance(_, MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing) => JobKind::Cut,
-            Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::Judge,
+            Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::UpdateSuspicion,
             Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
-            Task::Maintenance(_, MaintenanceWork::Mark(_)) => JobKind::Mark,
+            Task::Maintenance(_, MaintenanceWork::MarkCompacted(_)) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
         }
     }
@@ -380,7 +380,7 @@ impl JobContext {
             }
             MaintenanceWork::UpdateSuspicion(suspicion_update) => self.update_suspicion(suspicion_update),
             MaintenanceWork::Swap(work) => self.swap(work),
-            MaintenanceWork::Mark(manifest) => {
+            MaintenanceWork::MarkCompacted(manifest) => {
                 self.replace_manifest(&manifest)?;
                 Ok(MaintenanceDone::Marked { manifest })
             }
@@ -567,12 +567,12 @@ impl FailureKind {
 }
 
 /// Returns the exhausted resource that caused `error`, if any.
-pub fn lack_of(error: &io::Error) -> Option<Lack> {
+pub fn shortage_of(error: &io::Error) -> Option<Shortage> {
     match FailureKind::of(error) {
-        FailureKind::DiskFull => Some(Lack::Space),
-        FailureKind::Exhausted => Some(Lack::Resources),
+        FailureKind::DiskFull => Some(Shortage::Space),
+        FailureKind::Exhausted => Some(Shortage::Resources),
         FailureKind::TooManySegments => None,
-        FailureKind::Fatal => (error.kind() == io::ErrorKind::QuotaExceeded).then_some(Lack::Space),
+        FailureKind::Fatal => (error.kind() == io::ErrorKind::QuotaExceeded).then_some(Shortage::Space),
     }
 }
 

@@ -29,9 +29,9 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError};
-use crate::jobs::{SuspicionUpdate, lack_of};
+use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
-use crate::poison::{Lack, Poison, PoisonReason};
+use crate::poison::{Poison, PoisonReason, Shortage};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
 use crate::recovery::{self, Corruption, DirectoryState, IfMissing, Recovered, RecoveryReport};
@@ -190,7 +190,7 @@ impl Log {
 
     /// Like [`Log::open_existing`], after a write or sync of the log failed in this process. Frames that are
     /// not known to be synced are copied to new files. If the disk is too full for that, the log opens
-    /// read-only and [`Log::failed_for_lack`] reports why.
+    /// read-only and [`Log::poisoning_shortage`] reports why.
     ///
     /// # Errors
     /// As [`Log::open_existing`].
@@ -385,19 +385,19 @@ impl Log {
 
     /// The exhausted resource that poisoned the log, if any. Once it is available, the log can be reopened as
     /// after a crash.
-    pub fn failed_for_lack(&self) -> Option<Lack> {
-        self.poisoned().and_then(|reason| reason.lack)
+    pub fn poisoning_shortage(&self) -> Option<Shortage> {
+        self.poisoned().and_then(|reason| reason.shortage)
     }
 
     /// Redirects the readers of this partition's previous `Log`, which must not be written any more, to this
     /// one.
-    pub fn serve(&mut self, readers: &LogReader) {
+    pub fn adopt_readers(&mut self, readers: &LogReader) {
         self.shared = readers.switch_to(&self.shared);
     }
 
     /// Whether [`Log::restart_at`] can clear a failed write or sync. It cannot before the first segment,
     /// because the failure leaves the directory in an unknown state.
-    pub fn can_begin_anew(&self) -> bool {
+    pub fn can_reset(&self) -> bool {
         self.maintenance.directory != DirectoryState::Unwritten
     }
 
@@ -435,7 +435,7 @@ impl Log {
     /// Whether a checkpoint is near and the producer snapshot is out of date. A pending snapshot is replaced
     /// only by one that the checkpoint can store, because each costs time and under load the newest is never
     /// durable.
-    pub fn wants_producers(&self) -> bool {
+    pub fn wants_producer_snapshot(&self) -> bool {
         let is_storable = self.maintenance.due.contains(Due::Checkpoint)
             && self.durable.next_offset == self.tail.next_offset;
         self.producer_snapshot_offset < self.tail.next_offset
@@ -448,7 +448,7 @@ impl Log {
     ///
     /// # Panics
     /// If it exceeds the size limit.
-    pub fn keep_producers(&mut self, bytes: Bytes) {
+    pub fn set_producer_snapshot(&mut self, bytes: Bytes) {
         assert!(
             bytes.len() <= limits::PRODUCER_SNAPSHOT_BYTES_MAX,
             "the producer snapshot is within its limit"
@@ -459,7 +459,7 @@ impl Log {
 
     /// Closes the files and maps of an idle log, and schedules a checkpoint. The next append schedules a job
     /// that reopens it. Does nothing while data is unsynced or a job runs.
-    pub fn rest(&mut self) {
+    pub fn close_idle_files(&mut self) {
         if self.flush.unsynced_bytes > 0 || self.flush.is_running || self.maintenance.running.is_some() {
             return;
         }
@@ -477,11 +477,11 @@ impl Log {
 
     /// Schedules a job that allocates that space although no append waits. [`Completed::space`] signals its
     /// end.
-    pub fn look_for_room(&mut self) {
+    pub fn request_room(&mut self) {
         if let Err(wanted) = self.space_for(self.room_wanted(), 1)
             && !self.maintenance.is_rolling()
         {
-            if self.is_refused_room() {
+            if self.has_allocation_failed() {
                 self.maintenance.allocation.status = AllocationStatus::Recovering;
             }
             self.maintenance.due.space.get_or_insert(wanted);
@@ -489,7 +489,7 @@ impl Log {
     }
 
     /// Whether the last attempt to allocate space failed.
-    pub fn is_refused_room(&self) -> bool {
+    pub fn has_allocation_failed(&self) -> bool {
         self.maintenance.allocation.status == AllocationStatus::Failed
     }
 
@@ -680,7 +680,7 @@ impl Log {
 
     fn poison(&self, operation: &'static str, error: &io::Error) -> Arc<PoisonReason> {
         tracing::error!(log = %self.shared.dir.display(), operation, %error, "the log refuses writes from now on");
-        self.poison.set(PoisonReason { operation, error: error.to_string(), lack: lack_of(error) });
+        self.poison.set(PoisonReason { operation, error: error.to_string(), shortage: shortage_of(error) });
         Arc::clone(self.poison.reason().expect("just set"))
     }
 }

@@ -19,7 +19,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::epochs::EpochCache;
 use crate::error::OpenError;
 use crate::index::SegmentIndex;
-use crate::jobs::{Failure, lack_of};
+use crate::jobs::{Failure, shortage_of};
 use crate::log::Active;
 use crate::manifest::{Manifest, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::PoisonReason;
@@ -378,7 +378,7 @@ impl ScannedLog<'_> {
     /// Opens the log unchanged and read-only.
     fn open_read_only(mut self, failure: Failure) -> Result<Recovered, OpenError> {
         let Failure { operation, error, .. } = failure;
-        let Some(lack) = lack_of(&error) else {
+        let Some(shortage) = shortage_of(&error) else {
             return Err(OpenError::io(operation, self.opening.dir.as_path())(error));
         };
         let (tail, durable) = (self.tail(), self.start.point);
@@ -393,7 +393,7 @@ impl ScannedLog<'_> {
             epochs,
             checkpoint: durable.next_offset,
             directory: DirectoryState::InUse,
-            failure: Some(PoisonReason { operation, error: error.to_string(), lack: Some(lack) }),
+            failure: Some(PoisonReason { operation, error: error.to_string(), shortage: Some(shortage) }),
             report: self.report,
         })
     }

@@ -98,7 +98,7 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
         Step::Merge => harness.log.merge(harness.now, &MergeSettings { growth: 1, ..EAGER }),
         Step::Tick { ms } => harness.now.0 += ms,
         Step::Epoch => harness.epoch = LeaderEpoch(harness.epoch.0 + 1),
-        Step::Rest => harness.log.rest(),
+        Step::Rest => harness.log.close_idle_files(),
         Step::Close => close(harness),
         Step::Kill => drop(harness.restart(SimDisk::kill)),
         Step::Crash(survival) => drop(harness.restart(|disk| disk.crash(&crash(*survival)))),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
-use quire_storage::{AppendErrorKind, Lack, Log, LogOptions};
+use quire_storage::{AppendErrorKind, Log, LogOptions, Shortage};
 
 use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, partition, read_all, rounds};
 
@@ -29,7 +29,7 @@ fn failed(seed: u64) -> Harness {
         .expect("room");
     harness.disk.set_full_when_synced(true);
     harness.settle(SYNC);
-    assert_eq!(harness.log.failed_for_lack(), Some(Lack::Space));
+    assert_eq!(harness.log.poisoning_shortage(), Some(Shortage::Space));
     harness
 }
 
@@ -106,7 +106,7 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
             // After a power loss, reads show only what the device has.
             continue;
         }
-        assert_eq!(log.failed_for_lack(), Some(Lack::Space));
+        assert_eq!(log.poisoning_shortage(), Some(Shortage::Space));
         assert!(log.durable_end() <= durable && log.end_offset() >= durable);
         assert!(log.high_watermark() > Offset::ZERO && log.high_watermark() <= committed);
         read_all(&log.reader(), Offset::ZERO, log.high_watermark()).expect("what is committed is served");

@@ -420,7 +420,7 @@ fn reset_after_a_failed_sync_uses_only_new_files() {
     harness.append(vec![new_batch(1, 100, 1, Timestamp(9))]).expect("room");
     harness.disk.inject(Fault::SyncFails { nth: 1 });
     harness.settle(SYNC);
-    assert!(harness.log.is_poisoned() && harness.log.can_begin_anew());
+    assert!(harness.log.is_poisoned() && harness.log.can_reset());
     let before = files(&harness.disk, "log");
     harness.log.restart_at(Offset(7));
     let completed = harness.log.run_jobs(NO_SYNC);
@@ -561,7 +561,7 @@ fn readers_of_a_reopened_log_see_its_leader_epochs() {
     let (disk, ..) = close(harness);
     let (mut log, _) = open(&disk, &options()).expect("closed cleanly");
     log.start_epoch(LeaderEpoch(7));
-    log.serve(&readers);
+    log.adopt_readers(&readers);
     assert_eq!(*readers.epochs(), *log.epochs());
 }
 
@@ -847,7 +847,7 @@ fn recovery_or_reset_removes_the_synced_end_note() {
         assert_eq!((report.is_suspect, log.end_offset()), (is_damaged, Offset(6)));
         if is_damaged {
             log.restart_at(Offset::ZERO);
-            assert!(log.run_jobs(SYNC).begins_anew);
+            assert!(log.run_jobs(SYNC).is_reset);
         }
         assert_eq!(files(&disk, "tmp"), [] as [PathBuf; 0]);
     }

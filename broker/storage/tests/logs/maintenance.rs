@@ -134,7 +134,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
     for is_resting in [false, true] {
         let mut harness = filled();
         if is_resting {
-            harness.log.rest();
+            harness.log.close_idle_files();
         } else {
             harness.log.request_checkpoint();
         }
@@ -232,7 +232,7 @@ fn a_lack_of_descriptors_is_survived() {
     harness.append(vec![new_batch(1, 3000, 2, Timestamp(5))]).expect("it is over");
     harness.commit();
     harness.disk.inject(Fault::FewDescriptors { count: 0 });
-    harness.log.rest();
+    harness.log.close_idle_files();
     let refused = harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect_err("it cannot be opened");
     assert!(matches!(refused, AppendErrorKind::Exhausted(_)), "{refused}");
     harness.log.retain(harness.now, None, Some(0));
@@ -274,7 +274,7 @@ fn a_log_of_more_segments_than_descriptors_is_recovered() {
 fn externally_truncated_segment_is_not_appended_to() {
     let mut harness = filled();
     harness.settle(SYNC);
-    harness.log.rest();
+    harness.log.close_idle_files();
     let path = &segment_files(&harness.disk)[0];
     harness.disk.remove(path).expect("there");
     let file = harness.disk.open(path, OpenMode::CreateNew).expect("room");
@@ -306,9 +306,9 @@ fn busy_log_takes_and_stores_one_producer_snapshot_per_checkpoint() {
             harness.note(&completed);
         }
         harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-        if harness.log.wants_producers() {
+        if harness.log.wants_producer_snapshot() {
             asked += 1;
-            harness.log.keep_producers("known".into());
+            harness.log.set_producer_snapshot("known".into());
         }
         harness.settle(NO_SYNC);
     }

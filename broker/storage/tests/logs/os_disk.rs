@@ -181,7 +181,7 @@ fn idle_log_holds_no_descriptor_and_no_map() {
     commit(&mut log);
     read_all(&log.reader(), Offset::ZERO, log.end_offset()).expect("intact");
     assert!(open_handles(dir.path()) > 0);
-    log.rest();
+    log.close_idle_files();
     assert_eq!(open_handles(dir.path()), 0);
     append(&mut log, vec![new_batch(1, 100, 2, Timestamp(5))]);
     commit(&mut log);

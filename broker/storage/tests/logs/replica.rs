@@ -309,7 +309,7 @@ fn stop_at_any_operation_of_a_reset_leaves_the_log_unchanged_or_empty() {
 /// Sets a producer snapshot, as a broker does before a checkpoint. Its content is the chain.
 fn snapshot_producers(follower: &mut Harness) {
     let chain = follower.log.chain();
-    follower.log.keep_producers(Bytes::copy_from_slice(&chain.0));
+    follower.log.set_producer_snapshot(Bytes::copy_from_slice(&chain.0));
 }
 
 /// Checks that the leader epochs and the producer snapshot match the frames in the log.
@@ -518,7 +518,7 @@ fn reset_clears_corruption() {
     follower.commit();
     follower.log.mark_corrupt();
     let job = follower.log.next_job(SYNC).expect("the damage is noted");
-    assert_eq!(job.kind(), JobKind::Judge);
+    assert_eq!(job.kind(), JobKind::UpdateSuspicion);
     let _ = follower.log.complete(job.run());
     assert!(follower.log.next_job(SYNC).is_none(), "nothing more is done to what is damaged");
     follower.log.restart_at(Offset::ZERO);

@@ -11,7 +11,7 @@ fn refused() -> Harness {
     let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..options() });
     harness.append(vec![new_batch(1, 500, 1, Timestamp(5))]).expect("room");
     harness.commit();
-    harness.log.look_for_room();
+    harness.log.request_room();
     let _ = harness.log.run_jobs(NO_SYNC);
     assert!(harness.log.has_room());
     harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
@@ -21,7 +21,7 @@ fn refused() -> Harness {
 }
 
 fn finds_room(harness: &mut Harness) -> bool {
-    harness.log.look_for_room();
+    harness.log.request_room();
     let _ = harness.log.run_jobs(NO_SYNC);
     harness.log.has_room()
 }
@@ -33,11 +33,11 @@ fn unreserved_space_counts_only_after_it_is_filled_with_zeros() {
     for rests in [false, true] {
         let mut harness = refused();
         if rests {
-            harness.log.rest();
+            harness.log.close_idle_files();
             assert!(!finds_room(&mut harness), "to open the file makes no room");
         }
         harness.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
-        assert!(!finds_room(&mut harness) && harness.log.is_refused_room(), "it still takes nothing");
+        assert!(!finds_room(&mut harness) && harness.log.has_allocation_failed(), "it still takes nothing");
         assert!(finds_room(&mut harness));
         harness.append(vec![new_batch(1, 500, 3, Timestamp(5))]).expect("room again");
         harness.commit();

@@ -62,7 +62,7 @@ impl World {
         let is_trusted = || self.running(id).is_some_and(|running| !running.is_suspect(partition));
         if job.is_reset() {
             self.suspicions.reset.insert((id, partition));
-        } else if job.kind() == JobKind::Judge && is_trusted() {
+        } else if job.kind() == JobKind::UpdateSuspicion && is_trusted() {
             self.suspicions.reset.remove(&(id, partition));
         }
     }

@@ -65,7 +65,7 @@ pub struct Completed {
     /// The new log end, if the log was truncated or reset.
     pub cut: Option<Offset>,
     /// Whether the cut was a reset, which leaves the log empty.
-    pub begins_anew: bool,
+    pub is_reset: bool,
     /// Whether truncation was impossible and the log is unchanged: compaction has removed records in favour
     /// of ones beyond the cut, or the log start is not a frame boundary. The log must be reset instead.
     pub is_cut_refused: bool,
@@ -99,8 +99,8 @@ impl Log {
     pub fn next_job(&mut self, want: Want) -> Option<Job> {
         // A reset replaces damaged files and those whose write or sync failed, so it runs on a poisoned log
         // too.
-        let begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
-        if self.is_poisoned() && !begins_anew {
+        let is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
+        if self.is_poisoned() && !is_reset {
             // A compaction holds memory, and other logs wait for it to end.
             self.cancel_compaction();
             return self.next_compaction();
@@ -174,7 +174,7 @@ impl Log {
             all.poisoned = all.poisoned.or(completed.poisoned);
             all.space |= completed.space;
             all.cut = completed.cut.or(all.cut);
-            all.begins_anew |= completed.begins_anew;
+            all.is_reset |= completed.is_reset;
             all.is_cut_refused |= completed.is_cut_refused;
         }
         all
@@ -316,7 +316,7 @@ impl Log {
         if self.maintenance.due.remove(Due::MarkCompacted) {
             self.maintenance.allocation.is_for_append = true;
             let compacted = self.manifest.compacted.or(Some(Compacted::default()));
-            return Some(MaintenanceWork::Mark(Manifest { compacted, ..self.manifest.clone() }));
+            return Some(MaintenanceWork::MarkCompacted(Manifest { compacted, ..self.manifest.clone() }));
         }
         // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
@@ -388,7 +388,7 @@ impl Log {
         };
         let last_step = self.step(active.writable / 2);
         let left = active.writable.saturating_sub(active.segment.position());
-        !self.is_refused_room() && active.writable < active.segment.size_limit() && left < last_step / 2
+        !self.has_allocation_failed() && active.writable < active.segment.size_limit() && left < last_step / 2
     }
 
     /// Returns the job that extends the active segment by one step, and at least to `needed` (bytes).
@@ -578,7 +578,7 @@ impl Log {
                 completed.space = true;
             }
             MaintenanceDone::Cut(done) => {
-                completed.begins_anew = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
+                completed.is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
                 completed.cut = Some(self.apply_cut(*done));
                 completed.space = true;
             }
