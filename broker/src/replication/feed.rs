@@ -1,8 +1,7 @@
-//! What the leader's side of a replicate stream sends and understands, without the stream: plain code that is asked what comes
-//! next.
+//! The leader's side of a replicate stream, without I/O.
 //!
-//! [`Feed`] takes what shards left in the stream's mailbox, and gives the next thing to be sent, or to be read from the disk.
-//! [`Requests`] takes what the follower sent, and gives the events that shards are to have of it.
+//! [`Feed`] empties the stream's mailbox and returns the next message to send or read to run. [`Requests`]
+//! turns the follower's messages into events for the shards.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use quire_storage::{LogReader, ReadError, Residency, Slice};
 
 use crate::shard::{Downlink, Event, FollowAnswered, ForFollower, PartitionHandle, SlotProgress};
 
-/// Reads from the disk under way at once for one stream.
+/// Maximum concurrent disk reads for one stream.
 const COLD_READS_MAX: usize = 4;
 
 /// The partitions of a stream, and their slots.
@@ -27,7 +26,7 @@ struct Slots {
 }
 
 impl Slots {
-    /// The partition goes by another slot from here on; the one it went by before.
+    /// Assigns a new slot to the partition, and returns its previous one.
     fn insert(&mut self, slot: u32, partition: TopicPartition) -> Option<u32> {
         let earlier = self.slots.insert(partition, slot);
         if let Some(earlier) = earlier {
@@ -49,7 +48,7 @@ impl Slots {
 #[error("it follows more partitions than a broker can hold")]
 pub struct TooManyPartitions;
 
-/// The receiving half.
+/// The receiving half of the stream.
 #[derive(Debug)]
 pub struct Requests {
     link: Arc<Downlink>,
@@ -57,15 +56,15 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Of a stream on which nothing was asked yet.
+    /// Creates the receiving half of a new stream.
     pub fn new(link: Arc<Downlink>) -> Requests {
         Requests { link, slots: Slots::default() }
     }
 
-    /// What shards are told of a message; each event is about partitions of one shard, of those that there are `shards` of.
+    /// Converts a message to events, each with the index of its shard.
     ///
     /// # Errors
-    /// If the follower asks for too much.
+    /// If the follower asks for too many partitions.
     pub fn take(
         &mut self,
         message: FollowerMessage,
@@ -124,30 +123,30 @@ impl Requests {
     }
 }
 
-/// What comes next of a [`Feed`].
+/// The next action of a [`Feed`].
 #[derive(Debug)]
 pub enum Next {
     /// Send a message, and the frames that belong to it.
     Send {
         /// The message.
         message: LeaderMessage,
-        /// What comes after it.
+        /// The frames that follow it.
         frames: Vec<Bytes>,
     },
-    /// Read from the disk, and tell with [`Feed::was_read`].
+    /// Run a disk read, and pass the result to [`Feed::on_read`].
     Read(ColdRead),
-    /// A log can not be read: tell its shard, and then with [`Feed::refuse`].
+    /// A log cannot be read. Report that to its shard, then call [`Feed::refuse`].
     Failed {
         /// The slot.
         slot: u32,
-        /// Whose log.
+        /// The partition.
         handle: PartitionHandle,
-        /// Why not.
+        /// The read error.
         error: ReadError,
     },
 }
 
-/// A read that may wait for the disk.
+/// A read that may block on the disk.
 #[derive(Debug)]
 pub struct ColdRead {
     /// The slot that it is for.
@@ -159,7 +158,7 @@ pub struct ColdRead {
 }
 
 impl ColdRead {
-    /// Does it, however long that takes.
+    /// Runs the read. Blocks on the disk.
     ///
     /// # Errors
     /// As [`LogReader::read`].
@@ -168,7 +167,7 @@ impl ColdRead {
     }
 }
 
-/// A chain that is to be looked up, which may wait for the disk.
+/// A lookup of a chain hash, which may block on the disk.
 #[derive(Debug)]
 pub struct ChainLookup {
     /// The slot that it is for.
@@ -178,30 +177,30 @@ pub struct ChainLookup {
 }
 
 impl ChainLookup {
-    /// Does it, however long that takes: where the last frame before the end ends, and the chain up to it.
+    /// Returns the end of the last frame before `end`, and the chain hash up to it. Blocks on the disk.
     pub fn run(self) -> Option<(Offset, Chain)> {
         self.reader.chain_at(self.end, Residency::Any).ok().flatten()
     }
 }
 
-/// A partition that is sent.
+/// The sending position in one partition.
 #[derive(Debug)]
 struct Cursor {
     handle: PartitionHandle,
-    /// In which it was accepted: what is led in another one is not for this follower.
+    /// The leader epoch in which the request was accepted. Nothing is sent in another.
     leader_epoch: LeaderEpoch,
     /// The first offset not sent yet.
     next: Offset,
     /// Bytes that may still be sent; overdrawn by at most one frame.
     credit: i64,
-    /// High watermark and log start, as last told.
+    /// The high watermark and log start offset last sent.
     told: (Offset, Offset),
     is_queued: bool,
-    /// What comes next is being read from the disk.
+    /// The next frames are being read from the disk.
     is_reading: bool,
 }
 
-/// The sending half.
+/// The sending half of the stream.
 #[derive(Debug)]
 pub struct Feed {
     link: Arc<Downlink>,
@@ -209,19 +208,19 @@ pub struct Feed {
     slots: Slots,
     /// Credit of slots that are not accepted yet.
     early_credit: HashMap<u32, u64>,
-    /// Answers and refusals, which go before anything else.
+    /// Responses, which are sent before anything else.
     answers: VecDeque<LeaderMessage>,
-    /// Slots to be looked at, in turn.
+    /// Slots to serve, round-robin.
     queue: VecDeque<u32>,
     cold_reads: usize,
     /// Slots that wait for their turn to read from the disk.
     cold_queue: VecDeque<u32>,
-    /// The slot whose chain was told last.
+    /// The slot whose chain hash was sent last.
     chain_told: u32,
 }
 
 impl Feed {
-    /// Of a stream on which nothing was asked yet.
+    /// Creates the sending half of a new stream.
     pub fn new(link: Arc<Downlink>) -> Feed {
         Feed {
             link,
@@ -236,7 +235,7 @@ impl Feed {
         }
     }
 
-    /// Takes what was left in the mailbox. `find` gives the partitions that are open.
+    /// Empties the mailbox. `find` looks up open partitions.
     pub fn take(&mut self, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let ForFollower { answers, moved, credit, forgotten } = self.link.take();
         for slot in forgotten {
@@ -260,8 +259,8 @@ impl Feed {
         }
     }
 
-    /// The next thing to be done; `None` until the mailbox has something again, or a read is done.
-    #[allow(clippy::should_implement_trait, reason = "more may come after nothing")]
+    /// Returns the next action, or `None` until the mailbox has something or a read completes.
+    #[allow(clippy::should_implement_trait, reason = "it may yield again after `None`")]
     pub fn next(&mut self) -> Option<Next> {
         loop {
             if let Some(message) = self.answers.pop_front() {
@@ -274,10 +273,10 @@ impl Feed {
         }
     }
 
-    /// A read from the disk is done.
+    /// Handles a completed disk read.
     pub fn was_read(&mut self, slot: u32, read: Result<Slice, ReadError>) -> Option<Next> {
         self.cold_reads -= 1;
-        // One that is not sent any more does not use its turn.
+        // Skip slots that were cancelled.
         while let Some(next) = self.cold_queue.pop_front() {
             if self.cursors.contains_key(&next) {
                 self.enqueue(next);
@@ -287,7 +286,7 @@ impl Feed {
         self.take_read(slot, read)
     }
 
-    /// Nothing more is sent of a slot.
+    /// Stops sending a slot, and sends the follower `code`.
     pub fn refuse(&mut self, slot: u32, code: ErrorCode) {
         if let Some(cursor) = self.cursors.get(&slot) {
             let (partition, follower) = (cursor.handle.id(), self.link.follower());
@@ -297,12 +296,12 @@ impl Feed {
         self.answers.push_back(LeaderMessage::Refused { slot, code });
     }
 
-    /// Whether any partition is sent.
+    /// Returns whether any partition is being sent.
     pub fn is_used(&self) -> bool {
         !self.cursors.is_empty()
     }
 
-    /// The chain of the next partition in turn, at the last committed frame that was sent.
+    /// Returns the chain lookup for the next partition in turn, at its last committed frame that was sent.
     pub fn next_chain(&mut self) -> Option<ChainLookup> {
         let next = self.cursors.keys().copied().filter(|slot| *slot > self.chain_told).min();
         let slot = next.or_else(|| self.cursors.keys().copied().min())?;
@@ -313,7 +312,7 @@ impl Feed {
         Some(ChainLookup { slot, reader, end })
     }
 
-    /// What was looked up, as it is to be told.
+    /// Converts the result of a lookup to a message, unless the slot was cancelled.
     pub fn chain(&self, slot: u32, found: Option<(Offset, Chain)>) -> Option<LeaderMessage> {
         let (end, chain) = found?;
         self.cursors.contains_key(&slot).then_some(LeaderMessage::Chain { slot, end, chain })
@@ -327,7 +326,7 @@ impl Feed {
             self.answers.push_back(message);
             return;
         };
-        // It was given up meanwhile, or the follower asked again.
+        // The request was cancelled or replaced meanwhile.
         let Some(credit) = credit else { return };
         let Some(handle) = find(partition) else {
             self.answers.push_back(LeaderMessage::Refused { slot, code: ErrorCode::Unavailable });
@@ -364,7 +363,7 @@ impl Feed {
         }
     }
 
-    /// What is next of one partition.
+    /// Returns the next action for one partition.
     fn step(&mut self, slot: u32) -> Option<Next> {
         let cursor = self.cursors.get_mut(&slot)?;
         cursor.is_queued = false;
@@ -388,7 +387,7 @@ impl Feed {
         }
     }
 
-    /// Has it read by a thread that may wait for the disk; the slot's turn comes when that is done.
+    /// Requests a read on a blocking thread. The slot is served again when it completes.
     fn read_cold(&mut self, slot: u32, bytes_max: usize, below: Offset) -> Option<Next> {
         if self.cold_reads >= COLD_READS_MAX {
             self.cold_queue.push_back(slot);
@@ -416,7 +415,7 @@ impl Feed {
                 self.enqueue(slot);
                 Some(Next::Send { message, frames: slice.frames })
             }
-            // Retention was faster, or the log was cut: it asks again.
+            // Retention or a truncation removed the offset. The follower will ask again.
             Err(ReadError::OutOfRange { .. }) => {
                 self.refuse(slot, ErrorCode::OffsetOutOfRange);
                 None
@@ -425,7 +424,7 @@ impl Feed {
         }
     }
 
-    /// Tells high watermark and log start, if they are news.
+    /// Sends the high watermark and log start offset if they changed.
     fn tell(&mut self, slot: u32) -> Option<Next> {
         let cursor = self.cursors.get_mut(&slot)?;
         let now = range(&cursor.handle);
@@ -436,7 +435,8 @@ impl Feed {
     }
 }
 
-/// High watermark and log start, never inverted: both only grow, and are looked at in this order.
+/// Returns the high watermark and log start offset. Both only grow, so reading the log start first keeps them
+/// in order.
 fn range(handle: &PartitionHandle) -> (Offset, Offset) {
     let log_start = handle.reader().log_start();
     (handle.reader().high_watermark().max(log_start), log_start)

@@ -1,7 +1,7 @@
-//! The follower's end of a replicate stream: one for each shard and leader, opened again when it is lost.
+//! The follower's end of a replicate stream: one for each shard and leader, reopened when it is lost.
 //!
-//! What the shard leaves in the mailbox goes out; what the leader sends goes into the shard, frames only after each was
-//! checked completely. Nothing here waits for the shard: what a leader may send ahead is bounded by credit.
+//! It sends the shard's mailbox to the leader, and passes the leader's messages to the shard, with every
+//! frame fully validated. It never waits for the shard, because credit bounds what the leader may send.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,29 +18,24 @@ use super::Dial;
 use crate::metadata_log::Metadata;
 use crate::shard::{Event, Fetched, Router, Uplink};
 
-/// Why a stream is of no use any more.
+/// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    /// Nothing is followed there any more.
     #[error("nothing is followed any more")]
     Unwanted,
-    /// It was lost.
     #[error("the stream was lost: {0}")]
     Lost(String),
-    /// What the leader sent is no message.
     #[error(transparent)]
     Malformed(#[from] StreamError),
-    /// What the leader sent was damaged on its way, or before.
+    /// Frames were damaged in transit or on the leader.
     #[error("{error}")]
     Damaged {
-        /// Of this partition.
         partition: TopicPartition,
-        /// What is wrong with it.
         error: FrameError,
     },
 }
 
-/// Keeps a stream to the leader while it is wanted.
+/// Keeps a stream to the leader open while the shard follows any partition there.
 pub(super) async fn keep(
     uplink: Arc<Uplink>,
     shard: usize,
@@ -98,12 +93,12 @@ async fn exchange(
         end = send_all(uplink, &asked, &mut send) => end,
         end = receive_all(uplink, &asked, shard, router, &mut recv) => end,
     };
-    // A stream that is dropped would pass for one that ended in order.
+    // Dropping the stream would look like an orderly end.
     let _ = send.reset(0u32.into());
     end
 }
 
-/// The partitions asked for on this stream, by slot.
+/// The partitions requested on this stream, by slot.
 #[derive(Default)]
 struct Asked(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 
@@ -121,7 +116,7 @@ impl Asked {
         }
     }
 
-    /// Nothing more comes for a slot that was refused, or whose logs part: it is asked for anew.
+    /// Forgets a slot that was rejected or has diverged. The next request uses a new slot.
     fn forget(&self, slot: u32) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
     }
@@ -204,7 +199,7 @@ async fn read(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), End> {
     recv.read_exact(bytes).await.map_err(|error| End::Lost(error.to_string()))
 }
 
-/// Reads into memory that is not cleared first.
+/// Reads `len` bytes without zeroing the buffer first.
 async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, End> {
     let mut bytes = BytesMut::with_capacity(len).limit(len);
     while bytes.has_remaining_mut() {
@@ -215,7 +210,7 @@ async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, End> {
     Ok(bytes.into_inner().freeze())
 }
 
-/// The frames that these bytes are, each checked completely.
+/// Splits `bytes` into frames and fully validates each.
 ///
 /// # Errors
 /// If one is not a whole frame of the seed's partition.

@@ -1,14 +1,12 @@
-//! The leader's side of a replicate stream: a follower's requests go to the shards that lead, and what they have goes to
-//! the follower as it comes.
+//! The leader's end of a replicate stream: passes a follower's requests to the shards, and streams their frames to the follower.
 //!
 //! ```text
 //!   recv ─► requests ─► shards ─► Downlink ─► feed ─► frames ─► send
 //!             └──────── credit ──────┘
 //! ```
-//! Two halves run side by side in one task, so that a follower's progress is heard while frames wait for the network.
-//! Frames leave as slices of the log's maps, up to the log end: a follower gets them while the leader's own sync is
-//! under way. Partitions take turns, each as far as its credit goes; what has left the page cache is read elsewhere.
-//! `feed` says what comes next; here it is carried out.
+//! The two halves run concurrently in one task, so that progress is received while frames wait for the network. Frames are sent as slices of
+//! the log's memory maps, up to the log end, so a follower gets them while the leader's own sync is running. Partitions take turns, each
+//! within its credit. Frames that are not in the page cache are read on another thread. `feed` decides, and this module does the I/O.
 
 use std::sync::Arc;
 
@@ -32,18 +30,16 @@ const WRITE_BYTES: usize = 1024 * 1024;
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    /// The follower ended it, or is gone.
+    /// The follower closed it, or is gone.
     #[error("the follower is gone")]
     Gone,
-    /// What it sent is no message.
     #[error(transparent)]
     Malformed(#[from] StreamError),
-    /// It asks for too much.
     #[error(transparent)]
     TooMany(#[from] TooManyPartitions),
 }
 
-/// Serves a stream that `follower` opened, to its end.
+/// Serves a stream that `follower` opened, until it ends.
 pub(crate) async fn serve(
     partitions: Partitions,
     follower: BrokerId,
@@ -63,7 +59,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The receiving half.
+/// Runs the receiving half.
 async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut RecvStream) -> End {
     let router = partitions.router();
     let mut requests = Requests::new(Arc::clone(link));
@@ -97,11 +93,11 @@ struct Sending<'a> {
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
-    /// The chain that is being looked up, and where; at most one.
+    /// The running chain lookup, at most one.
     chain: JoinSet<(u32, Option<(Offset, Chain)>)>,
-    /// When the next one is.
+    /// When the next lookup is due.
     chain_due: Instant,
-    /// What is to be written next.
+    /// The data for the next write.
     chunks: Vec<Bytes>,
     bytes: usize,
 }

@@ -1,8 +1,7 @@
-//! What shards want of other brokers and of the controller, carried there: the follower's end of replicate streams, and
-//! proposals.
+//! Carries out the shards' [`Outgoing`] requests to other brokers and to the controller.
 //!
-//! Each shard leaves what it wants as values ([`Outgoing`]). `follower` keeps one replicate stream for each shard and
-//! leader; `proposals` asks the controller and brings back what became of it.
+//! `follower` keeps one replicate stream for each shard and leader, and `leader` serves the other end.
+//! `proposals` sends ISR changes and suspect reports to the controller.
 
 pub(crate) mod feed;
 mod follower;
@@ -27,7 +26,7 @@ pub use follower::split;
 
 /// Opens replicate streams.
 pub(crate) trait Dial: Send + Sync + 'static {
-    /// A stream to `leader` on which its prefix was sent; `spread` says which of the connections to it.
+    /// Opens a stream to `leader` and sends its prefix. `spread` selects one of the connections.
     fn dial(
         &self,
         leader: BrokerId,
@@ -35,7 +34,7 @@ pub(crate) trait Dial: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(SendStream, RecvStream), String>>;
 }
 
-/// Carries what shards want, until they are gone.
+/// The task that carries out the shards' outgoing requests.
 pub(crate) struct Replicas {
     pub(crate) broker: BrokerId,
     pub(crate) metadata: Arc<dyn Metadata>,
@@ -43,11 +42,11 @@ pub(crate) struct Replicas {
     pub(crate) dial: Arc<dyn Dial>,
 }
 
-/// The replicas of which the controller is being told that they can not be trusted, each by one task at a time: a leader
-/// that does not know may have one taken in again as fast as it is taken out.
+/// Suspect reports in flight, one task per replica. The limit is needed because a leader that is unaware of
+/// the damage may add the replica to the ISR as fast as it is removed.
 #[derive(Default)]
 struct Distrusted {
-    /// Whether it is to be told again.
+    /// Whether the report must be repeated when its task ends.
     partitions: HashMap<TopicPartition, bool>,
     told: JoinSet<TopicPartition>,
 }
@@ -59,7 +58,7 @@ impl Distrusted {
 }
 
 impl Replicas {
-    /// Runs until every shard has ended. Dropped, it ends all streams.
+    /// Runs until every shard has stopped. Dropping the future closes all streams.
     pub(crate) async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
         let mut under_way = JoinSet::new();
         let mut streams = HashMap::new();

@@ -1,4 +1,4 @@
-//! Asking the controller, for the leaders and the damaged replicas of this broker.
+//! Requests to the controller: ISR changes and suspect reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::shard::{Assignment, Event, Outcome, Router};
 
-/// The controller is told at most so often that a replica can not be trusted.
+/// Minimum time between suspect reports for one replica.
 const DISTRUST_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Asks for other in-sync replicas, and tells the shard what became of it.
+/// Requests an ISR change, and sends the outcome to the shard.
 pub(super) async fn propose(
     metadata: Arc<dyn Metadata>,
     router: Router,
@@ -37,8 +37,8 @@ pub(super) async fn propose(
     router.send_to(partition, Event::ProposalAnswered { partition, leader_epoch, number, outcome });
 }
 
-/// What was taken, as the image shows it: the answer may be ahead of the image, and who is in sync holds together with
-/// settings of the topic that only the image has.
+/// Waits until the image has an accepted change, and returns its membership. The response may be ahead of the
+/// image, and an ISR is valid only together with the topic settings in the image.
 async fn taken(
     metadata: &dyn Metadata,
     broker: BrokerId,
@@ -58,8 +58,8 @@ async fn taken(
     }
 }
 
-/// Tells the controller that this broker's replica can not be trusted, until it knows; gives the replica's partition once
-/// it may be told again.
+/// Reports this broker's replica as suspect, retrying until the controller responds. Returns `partition` once
+/// it may be reported again.
 pub(super) async fn distrust(
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
@@ -88,7 +88,7 @@ pub(super) async fn distrust_leader(
     }
 }
 
-/// Whether it has to be told again.
+/// Sends one suspect report. Returns whether to retry.
 async fn tell_distrust(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
     let image = metadata.image();
     let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(broker));
@@ -101,7 +101,7 @@ async fn tell_distrust(metadata: &dyn Metadata, broker: BrokerId, partition: Top
             tracing::debug!(partition = image.partition_name(partition), %error, "the controller rejected the report of a suspect replica");
             false
         }
-        // The metadata log said so itself, once, and it does not come back.
+        // The metadata log has already logged this permanent failure.
         Err(ProposeError::Failed { .. }) => true,
         Err(error) => {
             tracing::warn!(partition = image.partition_name(partition), %error, "the report of a suspect replica did not reach the controller; it is repeated");
@@ -110,7 +110,7 @@ async fn tell_distrust(metadata: &dyn Metadata, broker: BrokerId, partition: Top
     }
 }
 
-/// Whether the change may have been made all the same.
+/// Returns whether the change may have been applied despite the error.
 fn is_outcome_unknown(error: &ProposeError) -> bool {
     !matches!(error, ProposeError::Refused(_) | ProposeError::DiskFull | ProposeError::Unavailable { .. })
 }

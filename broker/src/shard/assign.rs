@@ -1,9 +1,8 @@
-//! Follows the metadata: what this broker is to own is opened, what changed is told to its shard, and what was deleted
-//! is removed.
+//! Applies the metadata to the shards: opens assigned partitions, forwards changes, and removes deleted ones.
 //!
-//! Only a committed record removes anything, after a grace period: the deletion of a topic, by its id, or a partition's
-//! replicas, by topic id and number, among which this broker is not any more. A directory or a partition that the metadata
-//! merely does not mention is left alone.
+//! Files are removed only after a grace period, and only because of a committed record: the deletion of the
+//! topic's id, or a replica list without this broker. A directory or partition that the metadata does not
+//! mention is left alone.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
@@ -28,10 +27,10 @@ use super::router::{WayIn, shard_of};
 use crate::clock::Clock;
 use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 
-/// A replica that is held elsewhere now stays at least so long.
+/// Minimum time before a replica that moved away is removed.
 const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// Brings what the shards own in line with the metadata.
+/// Keeps the shards' partitions in line with the metadata.
 #[derive(Debug)]
 pub(super) struct Assigner {
     pub(super) broker: BrokerId,
@@ -45,59 +44,59 @@ pub(super) struct Assigner {
     pub(super) retry_interval: Duration,
     /// See [`super::ShardsOptions::registration`].
     pub(super) registration: watch::Receiver<Option<u64>>,
-    /// For the reports of opened and removed topics.
+    /// Limits concurrent reports of opened and removed topics.
     pub(super) reports: ProposalThrottle,
 }
 
-/// What partitions were told.
+/// The metadata that was applied to the partitions.
 struct Assigned {
     image: Arc<Image>,
     registration: Option<u64>,
 }
 
 impl Assigned {
-    /// Whether no broker came, left, registered or changed its state between the two.
+    /// Returns whether no broker joined, left, registered or changed state between the two.
     fn has_same_brokers(&self, before: &Assigned) -> bool {
         self.registration == before.registration && self.image.brokers().eq(before.image.brokers())
     }
 }
 
-/// Replicas that are here, and that by the metadata are to be elsewhere.
+/// Local replicas that the metadata has moved to other brokers.
 #[derive(Default)]
 struct Leaving {
-    /// Directories that were found at the start, or could not be removed.
+    /// Directories that were found at startup, or could not be removed.
     found: HashSet<TopicPartition>,
     /// In their grace period.
     waiting: HashSet<TopicPartition>,
-    /// Being closed, and their files removed.
+    /// Being closed and removed.
     removing: HashSet<TopicPartition>,
-    /// Their last removal failed, and that is logged.
+    /// Their last removal failed, and the failure was logged.
     failed: HashSet<TopicPartition>,
 }
 
-/// Something that was spawned is done.
+/// The result of a spawned task.
 enum Done {
-    /// Directories of replicas that the metadata has elsewhere.
+    /// Directories of replicas that have moved away.
     Found(Vec<TopicPartition>),
     /// A replica's grace period is over.
     Waited(TopicPartition),
-    /// A replica's files are removed, or the broker stops.
+    /// A replica's files were removed, or the broker is stopping.
     Left(TopicPartition),
     /// A replica's files could not be removed.
     Stayed(TopicPartition),
-    /// Something that nothing follows from.
+    /// The result needs no action.
     Other,
 }
 
 impl Assigner {
-    /// Follows the metadata until it ends.
+    /// Applies metadata changes until the metadata log stops.
     pub(super) async fn follow(self) {
         let assigner = Arc::new(self);
         let mut changes = assigner.metadata.changes();
         let mut registration = assigner.registration.clone();
         let mut assigned: Option<Assigned> = None;
         let (mut removals, mut holdings) = (HashSet::new(), HashSet::new());
-        // They end with this task.
+        // Dropping the set aborts its tasks.
         let mut under_way = tokio::task::JoinSet::new();
         let mut leaving = Leaving::default();
         under_way.spawn(assigner.clone().find_left());
@@ -136,7 +135,7 @@ impl Assigner {
             assigned = Some(now);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
-                // One that will never change again is the last.
+                // If the sender is gone, the last registration stays valid.
                 Ok(()) = registration.changed() => {}
                 Some(done) = next_outcome(&mut under_way) => match done {
                     Done::Found(found) => leaving.found.extend(found),
@@ -162,9 +161,9 @@ impl Assigner {
         }
     }
 
-    /// Opens, reconfigures and closes partitions, without waiting for any of it. `before` is what was assigned last: a
-    /// topic that is the same as then, while the brokers are, needs no look. Whose files are being removed is opened once
-    /// they are. Returns the partitions that are opened from now on.
+    /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips topics
+    /// that are unchanged since `before`, if the brokers are unchanged too. A partition that is being removed
+    /// is opened after the removal.
     fn assign(&self, now: &Assigned, before: Option<&Assigned>, leaving: &Leaving) -> Vec<Arc<Shared>> {
         let before = before.filter(|before| now.has_same_brokers(before));
         let held = self.partitions.held();
@@ -194,7 +193,7 @@ impl Assigner {
                 wanted.insert(id, shared);
             }
         }
-        // What is held and replicated here no more stays open, and idle, until its time is over.
+        // A replica that moved away stays open, and idle, until its grace period is over.
         let stays = |id: &TopicPartition| !wanted.contains_key(id) && !leaving.removing.contains(id);
         for (id, shared) in held.iter().filter(|(id, _)| stays(id)) {
             let Some(topic) = now.image.topic(id.topic) else { continue };
@@ -257,8 +256,9 @@ impl Assigner {
         &self.ways_in[shard_of(id, self.ways_in.len())]
     }
 
-    /// Once the topic's logs are on disk, has it remembered that they are: one that is missing from then on is lost, and
-    /// not begun anew. One that can not be opened keeps the others from nothing, and is told of once it can be.
+    /// Records in the metadata that the topic's logs are on disk. From then on a missing log counts as lost
+    /// and is not recreated. A log that cannot be opened does not delay the others, and is recorded once it
+    /// opens.
     async fn hold(self: Arc<Self>, topic: Arc<Topic>) -> Done {
         self.hold_all(&topic).await;
         Done::Other
@@ -282,7 +282,7 @@ impl Assigner {
             if !self.tell_held(topic, missing).await {
                 return;
             }
-            // None comes any more, if none is missing or all are closed.
+            // Stop if no log is missing or all missing ones are closed.
             while !on_disk.next().await.is_some_and(|is_on_disk| is_on_disk) {
                 if on_disk.is_empty() {
                     return;
@@ -314,7 +314,7 @@ impl Assigner {
         }
     }
 
-    /// Removes all that this broker holds of a deleted topic, and confirms it.
+    /// Removes this broker's replicas of a deleted topic, and confirms that to the controller.
     async fn remove(self: Arc<Self>, topic: DeletedTopic) -> Done {
         self.remove_deleted(&topic).await;
         Done::Other
@@ -326,7 +326,7 @@ impl Assigner {
         }
         let now = self.clock.now();
         let age_ms = now.timestamp.0.saturating_sub(topic.deleted_at.0).max(0) as u64;
-        // By a clock that may be wrong the time could be over at once.
+        // A wrong wall clock could skip the grace period.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
         tokio::time::sleep(self.deletion_grace.saturating_sub(age)).await;
         let (id, mut has_failed) = (topic.id, false);
@@ -347,13 +347,13 @@ impl Assigner {
         }
     }
 
-    /// The directories of partitions whose replicas, by the metadata, are all on other brokers.
+    /// Finds the directories of partitions whose replicas are all on other brokers.
     async fn find_left(self: Arc<Self>) -> Done {
         let image = self.metadata.image();
         let found = tokio::task::spawn_blocking(move || {
             let mut found = Vec::new();
             for topic in image.topics() {
-                // None, or one that can not be read: nothing is removed.
+                // If the directory is missing or unreadable, nothing is removed.
                 let names = self.store.disk.list(&self.store.topic_dir(topic.id)).unwrap_or_default();
                 let numbers = names.iter().filter_map(|name| name.parse().ok().map(PartitionIndex));
                 let is_left = |index: &PartitionIndex| {
@@ -369,7 +369,7 @@ impl Assigner {
         Done::Found(found.await.unwrap_or_default())
     }
 
-    /// Replicas that are here and are to be elsewhere, and of which nothing is done yet.
+    /// Returns the replicas that have moved away and whose removal has not started.
     fn left(&self, now: &Assigned, leaving: &Leaving) -> Vec<TopicPartition> {
         let held = self.partitions.held();
         let is_new = |id: &TopicPartition| !leaving.waiting.contains(id) && !leaving.removing.contains(id);
@@ -385,11 +385,11 @@ impl Assigner {
         Done::Waited(id)
     }
 
-    /// Closes a replica that is elsewhere now, and removes its files.
+    /// Closes a replica that has moved away, and removes its files.
     async fn leave(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> Done {
         let (done, is_done) = oneshot::channel();
         self.way_in(id).direct.send(Event::Remove { partition: id, done });
-        // A shard that is closing does not tell: the next start finds what is left.
+        // A closing shard does not confirm. The next start finds the directory.
         if is_done.await.is_err() {
             return Done::Left(id);
         }
@@ -414,7 +414,7 @@ impl Assigner {
         Done::Left(id)
     }
 
-    /// Waits until no shard uses a file of the topic. Whether that came: a shard that is closing does not tell.
+    /// Waits until no shard uses a file of the topic. Returns `false` if a shard is closing.
     async fn let_go(&self, topic: &DeletedTopic) -> bool {
         let mut let_go = Vec::new();
         for index in 0..topic.partitions {
@@ -432,7 +432,8 @@ impl Assigner {
     }
 }
 
-/// Skips the tasks from which nothing follows, because each turn of the assigner's loop looks at every partition.
+/// Waits for the next result that needs action. Skips the others, because each turn of the assigner's loop
+/// visits every partition.
 async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
     loop {
         match tasks.join_next().await? {
@@ -442,8 +443,9 @@ async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
     }
 }
 
-/// Whether a replica on this broker is of no use to anyone: the metadata, in which its registration is heard of, and which so
-/// is not behind, names the partition, other brokers that hold it, and one of them that leads without loss.
+/// Returns whether this broker's replica may be removed. The metadata must show the broker's current
+/// registration as active, which proves that it is recent, and must list only other replicas, with a leader
+/// that lost no records.
 pub fn is_over(broker: BrokerId, image: &Image, registration: Option<u64>, id: TopicPartition) -> bool {
     let own = image.broker(broker);
     let is_current = own.is_some_and(|own| Some(own.epoch) == registration && own.is_active());
@@ -456,10 +458,10 @@ pub fn is_over(broker: BrokerId, image: &Image, registration: Option<u64>, id: T
         })
 }
 
-/// Removes every partition's log and then the topic's directory. Can be cut short anywhere and run again.
+/// Removes every partition's log and then the topic's directory. Safe to interrupt and repeat.
 ///
 /// # Errors
-/// If the disk fails, or a log holds something that is not a file.
+/// If the disk fails, or a log's directory holds something that is not a file.
 pub fn remove_topic(store: &Store, id: TopicId) -> io::Result<()> {
     let dir = store.topic_dir(id);
     let partitions = match store.disk.list(&dir) {
@@ -488,11 +490,11 @@ mod tests {
     use super::*;
     use crate::replication::tests::SharedMetadata;
 
-    /// The metadata that a broker has may be behind, or its partition without a leader: then nothing is removed.
+    /// Nothing is removed while the broker's metadata may be stale or the partition has no leader.
     #[test]
     fn a_replica_goes_only_by_metadata_that_names_others_who_have_it() {
         let metadata = SharedMetadata::new();
-        let ask = |request| metadata.ask(request).expect("it can be");
+        let ask = |request| metadata.ask(request).expect("the request is accepted");
         for broker in [0, 1, 2].map(BrokerId) {
             let registration = RegisterBroker {
                 cluster_id: "c".to_owned(),
@@ -513,16 +515,16 @@ mod tests {
         let over = |broker, registration| is_over(broker, &metadata.image(), registration, id);
         assert!(over(other, Some(1)));
         assert!(!over(holder, Some(1)), "it holds it");
-        assert!(!over(other, None) && !over(other, Some(2)), "the image may be of before its start");
+        assert!(!over(other, None) && !over(other, Some(2)), "the image may predate its start");
         ask(Request::FenceBroker { broker: other, epoch: 1 });
-        assert!(!over(other, Some(1)), "nobody says that its metadata is as new as any");
+        assert!(!over(other, Some(1)), "a fenced broker's metadata may be stale");
         ask(Request::UnfenceBroker { broker: other, epoch: 1 });
         ask(Request::FenceBroker { broker: holder, epoch: 1 });
-        assert!(!over(other, Some(1)), "nobody leads");
+        assert!(!over(other, Some(1)), "there is no leader");
         ask(Request::UnfenceBroker { broker: holder, epoch: 1 });
         assert!(over(other, Some(1)));
         ask(Request::Reassign(Reassign { partition: id, replicas: Some(vec![other]) }));
-        assert!(!over(other, Some(1)), "it is to hold it");
+        assert!(!over(other, Some(1)), "it is a target replica");
         let unknown = TopicPartition { partition: PartitionIndex(1), ..id };
         assert!(
             !is_over(other, &metadata.image(), Some(1), unknown),

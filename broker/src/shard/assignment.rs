@@ -1,4 +1,4 @@
-//! What the metadata says of a partition, as far as a broker that replicates it has to know.
+//! The metadata that a broker needs about a partition that it replicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,26 +7,26 @@ use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{Membership, Replica};
 use quire_protocol::{BrokerId, LeaderEpoch};
 
-/// A broker's part in a partition.
+/// A partition's metadata, from the view of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The broker that leads; none while no replica may.
+    /// The leader; `None` if there is none, or if `is_current` is false.
     pub leader: Option<BrokerId>,
-    /// Counts the leaderships.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The broker's own registration.
+    /// This broker's epoch in the metadata.
     pub broker_epoch: u64,
-    /// Whether that is the one that the process lives in.
+    /// Whether `broker_epoch` is the epoch of this process's registration.
     pub is_current: bool,
-    /// The replicas.
+    /// The replicas and the ISR.
     pub membership: Membership,
-    /// Whether the metadata counts on the broker's replica: it is in sync, eligible to lead, or a witness.
+    /// Whether the controller counts on this replica: it is in sync, eligible to lead, or a witness.
     pub is_counted: bool,
-    /// The last leadership that began without a replica that held everything committed.
+    /// The last leader epoch that started with an unclean election.
     pub unclean_epoch: Option<LeaderEpoch>,
     /// How the leader was elected.
     pub election: Election,
-    /// The witnesses that the broker's replica waits for, if all of them are down.
+    /// The witnesses that this replica waits for, if all of them are down.
     pub absent_witnesses: Vec<BrokerId>,
 }
 
@@ -35,9 +35,10 @@ pub struct Assignment {
 pub enum Election {
     /// It had every committed record.
     Clean,
-    /// An earlier leader epoch began with an unclean election, and no replica has followed since.
+    /// An earlier leader epoch started with an unclean election, and no replica has followed since.
     Recovering,
-    /// Uncleanly, in this leader epoch, without a look at the logs: some broker is older.
+    /// Uncleanly, in this leader epoch, without comparing the logs, because some broker runs an older
+    /// release.
     Blind,
     /// Uncleanly, in this leader epoch.
     Unclean,
@@ -55,7 +56,7 @@ impl Election {
 }
 
 impl Assignment {
-    /// Of a partition that this broker holds alone.
+    /// Creates the assignment of a partition with this broker as its only replica.
     pub fn alone(broker: BrokerId, leader_epoch: LeaderEpoch) -> Assignment {
         Assignment {
             leader: Some(broker),
@@ -70,8 +71,8 @@ impl Assignment {
         }
     }
 
-    /// As the image has it, for this broker in this registration. Whatever the image says of an earlier registration is
-    /// none of this one's: a broker that restarted neither leads nor follows before the metadata knows that it did.
+    /// Reads the assignment from the image. A restarted broker neither leads nor follows until the image has
+    /// its new `registration`.
     pub fn of(
         image: &Image,
         partition: &Partition,

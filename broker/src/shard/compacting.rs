@@ -1,7 +1,7 @@
-//! Whose turn it is to be compacted: one log of a shard at a time, since the keys of each take memory.
+//! Schedules compaction, one log of a shard at a time, because each needs memory for its keys.
 //!
-//! A round looks at every log of the shard once, and begins at the retention's pace. Most have nothing to be done. Merges take long and
-//! are never urgent, so a round has at most one, and logs take turns for it.
+//! A pass starts with the retention check and visits every log of the shard. Most need nothing. Merges are
+//! slow and never urgent, so a pass has at most one, and logs take turns.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ use quire_protocol::TopicPartition;
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// How far the shard is.
+/// A shard's progress through a pass.
 #[derive(Debug, Default)]
 pub(super) struct Compacting {
-    /// Whose log is compacted.
+    /// The log that is being compacted.
     current: Option<TopicPartition>,
-    /// Those whose turn comes in this round.
+    /// The logs that this pass has yet to visit.
     waiting: VecDeque<TopicPartition>,
-    /// The log that was merged in this round.
+    /// The log that was merged in this pass.
     merged: Option<TopicPartition>,
 }
 
 impl Compacting {
-    /// Looks at all of these, unless the last round is not over.
+    /// Starts a pass over `partitions`, unless the last one is unfinished.
     pub(super) fn begin_round(&mut self, partitions: impl Iterator<Item = TopicPartition>) {
         if self.waiting.is_empty() {
             self.waiting.extend(partitions);
@@ -35,7 +35,7 @@ impl Compacting {
 }
 
 impl Shard {
-    /// Goes on with the next log that is due once none is compacted.
+    /// Starts the next compaction that is due, unless one is running.
     pub(super) fn compact_next(&mut self, now: Now) {
         if let Some(current) = self.compacting.current {
             if let Some(Slot::Open { partition, end: None }) = self.slots.get(&current)

@@ -1,4 +1,5 @@
-//! What a partition has whatever its part: its log, the jobs of it that are under way, and what others are shown.
+//! The state that a partition has in every role: its log, its health, its running jobs, and the values it
+//! publishes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +24,17 @@ use crate::error::RequestError;
 use crate::findings::RESOLVED;
 use crate::metrics::ShardMetrics;
 
-/// Most bytes handed to a log at once, unless a single batch has more.
+/// Maximum bytes in one append, unless a single batch is larger.
 const APPEND_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// How replication and logs are bounded.
+/// Limits for replication and for logs.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// A follower further behind than this leaves the in-sync replicas.
+    /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
-    /// What a shard may have been sent by leaders and not have appended yet (bytes).
+    /// Maximum bytes that leaders have sent to a shard and that it has not appended yet.
     pub fetch_bytes: usize,
-    /// When small old segments become large ones.
+    /// When small old segments are merged.
     pub merging: MergeSettings,
 }
 
@@ -47,7 +48,7 @@ impl Default for Limits {
     }
 }
 
-/// A partition's log and everything around it that does not depend on who leads.
+/// A partition's log and the state around it that does not depend on the role.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) broker: BrokerId,
@@ -55,28 +56,28 @@ pub(super) struct Core {
     pub(super) shared: Arc<Shared>,
     pub(super) config: Arc<TopicConfig>,
     pub(super) log: Log,
-    /// What the log tells of its producers; changes with it.
+    /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, Shortage>,
-    /// What is wanted of others; taken at the end of each round.
+    /// Messages for other brokers and the controller, sent at the end of each round.
     pub(super) wanted: Vec<Wanted>,
-    /// Log start or high watermark moved since it was published.
+    /// The log start offset or the high watermark changed since they were last published.
     pub(super) has_moved: bool,
-    /// It was in sync at the last look at how old records are, or had none.
+    /// At the last retention check the replica was in the ISR, or had no records.
     was_in_sync: bool,
-    /// An earlier moment, and the high watermark then.
+    /// An earlier time, and the high watermark at that time.
     earlier_end: Option<(Time, Offset)>,
     jobs_under_way: u32,
-    /// When `sync = interval` wants the next sync; `None` if all that was appended is covered by one.
+    /// When the next sync is due with `sync = interval`; `None` if a sync covers every append.
     sync_due: Option<Time>,
     is_used: bool,
 }
 
-/// What a partition wants of others than its log.
+/// A message from a partition to its leader or to the controller.
 #[derive(Debug)]
 pub(super) enum Wanted {
-    /// Ask its leader to send what it has.
+    /// Asks the leader to send records from `end` on.
     Follow {
         leader: BrokerId,
         leader_epoch: LeaderEpoch,
@@ -84,17 +85,17 @@ pub(super) enum Wanted {
         last_epoch: Option<LeaderEpoch>,
         end: Offset,
     },
-    /// Tell its leader that nothing more is wanted.
+    /// Asks the leader to stop sending.
     Unfollow { leader: BrokerId, slot: u32 },
-    /// Ask the controller for other in-sync replicas.
+    /// Asks the controller to change the ISR.
     Propose(Proposal),
-    /// Tell the controller that this replica can not be trusted.
+    /// Reports this replica to the controller as suspect.
     Distrust,
-    /// Tell the controller that the leader's replica can not be trusted.
+    /// Reports the leader's replica to the controller as suspect.
     DistrustLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
-/// How a topic's settings say its logs are kept.
+/// Derives log options from a topic's settings.
 pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
     LogOptions {
         segment_bytes: config.segment_bytes,
@@ -104,7 +105,7 @@ pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
     }
 }
 
-/// What tells how old records are.
+/// Returns the clocks by which retention measures the age of records.
 fn ages(now: Now) -> RetentionClocks {
     let uptime = now.time.since(Time::ZERO);
     RetentionClocks {
@@ -113,7 +114,7 @@ fn ages(now: Now) -> RetentionClocks {
     }
 }
 
-/// How a topic's settings say its logs are compacted.
+/// Derives compaction settings from a topic's settings.
 fn compaction(config: &TopicConfig) -> CompactionSettings {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     CompactionSettings {
@@ -155,12 +156,12 @@ impl Core {
         }
     }
 
-    /// How far the log is.
+    /// Returns the log end and the durable end.
     pub(super) fn ends(&self) -> Progress {
         Progress { log_end: self.log.end_offset(), durable_end: self.log.durable_end() }
     }
 
-    /// Whether the log can be appended to in this part's leadership.
+    /// Returns whether the replica may lead in the assignment's leader epoch.
     pub(super) fn is_usable(&self, assignment: &Assignment) -> bool {
         let is_alone = assignment.membership.replicas.len() == 1;
         self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())
@@ -210,20 +211,19 @@ impl Core {
         }
     }
 
-    /// Whether the log can be made the same as a leader's: it may be damaged, and have failed once.
+    /// Returns whether the replica may follow. Its log may be damaged, and may have failed once.
     pub(super) fn is_followable(&self, assignment: &Assignment) -> bool {
         let is_lost = self.log.is_poisoned() && !self.may_begin_anew();
         !is_lost && assignment.leader_epoch >= self.log.leader_epoch()
     }
 
-    /// Whether a log that failed is to be fetched anew, into other files. A disk that fails again is left alone until the
-    /// broker is started again.
+    /// Returns whether a failed log may be reset and refetched into new files.
     pub(super) fn may_begin_anew(&self) -> bool {
         let is_worthwhile = self.health.may_reset_after_failure() && self.log.poisoning_shortage().is_none();
         self.shared.is_replicated() && is_worthwhile && self.log.can_reset()
     }
 
-    /// Takes over settings and assignment, and shows them.
+    /// Applies and publishes new topic settings and a new assignment.
     pub(super) fn configure(&mut self, now: Now, assignment: &Arc<Assignment>, config: Arc<TopicConfig>) {
         self.log.set_options(log_options(&config));
         if self.config.cleanup.compacts() && !config.cleanup.compacts() {
@@ -239,7 +239,8 @@ impl Core {
         }
     }
 
-    /// Whether the metadata was behind the log until now: what was refused for that is taken from here on.
+    /// Resumes writes if they waited for the metadata to reach the log's leader epoch, and it has. Returns
+    /// whether they resumed.
     pub(super) fn was_outdated_until(&mut self, assignment: &Assignment) -> bool {
         if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_epoch_reached() {
             return false;
@@ -249,9 +250,9 @@ impl Core {
         true
     }
 
-    /// Takes note of damage; whether that is news.
+    /// Marks the log as damaged. Returns whether the role must react.
     pub(super) fn damaged(&mut self, what: String) -> bool {
-        // Every reader that comes to the damage tells.
+        // Every reader that hits the damage reports it.
         if self.log.is_corrupt() {
             return false;
         }
@@ -278,7 +279,7 @@ impl Core {
         is_first
     }
 
-    /// The log begins anew: its damage is gone, and so are its records.
+    /// Handles the end of a reset of the log.
     pub(super) fn restored(&mut self) {
         self.shared.mark_suspect();
         if self.health.on_reset_done() {
@@ -287,11 +288,11 @@ impl Core {
         }
     }
 
-    /// Nothing is appended any more: the log refuses it.
+    /// Handles a failed write or sync. Returns the error that rejects writes from now on.
     pub(super) fn fail(&mut self, why: &str) -> RequestError {
         let what = self.log.poisoned().map_or_else(|| why.to_owned(), ToString::to_string);
         let lack = self.log.poisoning_shortage();
-        // Reported once, however often the log is opened in vain.
+        // Logged once, however often reopening the log fails.
         let is_reported = lack.is_some() && matches!(*self.shared.state(), PartitionState::Failed { .. });
         match self.may_begin_anew() {
             _ if is_reported => {}
@@ -315,15 +316,15 @@ impl Core {
         error
     }
 
-    /// Nothing more is to be appended.
+    /// Rejects all further writes.
     pub(super) fn stop(&mut self, refusal: RequestError) {
-        // What is still to be synced is when the log is closed, or never.
+        // Unsynced records are synced when the log is closed, or never.
         self.sync_due = None;
         self.log.cancel_compaction();
         self.health.on_stop(refusal);
     }
 
-    /// Takes back a job that was handed out.
+    /// Applies the result of a log job.
     pub(super) fn complete(&mut self, done: JobDone) -> Completed {
         self.jobs_under_way -= 1;
         let completed = self.shared.span().in_scope(|| self.log.complete(done));
@@ -337,18 +338,18 @@ impl Core {
         completed
     }
 
-    /// The log was cut at its end, or begins anew. Batches that went with that are not duplicates when they are sent again,
-    /// whatever role the partition has by now: what is known of the producers is stored with the log when it is closed.
+    /// Updates producer state after a truncation or reset, so that removed batches are not duplicates when
+    /// they are resent. Runs in every role, because the state is stored when the log is closed.
     fn forget_cut_batches(&mut self, begins_anew: bool) {
         if begins_anew {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == Truncated::Rebuild {
-            // Many more batches of one producer than it may have unanswered, all uncommitted: rare, and worth the wait.
+            // One producer had more uncommitted batches than its window. That is rare enough to block for.
             self.producers = self.shared.span().in_scope(|| producers::load(&self.log));
         }
     }
 
-    /// Deletes what the topic's settings do not keep; nothing for its age while the clock that tells the age may be wrong.
+    /// Applies retention. Nothing is deleted by age while the wall clock may be wrong.
     pub(super) fn retain(&mut self, now: Now) {
         let is_trusted = now.is_trusted || mutant::is_on(Mutant::TrustedClock);
         if is_trusted {
@@ -361,8 +362,9 @@ impl Core {
         }
     }
 
-    /// Forgets idle producers on a replica that does not lead. Their batches must have been here for a while too: a leader with a
-    /// wrong clock stamps new ones as old, and those are sent again after it is replaced.
+    /// Expires idle producers on a replica that does not lead. Their batches must also have been here for a
+    /// while: a leader with a wrong clock stamps new batches as old, and producers resend them to its
+    /// successor.
     pub(super) fn expire_copied_producers(&mut self, now: Now) {
         let (then, end) = *self.earlier_end.get_or_insert((now.time, self.log.high_watermark()));
         if now.is_trusted && now.time.since(then) >= limits::PRODUCER_IDLE_TIME {
@@ -371,17 +373,18 @@ impl Core {
         }
     }
 
-    /// Seals the active segment once it is old: only sealed ones are compacted, or deleted behind the leader's log start.
+    /// Rolls the active segment once it is old, because only sealed segments are compacted or deleted below
+    /// the leader's log start.
     pub(super) fn seal_old(&mut self, now: Now) {
-        // What an in-sync replica gets was appended just now; before that it may be given old records.
+        // An in-sync replica receives fresh records. One that is catching up may receive old ones.
         let is_in_sync = self.shared.is_in_sync(self.broker);
         let is_new = std::mem::replace(&mut self.was_in_sync, is_in_sync) && is_in_sync;
         self.log.note_growth(ages(now), is_new);
         self.log.retain(now.timestamp, None, None);
     }
 
-    /// Has the log compacted or merged if it is due; whether it is. Tombstones, and what they deleted, stay for a time: it is not due while
-    /// the clock may be wrong.
+    /// Starts a compaction or merge if one is due, and returns whether one is pending. None starts while the
+    /// wall clock may be wrong, because tombstones and the records they delete must stay for a minimum time.
     pub(super) fn compact(&mut self, now: Now) -> bool {
         if self.health.write_error().is_none() && now.is_trusted {
             let (config, merging) = (&self.config, self.limits.merging);
@@ -397,14 +400,14 @@ impl Core {
         self.log.is_compacting()
     }
 
-    /// Lets go of files that nobody uses.
+    /// Closes the log's files if nothing was appended since the last call.
     pub(super) fn rest(&mut self) {
         if !std::mem::take(&mut self.is_used) {
             self.log.close_idle_files();
         }
     }
 
-    /// Something was appended.
+    /// Handles a successful append.
     pub(super) fn appended(&mut self, now: Now) {
         self.takes_records();
         self.is_used = true;
@@ -413,8 +416,8 @@ impl Core {
         }
     }
 
-    /// Nothing can be appended for lack of space, of descriptors or of memory. The log looks for it again as its next job, so
-    /// the append after that finds what there is.
+    /// Handles an append that failed for lack of space, file descriptors or memory. The log's next job
+    /// retries the allocation, so the append after that sees the result.
     pub(super) fn lacks(&mut self, what: &AppendErrorKind) {
         let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {
@@ -431,7 +434,7 @@ impl Core {
         }
     }
 
-    /// What was lacking is there again, or was never.
+    /// Publishes the partition as online if it was blocked by a shortage.
     fn takes_records(&self) {
         if matches!(*self.shared.state(), PartitionState::DiskFull | PartitionState::Exhausted { .. }) {
             tracing::info!(target: RESOLVED, partition = %self.shared, "records can be appended again");
@@ -439,7 +442,8 @@ impl Core {
         }
     }
 
-    /// Looks for what an append lacked, which may never be tried again: others may lead by now.
+    /// Checks whether a shortage has ended. No append may come to find out, because another broker may lead
+    /// by now.
     pub(super) fn look_for_room(&mut self) {
         if self.health.awaits_room() {
             self.log.request_room();
@@ -447,7 +451,7 @@ impl Core {
         }
     }
 
-    /// An attempt to make room is over.
+    /// Handles the end of an attempt to allocate space.
     pub(super) fn found_room(&mut self) {
         if !self.health.awaits_room() {
             return;
@@ -460,7 +464,7 @@ impl Core {
         }
     }
 
-    /// Most bytes that go into the log at once.
+    /// Returns the maximum bytes in one append.
     pub(super) fn append_bytes_max(&self) -> usize {
         APPEND_BYTES_MAX.min(usize::try_from(self.config.segment_bytes).unwrap_or(usize::MAX))
     }
@@ -476,7 +480,8 @@ impl Core {
             self.jobs_under_way += 1;
             tasks.push(Task::Job(job));
         }
-        // A sync under way does not cover what came after it: look again when it is done, or after another interval.
+        // A running sync does not cover later appends. Check again when it completes, or after another
+        // interval.
         if self.sync_due.is_some_and(|due| due <= now.time) {
             self.sync_due = None;
             self.schedule_sync(now);
@@ -502,13 +507,13 @@ impl Core {
         self.jobs_under_way == 0
     }
 
-    /// The log, to be closed.
+    /// Returns the log for closing, with the current producer state.
     pub(super) fn into_log(mut self) -> Log {
         self.log.set_producer_snapshot(self.producers.encode().into());
         self.log
     }
 
-    /// Shows readers how far the log can be read.
+    /// Publishes the log start offset and the high watermark if they changed.
     pub(super) fn publish_moves(&mut self) {
         if std::mem::take(&mut self.has_moved) {
             self.shared.publish_watermarks(self.log.start_offset(), self.log.high_watermark());

@@ -1,12 +1,13 @@
-//! Wakes a shard once for all the requests that a network thread has at hand, and not once for each.
+//! Batches wake-ups: wakes a shard once for all the requests that a network thread has ready.
 //!
-//! To wake a thread costs more than to append a small batch, and the woken thread often takes the processor of the one that woke
-//! it. So a request only rings. The shard is woken when the thread that rang has run the tasks that were ready, or after a few dozen of them
-//! if more keep coming.
+//! Waking a thread costs more than appending a small batch, and the woken thread often preempts the waker. So
+//! a request only rings the doorbell. The shard is woken after the ringing thread has run its ready tasks, or
+//! a few dozen if more keep coming.
 //!
-//! While a shard takes several requests at a time, the next ones are only microseconds away. The network thread then polls for them
-//! for a moment before it sleeps, and lets other threads run meanwhile. At lower loads that would waste processor time. While several
-//! flushers work it would delay acknowledgements, because a thread that gave way waits for all of them.
+//! While a shard handles several requests per round, the next ones are only microseconds away. The network
+//! thread then polls briefly before it sleeps, yielding to other threads. At lower loads that would waste
+//! processor time. While several flushers work it would delay acknowledgements, because a thread that yields
+//! waits for all of them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,7 +17,7 @@ use std::time::Instant;
 use quire_protocol::limits;
 use tokio::sync::mpsc;
 
-/// The shard's end of a doorbell, and the runtime's.
+/// Creates the shard's end of a doorbell, and the runtime's.
 pub(super) fn doorbell() -> (Doorbell, Rings) {
     let (ring, rings) = mpsc::channel(1);
     let busy_rounds = Arc::new(AtomicU8::new(0));
@@ -26,23 +27,23 @@ pub(super) fn doorbell() -> (Doorbell, Rings) {
 
 /// The shard's end.
 pub(super) struct Doorbell {
-    /// To be left with the queue of requests.
+    /// The waker for polling the request queue.
     pub(super) waker: Waker,
     /// For how many more rounds the shard counts as busy. Only the shard changes it.
     busy_rounds: Arc<AtomicU8>,
 }
 
-/// What a round of the shard was like.
+/// Statistics of one shard round.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
-    /// How many requests it took.
+    /// Requests handled.
     pub(super) requests: usize,
-    /// How many tasks it left under way.
+    /// Disk tasks still running.
     pub(super) tasks: usize,
 }
 
 impl Doorbell {
-    /// A round of the shard has ended.
+    /// Updates whether the shard counts as busy.
     pub(super) fn round_ended(&self, round: Round) {
         let left = match round.requests {
             _ if round.tasks > 1 => 0,
@@ -58,7 +59,7 @@ struct Ring(mpsc::Sender<()>);
 
 impl Wake for Ring {
     fn wake(self: Arc<Self>) {
-        // A ring that is not answered yet stands for this one too.
+        // A pending ring covers this one too.
         let _ = self.0.try_send(());
     }
 }
@@ -70,7 +71,7 @@ pub(super) struct Rings {
 }
 
 impl Rings {
-    /// Calls `wake` after each ring, until the waker is gone. To be run on the runtime of the handlers.
+    /// Calls `wake` after each ring, until the waker is dropped. Must run on the handlers' runtime.
     pub(super) async fn answer(mut self, wake: impl Fn()) {
         while self.rings.recv().await.is_some() {
             tokio::task::yield_now().await;
@@ -95,7 +96,8 @@ mod tests {
 
     use super::*;
 
-    /// How many requests had come at each wake-up, if so many tasks bring one each, in two rounds.
+    /// Runs two rounds in which `tasks` tasks send one request each. Returns the request count at each
+    /// wake-up.
     async fn wake_ups(tasks: usize) -> Vec<usize> {
         let (bell, rings) = doorbell();
         let requests = Arc::new(AtomicUsize::new(0));
@@ -114,7 +116,7 @@ mod tests {
                 });
             }
             while all.last() != Some(&(round * tasks)) {
-                all.push(woken.recv().await.expect("it answers as long as there is a waker"));
+                all.push(woken.recv().await.expect("it runs as long as there is a waker"));
             }
             bell.round_ended(Round { requests: tasks, tasks: 1 });
         }
@@ -125,7 +127,8 @@ mod tests {
 
     #[test]
     fn requests_that_come_together_wake_once() {
-        // This kind of runtime runs a task that was just woken before those that were ready. It must not look for events meanwhile.
+        // This runtime runs a newly woken task before the other ready ones. It must not poll for I/O
+        // meanwhile.
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).event_interval(u32::MAX).build().expect("a runtime");
         for tasks in [1, 8, 100] {

@@ -1,4 +1,4 @@
-//! Everything that can happen to a shard.
+//! A shard's inputs and its outgoing requests.
 
 use std::sync::Arc;
 
@@ -15,46 +15,46 @@ use super::link::{Downlink, Uplink};
 use super::request::{ProduceRequest, Request};
 use super::task::{ScrubDone, TaskDone};
 
-/// What a shard takes from its queues.
+/// An input to a shard.
 #[derive(Debug)]
 pub enum Event {
     /// Append a batch.
     Produce(TopicPartition, ProduceRequest),
-    /// Records before this offset, of which all are committed, are to be deleted if this broker leads the partition.
+    /// Delete committed records before an offset, if this broker leads the partition.
     Trim {
         /// The partition.
         partition: TopicPartition,
         /// The new log start.
         to: Offset,
     },
-    /// A reader found records damaged that were on disk.
+    /// A reader found damaged records.
     Damaged {
         /// The partition.
         partition: TopicPartition,
-        /// Which, and how.
+        /// A description of the damage.
         what: String,
     },
-    /// A piece of a log was read again.
+    /// A scrub step finished.
     Scrubbed(ScrubDone),
-    /// Begin to own a partition.
+    /// Take ownership of a partition and open its log.
     Open(Arc<Shared>),
     /// The partition's settings, leadership or replicas changed.
     Configure {
         /// The partition.
         partition: TopicPartition,
-        /// This broker's part in it.
+        /// The new assignment.
         assignment: Arc<Assignment>,
         /// The topic's settings.
         config: Arc<TopicConfig>,
     },
-    /// A broker asks, on a replicate stream of its, for a partition that this one leads.
+    /// Another broker asks to follow a partition.
     Follow {
         /// The stream.
         link: Arc<Downlink>,
-        /// What is asked.
+        /// The request.
         follow: Follow,
     },
-    /// A follower wants nothing more of a slot.
+    /// A follower cancels a follow request.
     Unfollow {
         /// The stream.
         link: Arc<Downlink>,
@@ -63,11 +63,11 @@ pub enum Event {
         /// The slot.
         slot: u32,
     },
-    /// A follower tells how far it is with partitions of this shard.
+    /// A follower reports its progress on partitions of this shard.
     Progress {
         /// The stream.
         link: Arc<Downlink>,
-        /// How far.
+        /// The progress of each slot.
         entries: Vec<SlotProgress>,
     },
     /// The stream to a leader is open.
@@ -75,45 +75,45 @@ pub enum Event {
         /// The leader.
         leader: BrokerId,
     },
-    /// The stream to a leader is gone.
+    /// The stream to a leader is closed.
     LinkDown {
         /// The leader.
         leader: BrokerId,
     },
-    /// A broker has left the cluster for good.
+    /// A broker was removed from the cluster.
     BrokerRemoved(BrokerId),
-    /// A leader that is followed says something.
+    /// A message arrived from a leader.
     Told {
         /// The leader.
         leader: BrokerId,
-        /// What it says.
+        /// The message.
         message: LeaderMessage,
         /// The frames that came with it.
         frames: Fetched,
     },
-    /// The controller answered a proposal of other in-sync replicas, or did not.
+    /// A request to change the ISR finished or timed out.
     ProposalAnswered {
         /// The partition.
         partition: TopicPartition,
-        /// The leadership that proposed.
+        /// The leader epoch of the proposal.
         leader_epoch: LeaderEpoch,
-        /// Which of its proposals.
+        /// The proposal's number.
         number: u64,
-        /// What became of it.
+        /// Its outcome.
         outcome: Outcome,
     },
-    /// Stop owning a partition whose topic was deleted; answered when no file of it is in use any more.
+    /// Release a partition that was deleted or moved away.
     Remove {
         /// The partition.
         partition: TopicPartition,
-        /// Where it is answered.
+        /// Notified once none of its files is in use.
         done: oneshot::Sender<()>,
     },
-    /// A task handed to the flushers is done.
+    /// A flusher finished a task.
     Done(TopicPartition, TaskDone),
-    /// Close every log and end.
+    /// Close every log and stop.
     Close {
-        /// Where it is answered.
+        /// Receives the result.
         done: oneshot::Sender<Closed>,
     },
 }
@@ -128,67 +128,67 @@ impl From<Request> for Event {
     }
 }
 
-/// How far a follower is with one slot.
+/// A follower's progress on one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotProgress {
     /// The slot's partition.
     pub partition: TopicPartition,
     /// The slot.
     pub slot: u32,
-    /// Its ends.
+    /// The follower's log end and durable end.
     pub ends: Progress,
 }
 
-/// Whole frames, each checked completely, in order.
+/// Whole, fully validated frames, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Fetched(pub Vec<Bytes>);
 
-/// What became of a proposal.
+/// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was taken; this is what holds now.
+    /// It was accepted. Holds the resulting membership.
     Taken(Membership),
-    /// It was refused, and will never be taken.
+    /// It was rejected, and will never be applied.
     Refused,
-    /// It may have been taken, or may be yet.
+    /// It may have been applied, or may still be.
     Unknown,
 }
 
-/// What a shard wants done that is not about its own disk.
+/// A shard's request that involves other brokers or the controller.
 #[derive(Debug)]
 pub enum Outgoing {
-    /// A leader is followed from here on: a stream to it is to be kept while that is wanted.
+    /// Keep a stream open to this leader whenever the shard follows a partition there.
     Connect(Arc<Uplink>),
-    /// End the stream to this leader for good.
+    /// Close the stream to this leader permanently.
     Disconnect(BrokerId),
-    /// The controller is to be asked for other in-sync replicas; [`Event::ProposalAnswered`] brings the outcome.
+    /// Ask the controller to change the ISR. [`Event::ProposalAnswered`] delivers the outcome.
     Propose {
         /// The partition.
         partition: TopicPartition,
-        /// What is asked for.
+        /// The requested change.
         proposal: Proposal,
     },
-    /// The controller is to be told that this broker's replica can not be trusted.
+    /// Report this broker's replica to the controller as suspect.
     Distrust {
         /// The partition.
         partition: TopicPartition,
     },
-    /// The controller is to be told that the leader lacks what was committed. It is said again while that is so.
+    /// Report to the controller that the leader lacks committed records. Repeated while that is so.
     DistrustLeader {
         /// The partition.
         partition: TopicPartition,
         /// Its leader.
         leader: BrokerId,
-        /// The leadership.
+        /// The leader epoch.
         leader_epoch: LeaderEpoch,
     },
 }
 
-/// What closing came to.
+/// The result of closing a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Closed {
     /// Partitions that were open.
     pub partitions: usize,
-    /// Those of them that were synced, checkpointed and marked clean.
+    /// Partitions that were synced, checkpointed and marked clean.
     pub clean: usize,
 }

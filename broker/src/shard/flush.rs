@@ -1,8 +1,8 @@
-//! The pool of threads that waits for the disk, so that no shard does.
+//! The thread pool for blocking disk work, so that shards do not block.
 //!
-//! All shards share it: with many syncs under way at once the device joins their flushes. Logs are opened and closed on
-//! threads of their own, so that no acknowledgement waits behind a recovery. What a shard hands over comes back into its
-//! own loop as an event.
+//! All shards share it: the device combines the flushes of concurrent syncs. Logs are opened and closed on
+//! separate threads, so that no acknowledgement waits behind a recovery. Results return to the shard as
+//! events.
 
 use std::io;
 use std::sync::Arc;
@@ -28,25 +28,25 @@ struct Submitted {
     span: Span,
 }
 
-/// The way to the pool.
+/// Submits work to the pool.
 #[derive(Debug, Clone)]
 pub(super) struct FlusherQueue {
     jobs: Sender<Submitted>,
     /// Opens and closes, which may take long.
     openings: Sender<Submitted>,
-    /// Parts of compactions, of one log of each shard.
+    /// Compaction steps, of at most one log per shard.
     compactions: Sender<Submitted>,
-    /// What is read again to find damage, at most one piece of each shard.
+    /// Scrub steps, at most one per shard.
     scrubs: Sender<(ScrubStep, Direct)>,
 }
 
 impl FlusherQueue {
-    /// Hands over a piece to be read; what came of it goes `back`.
+    /// Submits a scrub step. Its result is sent to `back`.
     pub(super) fn scrub(&self, step: ScrubStep, back: &Direct) {
         self.scrubs.send((step, back.clone())).expect("the scrubber runs as long as a shard can reach it");
     }
 
-    /// Hands over a task, which runs in the current span; its result goes `back`.
+    /// Submits a task, which runs in the current span. Its result is sent to `back`.
     pub(super) fn submit(&self, partition: TopicPartition, task: Task, back: &Direct) {
         let submitted = Submitted { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
@@ -65,8 +65,8 @@ impl FlusherQueue {
 pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
-    /// Starts so many threads for jobs, so many that open and close logs, one that compacts them, and one that reads them
-    /// again.
+    /// Starts `flushers` threads for log jobs, `openers` threads that open and close logs, one compactor and
+    /// one scrubber.
     pub(super) fn start(
         flushers: usize,
         openers: usize,
@@ -79,7 +79,7 @@ impl Flushers {
             let thread = health.flusher(number);
             move |partition, task: Task| health.wait(thread, partition, || task.perform(&metrics))
         })?;
-        // To recover a log may take long, and nobody's records wait for it.
+        // Not timed by `health`: recovery may take long, and no produce request waits for it.
         let openings = start_threads("opener", openers, &mut started, |_| {
             let metrics = metrics.clone();
             move |_, task: Task| task.perform(&metrics)
@@ -107,7 +107,7 @@ impl Flushers {
     }
 }
 
-/// `perform` makes what each thread, by its number, does with a task.
+/// Starts `count` threads. `perform` builds each thread's task runner from its number.
 fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     name: &str,
     count: usize,
@@ -122,8 +122,8 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     Ok(submit)
 }
 
-/// Does one part after another, at no more than [`limits::COMPACTION_BYTES_PER_SECOND`]: nobody waits for it, and others
-/// use the disk.
+/// Runs compaction steps at no more than [`limits::COMPACTION_BYTES_PER_SECOND`], to leave the disk to more
+/// urgent work.
 fn compact(submitted: &Receiver<Submitted>, metrics: &ShardMetrics) {
     while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {

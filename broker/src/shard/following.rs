@@ -1,4 +1,4 @@
-//! The follower's part: frames in, as they come; one write and one sync a round; progress out.
+//! The follower role: appends the leader's frames with one write and one sync per round, and reports progress.
 //!
 //! ```text
 //!   frames ─► queued ─► Log::append_frames ─► progress
@@ -31,37 +31,37 @@ pub(super) struct Following {
     leader: BrokerId,
     broker_epoch: u64,
     follower: Follower,
-    /// What the follower wants done; empty between events.
+    /// The state machine's pending actions; empty between events.
     actions: Vec<FollowerAction>,
-    /// The slot of the last request to follow.
+    /// The slot of the current follow request.
     slot: Option<u32>,
-    /// What the leader may send at most that is not appended yet (bytes).
+    /// Flow control window: maximum bytes that the leader has sent and that are not appended yet.
     credit: u32,
-    /// Bytes appended that the leader was not told it may send again.
+    /// Appended bytes that were not yet returned to the leader as credit.
     owed: u32,
-    /// How fast it may send, while the metadata does not count on this replica and the topic says so.
+    /// The topic's catch-up rate limit. Applies only while the controller does not count on this replica.
     pace: Option<Pace>,
     is_counted: bool,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
-    /// Whether the log makes space for the first of them.
+    /// The log is allocating space for the first queued frame.
     awaits_space: bool,
-    /// The leader's high watermark and log start, as last told.
+    /// The leader's latest high watermark and log start offset, until they are applied.
     watermarks: Option<(Offset, Offset)>,
-    /// How far the leader allows tombstones to be dropped.
+    /// The offset before which the leader allows tombstones to be dropped.
     tombstones_to: Offset,
-    /// The leader is to be told.
+    /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
-    /// Where the log begins anew, while it is being dropped for that.
+    /// The new start offset, while the log is being reset.
     restarts_at: Option<Offset>,
-    /// It was said that the leader lacks what was committed.
+    /// It was logged that the leader lacks committed records.
     has_told_lack: bool,
     /// It was logged that the replica waits for witnesses that are down.
     has_logged_wait: bool,
 }
 
 impl Following {
-    /// Begins to follow, as soon as the leader can be reached.
+    /// Starts following. The request is sent once the leader is reachable.
     pub(super) fn start(core: &mut Core, leader: BrokerId, assignment: &Assignment) -> Following {
         let mut actions = Vec::new();
         let start = FollowerStart {
@@ -99,7 +99,7 @@ impl Following {
         following
     }
 
-    /// The part is over.
+    /// Ends the role.
     pub(super) fn end(self, core: &mut Core) {
         if let Some(slot) = self.slot {
             core.wanted.push(Wanted::Unfollow { leader: self.leader, slot });
@@ -114,18 +114,18 @@ impl Following {
         self.tombstones_to
     }
 
-    /// Whether the log is being cut or dropped.
+    /// Returns whether the log is being truncated or reset.
     pub(super) fn is_cutting(&self) -> bool {
         self.follower.is_cutting()
     }
 
-    /// Follows the metadata.
+    /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
-            // Taken on the word of a leader that did not know yet.
+            // The replica was added to the ISR by a leader that did not know yet that it is incomplete.
             core.wanted.push(Wanted::Distrust);
         }
         let void_before = void_before(core, assignment);
@@ -137,8 +137,8 @@ impl Following {
         self.tell(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
     }
 
-    /// What comes from here on for this slot is an answer to the last request. Of this many bytes that the leader may send
-    /// ahead, how many it may at once.
+    /// Records the slot of the follow request that is being sent. Returns how much of the window `credit` the
+    /// leader may use at once.
     pub(super) fn asked(&mut self, slot: u32, credit: u32) -> u32 {
         self.forget_request();
         self.slot = Some(slot);
@@ -161,7 +161,7 @@ impl Following {
         self.owed = 0;
     }
 
-    /// The leader says something about the last request.
+    /// Handles a message from the leader, unless it is for an earlier request.
     pub(super) fn told(&mut self, core: &mut Core, now: Now, message: LeaderMessage, frames: Fetched) {
         if self.slot != Some(message.slot()) {
             return;
@@ -198,8 +198,8 @@ impl Following {
         }
     }
 
-    /// The leader tells what its history up to an offset is. Where this log has not come so far yet, or would have to wait
-    /// for the disk to know, it is told again another time.
+    /// Compares the leader's chain hash at `end` with this log's. Skips the check if the log is shorter or
+    /// the frame is not cached; the leader sends another later.
     fn compare(&mut self, core: &mut Core, now: Now, end: Offset, chain: Chain) {
         if !self.follower.is_fetching() || core.log.is_corrupt() {
             return;
@@ -208,7 +208,7 @@ impl Following {
             true => core.log.known_chain().map(|chain| (end, chain)),
             false => core.log.reader().chain_at(end, Residency::Resident).ok().flatten(),
         };
-        // Frames are the same everywhere: one that ends elsewhere is of another history too.
+        // Frames are identical on all replicas, so a different frame boundary is a divergence too.
         let Some((own_end, own)) = own else { return };
         core.metrics.chains_compared.increment(1);
         if (own_end, own) == (end, chain) {
@@ -224,14 +224,14 @@ impl Following {
         }
     }
 
-    /// Slot, credit and ends that the leader is to be told, if it is. One that cannot write, and that nothing waits for, does
-    /// not say that it has everything: it would be waited for at once.
+    /// Takes the progress report for the leader, if one is due. A replica that cannot write and is not
+    /// counted on reports nothing: it would rejoin the ISR and stall commits.
     pub(super) fn take_progress(&mut self, cannot_write: bool) -> Option<Progress> {
         if cannot_write && !self.is_counted {
             return None;
         }
         let slot = self.slot?;
-        // A leader that has sent half of what it may is told in time that it may go on.
+        // Return credit once half of the window is used, so that the leader does not stall.
         let is_credit_due = match self.pace {
             None => self.owed > self.credit / 2,
             Some(pace) => self.owed > 0 && pace.affords(self.paced_step(pace, self.owed)),
@@ -249,7 +249,7 @@ impl Following {
         Some(Progress { slot, credit, log_end: ends.log_end, durable_end: ends.durable_end })
     }
 
-    /// What is worth telling the leader of so many bytes.
+    /// Returns the smallest part of `owed` that is worth a credit message.
     fn paced_step(&self, pace: Pace, owed: u32) -> u32 {
         pace.step(owed.min(self.credit / 2).max(1))
     }
@@ -262,7 +262,7 @@ impl Following {
         }
     }
 
-    /// When the leader can be told to go on, after what it is told at the end of this round.
+    /// Returns when the rate limit allows more credit, beyond the credit sent at the end of this round.
     fn paced_until(&self) -> Option<Time> {
         let (mut pace, mut owed) = (self.pace?, self.owed);
         if owed > 0 && pace.affords(self.paced_step(pace, owed)) {
@@ -272,13 +272,13 @@ impl Following {
         waits.then(|| pace.affords_at(self.paced_step(pace, owed)))
     }
 
-    /// The log is damaged: it begins anew once nobody counts on it.
+    /// Handles damage in the log, which is reset once the controller no longer counts on the replica.
     pub(super) fn damaged(&mut self, core: &mut Core, now: Now) {
         self.queued.clear();
         self.tell(core, now, FollowerInput::Damaged);
     }
 
-    /// A job of the log came back.
+    /// Handles a completed log job.
     pub(super) fn completed(&mut self, core: &mut Core, now: Now, completed: Completed) {
         if completed.space {
             self.awaits_space = false;
@@ -316,7 +316,7 @@ impl Following {
         }
     }
 
-    /// Appends what was queued, and hands out the jobs that are due.
+    /// Appends queued frames and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
         if self.follower.deadline().is_some_and(|due| due <= now.time) {
             self.tell(core, now, FollowerInput::TimePassed);
@@ -375,7 +375,7 @@ impl Following {
     fn not_appended(&mut self, core: &mut Core, now: Now, kind: &AppendFramesErrorKind) {
         match kind {
             AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet) => self.awaits_space = true,
-            // The leader goes on without it; the log looks for space again as its next job.
+            // The leader continues without this replica. The log's next job retries the allocation.
             AppendFramesErrorKind::Append(
                 lacking @ (AppendErrorKind::DiskFull
                 | AppendErrorKind::Exhausted(_)
@@ -404,7 +404,7 @@ impl Following {
         }
     }
 
-    /// Nothing more is wanted for the last request.
+    /// Cancels the current follow request.
     fn leave(&mut self, core: &mut Core) {
         if let Some(slot) = self.slot {
             core.wanted.push(Wanted::Unfollow { leader: self.leader, slot });
@@ -414,7 +414,7 @@ impl Following {
 
     fn fail(&mut self, core: &mut Core, now: Now) {
         self.queued.clear();
-        // Begun anew in vain: it is not known what is there.
+        // If the reset itself failed, the state of the files is unknown.
         let begins_anew = core.may_begin_anew() && self.restarts_at.is_none();
         core.fail("a write or sync of its log failed");
         let input = match begins_anew {
@@ -425,7 +425,7 @@ impl Following {
         self.tell(core, now, input);
     }
 
-    /// Tells the follower and does what it wants done.
+    /// Feeds an input to the state machine and runs its actions.
     fn tell(&mut self, core: &mut Core, now: Now, input: FollowerInput) {
         self.follower.handle(now.time, input, &mut self.actions);
         self.act(core);
@@ -520,7 +520,7 @@ impl Following {
     }
 }
 
-/// Before which leadership nobody insists on what was committed.
+/// Returns the leader epoch before which committed records may be discarded.
 fn void_before(core: &Core, assignment: &Assignment) -> LeaderEpoch {
     match core.config.is_unclean_election_enabled {
         true => LeaderEpoch(u32::MAX),

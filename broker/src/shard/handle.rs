@@ -1,4 +1,4 @@
-//! What others hold of a partition: cheap, shared, and never in the way of the shard that owns it.
+//! A partition as seen from outside its shard. Handles are cheap and never block the shard.
 
 use std::fmt;
 use std::io;
@@ -18,46 +18,46 @@ use super::assignment::{Assignment, Election};
 use super::request::{ProduceRequest, Request};
 use crate::error::RequestError;
 
-/// What a disk answers that can not read a block.
+/// The error number for an unreadable block.
 const EIO: i32 = 5;
-/// After so long a partition is told again to delete records.
+/// How long to wait before repeating a request to delete records.
 const TRIM_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a partition can do at the moment.
+/// A replica's published state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionState {
     /// Its log is being opened, and recovered if the broker did not stop cleanly.
     Opening,
-    /// It reads and writes.
+    /// It is readable and writable.
     Online,
-    /// It reads; it writes again by itself once there is space.
+    /// It is readable. Writes resume once there is space.
     DiskFull,
-    /// It reads; it writes again by itself once the process may open files again, or has memory.
+    /// It is readable. Writes resume once the process has file descriptors and memory.
     Exhausted {
-        /// What could not be done.
+        /// The operation that failed.
         what: String,
     },
-    /// Its log is damaged: what is intact can be read, nothing can be written.
+    /// Its log is damaged. Intact records can be read, and nothing can be written.
     Corrupt {
-        /// What is damaged.
+        /// A description of the damage.
         what: String,
     },
-    /// What is there is not the log that this broker kept: it is gone, another partition's, or lists its segments no
-    /// more. Nothing can be read or written until it is restored and the broker was started again.
+    /// Its log is missing, belongs to another partition, or has no usable manifest. Nothing can be read or
+    /// written until it is restored and the broker restarts.
     Lost {
-        /// What is there instead, and what to do.
+        /// A description of the problem and its fix.
         what: String,
     },
-    /// The disk refused to open its log, or it failed: nothing can be written until it was fetched again from another
-    /// replica, or the broker was started again.
+    /// Its log failed to open, write or sync. Nothing can be written until it is refetched or the broker
+    /// restarts.
     Failed {
-        /// What failed.
+        /// A description of the failure.
         what: String,
     },
-    /// Its log knows a later leadership than the metadata does: nothing is written until the metadata has caught up. It can be
-    /// trusted as ever.
+    /// Its log has a later leader epoch than the metadata. Writes wait for the metadata to catch up. The
+    /// replica is not suspect.
     Outdated {
-        /// What each of them knows.
+        /// A description with both epochs.
         what: String,
     },
     /// It was deleted, or the broker is shutting down.
@@ -65,7 +65,7 @@ pub enum PartitionState {
 }
 
 impl PartitionState {
-    /// The error a client is told in this state; `None` while everything works.
+    /// Returns the error that clients get in this state, or `None` if it is online.
     pub fn error(&self) -> Option<RequestError> {
         match self {
             PartitionState::Online => None,
@@ -88,57 +88,59 @@ impl PartitionState {
     }
 }
 
-/// Where a partition's readable part lies; what readers are woken by.
+/// The readable range of a partition. Readers wait for it to change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Watermarks {
     /// The log start offset.
     pub log_start: Offset,
-    /// The first offset that can not be read yet.
+    /// The first offset that cannot be read yet.
     pub high_watermark: Offset,
-    /// Whether nothing will ever change any more: deleted, or the broker is shutting down.
+    /// The range is final: the partition was deleted, or the broker is shutting down.
     pub is_closed: bool,
 }
 
-/// What this broker does for a partition at the moment.
+/// This broker's current role in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Standing {
     /// The leader, if there is one.
     pub leader: Option<BrokerId>,
-    /// The leadership.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Whether this broker leads.
     pub is_leading: bool,
-    /// Whether the leader knows everything that was committed before its time: where the log ends is told only then.
+    /// Whether the high watermark has reached the start of the leader epoch. Only then may clients be given
+    /// the end offset.
     pub is_settled: bool,
-    /// Whether what is committed can be read here: this broker leads, or follows and is in sync.
+    /// Whether committed records can be read here: this broker leads, or is an in-sync follower.
     pub is_readable: bool,
-    /// Whether enough replicas are in sync for anything to be committed.
+    /// Whether the ISR is large enough to commit.
     pub has_enough_replicas: bool,
 }
 
-/// One partition, as everybody but its shard sees it.
+/// A handle to a partition whose log is open.
 #[derive(Debug, Clone)]
 pub struct PartitionHandle(Arc<Shared>);
 
-/// What a shard publishes about one partition.
+/// The state that a shard publishes for one partition.
 #[derive(Debug)]
 pub struct Shared {
     pub(super) id: TopicPartition,
-    /// The topic's name, for people; `None` where nobody reads it.
+    /// The topic's name, for log messages.
     topic: Option<Arc<str>>,
-    /// Its log is known to be on disk, since before this start.
+    /// The metadata recorded the log as on disk when the partition was assigned to this process.
     pub(super) is_held: bool,
     queue: mpsc::Sender<Request>,
-    /// As the shard has it.
+    /// The assignment that the shard has applied.
     assignment: ArcSwap<Assignment>,
-    /// As the shard was last told; ahead of what it has.
+    /// The assignment last sent to the shard, which may not be applied yet.
     told: ArcSwap<Assignment>,
     standing: ArcSwap<Standing>,
     config: ArcSwap<TopicConfig>,
     state: ArcSwap<PartitionState>,
-    /// Records that were acknowledged may be missing since the last stop.
+    /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening of the
+    /// log.
     is_suspect: AtomicBool,
-    /// See [`Shared::was_missing`].
+    /// See [`SharedPartition::was_missing`].
     is_missing: AtomicBool,
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
@@ -153,67 +155,68 @@ pub struct Shared {
 pub struct ProduceRefused(#[from] pub RequestError);
 
 impl PartitionHandle {
-    /// What a shard shows of a partition, once its log is open.
+    /// Wraps a partition whose log is open.
     pub fn of(shared: Arc<Shared>) -> PartitionHandle {
         PartitionHandle(shared)
     }
 
-    /// Which partition this is.
+    /// Returns the partition's id.
     pub fn id(&self) -> TopicPartition {
         self.0.id
     }
 
-    /// Reads, without going through the shard.
+    /// Returns a reader that bypasses the shard.
     pub fn reader(&self) -> &LogReader {
         self.0.reader.get().expect("a handle is given out only when the log is open")
     }
 
-    /// The current leadership.
+    /// Returns the current leader epoch.
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.standing().leader_epoch
     }
 
-    /// What this broker does for the partition.
+    /// Returns this broker's role in the partition.
     pub fn standing(&self) -> Standing {
         **self.0.standing.load()
     }
 
-    /// The partition as a coordinator needs it, if this broker leads.
+    /// Returns the leadership state that a coordinator needs, if this broker leads.
     pub fn leadership(&self) -> Option<Leadership> {
         let Standing { is_leading, leader_epoch, is_settled, has_enough_replicas, .. } = self.standing();
         let committed = is_settled.then(|| self.reader().high_watermark());
         is_leading.then_some(Leadership { leader_epoch, has_enough_replicas, committed })
     }
 
-    /// The topic's settings.
+    /// Returns the topic's settings.
     pub fn config(&self) -> Arc<TopicConfig> {
         self.0.config.load_full()
     }
 
-    /// What the partition can do at the moment.
+    /// Returns the replica's state.
     pub fn state(&self) -> Arc<PartitionState> {
         self.0.state.load_full()
     }
 
-    /// Woken when the high watermark or the log start moved, or the partition is closed.
+    /// Subscribes to changes of the high watermark, the log start offset, the role and the state.
     pub fn changes(&self) -> watch::Receiver<Watermarks> {
         self.0.changes()
     }
 
-    /// Hands a batch to the shard; waits while the shard's queue is full. The answer comes through
+    /// Sends a batch to the shard, waiting while its queue is full. The result arrives through
     /// [`ProduceRequest::reply`].
     ///
     /// # Errors
-    /// If the shard has ended: the broker is shutting down.
+    /// If the shard has stopped because the broker is shutting down.
     pub async fn produce(&self, request: ProduceRequest) -> Result<(), ProduceRefused> {
         let request = Request::Produce(self.0.id, request);
         self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
     }
 
-    /// Deletes committed records before `to`, where a batch begins. Returns the log start once they are gone.
+    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start
+    /// offset.
     ///
     /// # Errors
-    /// If this broker leads the partition no more, or is shutting down.
+    /// If this broker no longer leads the partition, or is shutting down.
     pub async fn trim(&self, to: Offset) -> Result<Offset, RequestError> {
         let mut changes = self.changes();
         loop {
@@ -230,8 +233,8 @@ impl PartitionHandle {
         }
     }
 
-    /// What a client is told when [`PartitionHandle::reader`] fails. Damage is told to the shard before: what is
-    /// produced from then on is refused. Where others have what is damaged here, the client is sent to them.
+    /// Converts an error of [`PartitionHandle::reader`] for the client. Reports damage to the shard first, so
+    /// that later produce requests are rejected. If other replicas exist, the client is redirected.
     pub(crate) async fn read_failed(&self, error: ReadError) -> RequestError {
         let is_replicated = self.0.is_replicated();
         if !is_damage(&error, is_replicated) {
@@ -250,7 +253,7 @@ impl PartitionHandle {
     }
 }
 
-/// `orders-0`, for people.
+/// Formats as `orders-0`.
 impl fmt::Display for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.topic {
@@ -267,12 +270,13 @@ impl fmt::Display for PartitionHandle {
 }
 
 impl Shared {
-    /// Names the partition in the log lines of storage, which knows only its directory.
+    /// Returns a span that names the partition in storage's log messages, which otherwise know only its
+    /// directory.
     pub(super) fn span(&self) -> tracing::Span {
         tracing::error_span!("partition", name = %self)
     }
 
-    /// A partition that is about to be opened.
+    /// Creates the state of a partition that is about to be opened.
     pub fn new(
         id: TopicPartition,
         is_held: bool,
@@ -298,7 +302,7 @@ impl Shared {
         }
     }
 
-    /// The same, of a topic with this name.
+    /// Sets the topic's name.
     pub(super) fn of_topic(self, name: &Arc<str>) -> Shared {
         Shared { topic: Some(Arc::clone(name)), ..self }
     }
@@ -308,14 +312,13 @@ impl Shared {
         self.is_missing.store(true, Ordering::Release);
     }
 
-    /// Whether the log's files were missing when it was opened.
     pub(super) fn was_missing(&self) -> bool {
         self.is_missing.load(Ordering::Acquire)
     }
 
     /// Reports damage that a reader found to the shard.
     pub(super) async fn report_damage(&self, what: String) {
-        // A shard that has ended takes no more records anyway.
+        // A stopped shard accepts no more records anyway.
         let _ = self.queue.send(Request::Damaged { partition: self.id, what }).await;
     }
 
@@ -327,17 +330,16 @@ impl Shared {
             && before < assignment.leader_epoch.0
     }
 
-    /// The topic's name, as far as it was told.
+    /// Returns the topic's name, or an empty string if none was set.
     pub(super) fn topic_name(&self) -> &str {
         self.topic.as_deref().unwrap_or_default()
     }
 
-    /// Whether others are to have what this replica has.
+    /// Returns whether the partition has more than one replica.
     pub(super) fn is_replicated(&self) -> bool {
         self.assignment.load().membership.replicas.len() > 1
     }
 
-    /// Whether this broker's replica is in sync.
     pub(super) fn is_in_sync(&self, broker: BrokerId) -> bool {
         self.assignment.load().membership.in_sync.contains(&broker)
     }
@@ -358,7 +360,7 @@ impl Shared {
         self.config.load_full()
     }
 
-    /// What the partition can do at the moment.
+    /// Returns the replica's state.
     pub fn state(&self) -> Arc<PartitionState> {
         self.state.load_full()
     }
@@ -368,24 +370,23 @@ impl Shared {
         self.watermarks.subscribe()
     }
 
-    /// From here on the partition is found.
+    /// Publishes the log's reader, which makes the partition available to lookups.
     pub(super) fn publish_reader(&self, reader: LogReader) {
-        // One that is there reads the log that was opened again.
+        // An existing reader has already been switched to the reopened log.
         let _ = self.reader.set(reader);
     }
 
-    /// Who reads the log, if it was open before.
+    /// Returns the log's reader, if the log has been open.
     pub(super) fn reader(&self) -> Option<LogReader> {
         self.reader.get().cloned()
     }
 
-    /// Follows the metadata.
     pub(super) fn configure(&self, assignment: Arc<Assignment>, config: Arc<TopicConfig>) {
         self.config.store(config);
         self.assignment.store(assignment);
     }
 
-    /// Shows what this broker does for the partition, and wakes whoever waits for it to do something else.
+    /// Publishes this broker's role, and wakes waiters if it changed.
     pub(super) fn publish_standing(&self, standing: Standing) {
         if **self.standing.load() != standing {
             self.standing.store(Arc::new(standing));
@@ -393,12 +394,12 @@ impl Shared {
         }
     }
 
-    /// Whether the log is open, so that there is something to see.
+    /// Returns whether the log has been opened.
     pub fn is_open(&self) -> bool {
         self.reader.get().is_some()
     }
 
-    /// Whether the log can not be trusted to have all that was acknowledged.
+    /// Returns whether the log may lack acknowledged records.
     pub fn is_suspect(&self) -> bool {
         let is_impaired = matches!(
             *self.state(),
@@ -407,29 +408,28 @@ impl Shared {
         is_impaired || self.is_distrusted()
     }
 
-    /// Whether it was remembered that the log may lack what was acknowledged.
+    /// Returns whether the replica is marked as suspect, regardless of its state.
     pub(super) fn is_distrusted(&self) -> bool {
         self.is_suspect.load(Ordering::Acquire)
     }
 
-    /// Remembers that the log may lack what was acknowledged, before its state is shown.
+    /// Marks the replica as suspect. Must be called before its new state is published.
     pub(super) fn mark_suspect(&self) {
         self.is_suspect.store(true, Ordering::Release);
     }
 
-    /// The log has what was acknowledged.
     pub(super) fn trust(&self) {
         self.is_suspect.store(false, Ordering::Release);
     }
 
-    /// Shows a new state, and wakes whoever waits for the partition to be opened or closed.
+    /// Publishes a new state, and wakes tasks that wait for the partition to open or close.
     pub(super) fn publish_state(&self, state: PartitionState) {
         let is_closed = state == PartitionState::Closed;
         self.state.store(Arc::new(state));
         self.watermarks.send_modify(|watermarks| watermarks.is_closed |= is_closed);
     }
 
-    /// Shows how far the log can be read, and wakes readers.
+    /// Publishes the readable range, and wakes readers.
     pub(super) fn publish_watermarks(&self, log_start: Offset, high_watermark: Offset) {
         self.watermarks.send_modify(|watermarks| {
             watermarks.log_start = log_start;
@@ -438,7 +438,7 @@ impl Shared {
     }
 }
 
-/// What is told of a partition that another broker leads, or none: nothing of what was asked was done.
+/// Returns the error for a partition that this broker does not lead. The request had no effect.
 pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
     let message = match leader {
         Some(leader) => format!("broker {leader} leads the partition"),
@@ -447,13 +447,13 @@ pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
     RequestError::new(ErrorCode::NotLeader, message)
 }
 
-/// What is told of a replica that is damaged, where others have its records: nothing of what was asked was done.
+/// Returns the error for a damaged replica whose records other brokers have. The request had no effect.
 pub(super) fn damaged_here() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
 }
 
-/// Whether the disk does not have what was written. That it can not be read may pass, as a lack of descriptors or of memory
-/// does: the only replica is not given up for it.
+/// Returns whether a read error means that data is lost. An I/O error may be temporary, so it never condemns
+/// the only replica.
 pub(super) fn is_damage(error: &ReadError, is_replicated: bool) -> bool {
     match error {
         ReadError::Corrupt { .. } => true,

@@ -1,8 +1,8 @@
-//! Whether this broker can write records. Its heartbeats report it, so that other brokers lead its partitions meanwhile, and
-//! `quire cluster status` and the metric `quire_cannot_write` show it.
+//! Tracks whether this broker can write records. Its heartbeats report that, so that other brokers lead its
+//! partitions meanwhile. `quire cluster status` and the metric `quire_cannot_write` show it.
 //!
-//! Shards know what their logs lack. A disk that does not answer is noticed from outside: each thread that waits for the disk
-//! notes since when, so that no thread that hangs is needed to find out.
+//! Shards report their logs' shortages. A hung disk is detected from outside: each thread records when it
+//! started to wait for the disk, so detection does not depend on the thread that hangs.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -15,13 +15,13 @@ use quire_storage::Shortage;
 
 use crate::metadata_log::Metadata;
 
-/// What keeps a log, or a broker, from writing records. Of several, the last one in this order is shown.
+/// Why a broker cannot write records. If several apply, the last in this order is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Trouble {
-    /// The disk did not answer for longer than a follower may lag.
+    /// A disk call took longer than a follower may lag.
     Slow = 1,
-    /// The process has no file descriptors left, or no memory.
+    /// The process is out of file descriptors or memory.
     Exhausted = 2,
     /// The disk is full.
     DiskFull = 3,
@@ -52,7 +52,7 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// Distinguishes a disk that does not answer from one that is busy, by how long one call takes. Pure.
+/// Distinguishes a hung disk from a busy one by the duration of a single call. Does no I/O.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SlowDisk {
     /// The disk counts as slow until then.
@@ -60,8 +60,8 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Whether the disk is slow, given how long the longest call under way has taken. A slow disk must answer in time for
-    /// `patience` before it counts as well again.
+    /// Returns whether the disk is slow, given the duration of the longest running call. A slow disk must
+    /// respond in time for `patience` before it counts as healthy again.
     pub fn look(&mut self, now: Time, longest: Duration, patience: Duration) -> bool {
         if longest > patience {
             self.until = now + patience;
@@ -75,18 +75,18 @@ impl SlowDisk {
 pub(crate) struct DiskHealth {
     origin: Instant,
     patience: Duration,
-    /// What each shard's logs lack.
+    /// Each shard's [`WriteBlocker`] as a number, or 0.
     lacking: Box<[AtomicU8]>,
-    /// Since when each thread waits for the disk, in nanoseconds after the origin; 0 while it does not.
+    /// When each thread started to wait for the disk, in nanoseconds after `origin`; 0 if it is not waiting.
     waiting: Box<[AtomicU64]>,
     slow: Mutex<SlowDisk>,
-    /// For the names of topics.
+    /// Supplies topic names for log messages.
     metadata: Arc<dyn Metadata>,
 }
 
 impl DiskHealth {
-    /// For so many shards, which sometimes wait for the disk themselves, and so many flushers. `patience` is how long one call
-    /// may take.
+    /// Tracks flusher threads, and shard threads, which sometimes sync inline. `patience` is how long one
+    /// call may take.
     pub(super) fn new(
         shards: usize,
         flushers: usize,
@@ -103,7 +103,7 @@ impl DiskHealth {
         })
     }
 
-    /// What keeps the broker from writing records, if anything does.
+    /// Returns why the broker cannot write records, if it cannot.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let now = self.origin.elapsed();
         let waits = self.waiting.iter().map(|since| since.load(Ordering::Relaxed)).filter(|since| *since > 0);
@@ -115,17 +115,17 @@ impl DiskHealth {
         lacking.chain(is_slow.then_some(Trouble::Slow)).max()
     }
 
-    /// A shard reports what its logs lack, or that they lack nothing.
+    /// Records why a shard's logs cannot write, or that they can.
     pub(super) fn shard_lacks(&self, shard: usize, trouble: Option<Trouble>) {
         self.lacking[shard].store(trouble.map_or(0, |trouble| trouble as u8), Ordering::Relaxed);
     }
 
-    /// The number of a flusher's thread in [`DiskHealth::wait`]; a shard's is its own number.
+    /// Returns a flusher's thread number for [`DiskHealth::wait`]. A shard uses its own number.
     pub(super) fn flusher(&self, number: usize) -> usize {
         self.lacking.len() + number
     }
 
-    /// Runs work that waits for the disk, on this thread. Logs it if it took long.
+    /// Runs blocking disk work on this thread, and logs a warning if it is slow.
     pub(super) fn wait<T>(&self, thread: usize, partition: TopicPartition, work: impl FnOnce() -> T) -> T {
         let began = self.origin.elapsed();
         self.waiting[thread]

@@ -1,7 +1,7 @@
-//! The leader's part: batches in, answers out, frames offered to followers.
+//! The leader role: appends batches, offers them to followers, and replies to producers.
 //!
 //! ```text
-//!   produce ─► queued ─► Log::append ─► waiters ─► answers
+//!   produce ─► queued ─► Log::append ─► waiters ─► replies
 //!                 ▲           │            ▲
 //!                 │ space     ▼ jobs       │ high watermark
 //!                 └────── completed ─► Leader ◄── progress of followers
@@ -42,20 +42,19 @@ use crate::error::RequestError;
 #[derive(Debug)]
 pub(super) struct Leading {
     leader: Leader,
-    /// The registration in which this broker leads.
+    /// The broker epoch in which this broker leads.
     broker_epoch: u64,
-    /// What the leader wants done; empty between events.
+    /// The state machine's pending actions; empty between events.
     actions: Vec<LeaderAction>,
     /// Batches not yet in the log, in order.
     queued: VecDeque<Queued>,
-    /// Whether the log makes space for the first of them.
+    /// The log is allocating space for the first queued batch.
     awaits_space: bool,
-    /// When to look again whether they may be stamped, if they wait for that.
+    /// When to check again, while queued batches wait for the wall clock to be verified.
     held_until: Option<Time>,
     waiters: Waiters,
-    /// Streams that were told of a failure: what they still have on the way must not be appended.
+    /// Streams that were sent an error. Their batches still in flight must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
-    /// Where each follower is sent what there is.
     followers: BTreeMap<BrokerId, Sent>,
     /// The log end, log start and high watermark that followers were last woken for.
     shown: (Offset, Offset, Offset),
@@ -67,8 +66,8 @@ struct Queued {
     answer: Answer,
 }
 
-/// What a leadership leaves to the next one of the same leader, whose log stays as it is: batches that are in it are answered
-/// once they are committed, whatever leadership that is in.
+/// The state that passes to the next leader epoch if the same broker leads. Appended batches are acknowledged
+/// once they are committed, in whichever epoch.
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
     waiters: Waiters,
@@ -81,12 +80,12 @@ struct Sent {
     link: Arc<Downlink>,
     slot: u32,
     broker_epoch: u64,
-    /// How far it was allowed to drop tombstones.
+    /// The offset before which the follower was allowed to drop tombstones.
     tombstones_to: Offset,
 }
 
 impl Leading {
-    /// Begins to lead. What is safe everywhere already is committed.
+    /// Starts leading. Records that are already safe on every in-sync replica are committed at once.
     pub(super) fn start(
         core: &mut Core,
         now: Now,
@@ -128,34 +127,34 @@ impl Leading {
         leading
     }
 
-    /// The leadership is over. What is not in the log yet was not appended; of what is nobody knows what becomes.
+    /// Ends the role. Queued batches get `refusal`. Appended ones, whose outcome is unknown, get `lost`.
     pub(super) fn end(mut self, refusal: &RequestError, lost: &RequestError) {
         self.stop(refusal);
         self.waiters.fail(lost);
         self.let_followers_go();
     }
 
-    /// The leadership is over, and this broker leads in the next one too. Streams are of one leadership: what of theirs is not
-    /// in the log yet is refused, behind the answers to what is.
+    /// Ends the leader epoch when this broker also leads the next. A stream belongs to one epoch, so its
+    /// queued batches are rejected, after the replies to its appended ones.
     pub(super) fn end_for_another(mut self, next: LeaderEpoch) -> Unanswered {
         self.stop(&other_leadership(self.leader.leader_epoch(), next));
         self.let_followers_go();
         Unanswered { waiters: self.waiters, broken: self.broken }
     }
 
-    /// Whether an assignment in which this broker leads is of the registration in which it does now.
+    /// Returns whether the assignment has the broker epoch in which this broker leads.
     pub(super) fn is_of_registration(&self, assignment: &Assignment) -> bool {
         self.broker_epoch == assignment.broker_epoch
     }
 
-    /// Has each follower told that nothing more is sent.
+    /// Wakes each follower's stream, which then finds that the leader epoch is over.
     fn let_followers_go(&mut self) {
         for (_, Sent { link, slot, .. }) in std::mem::take(&mut self.followers) {
             link.moved(slot);
         }
     }
 
-    /// Takes a batch; it is appended at the end of the round.
+    /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, core: &mut Core, request: ProduceRequest) {
         let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, permit, reply } = request;
         if is_broken(&mut self.broken, &reply) {
@@ -180,7 +179,7 @@ impl Leading {
         is_short.then(|| not_enough_replicas(self.leader.in_sync().len()))
     }
 
-    /// Follows the metadata.
+    /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
         let (sync, min_insync_replicas) = (core.config.sync, core.config.min_insync_replicas);
         let membership = assignment.membership.clone();
@@ -251,7 +250,7 @@ impl Leading {
         self.followers.retain(|_, sent| !(sent.slot == slot && Arc::ptr_eq(&sent.link, link)));
     }
 
-    /// Of a slot that is not the follower's last nothing counts: it was about another following.
+    /// Handles a progress report, unless it is for an earlier follow request.
     pub(super) fn progressed(
         &mut self,
         core: &mut Core,
@@ -280,7 +279,8 @@ impl Leading {
             return;
         }
         let outcome = match outcome {
-            // What was taken shows in the image; whatever it says of brokers is at least as new.
+            // The membership comes from an image that has the change, so its broker epochs are at least as
+            // recent.
             Outcome::Taken(membership) => ProposalOutcome::Taken(membership),
             Outcome::Refused => ProposalOutcome::Refused,
             Outcome::Unknown => ProposalOutcome::Unknown,
@@ -288,7 +288,7 @@ impl Leading {
         self.tell(core, now, LeaderInput::ProposalAnswered { number, outcome });
     }
 
-    /// Its log is damaged: it gives up, unless nobody else has the records.
+    /// Handles damage in the log: resigns, unless this is the only replica.
     pub(super) fn damaged(&mut self, core: &mut Core, now: Now) {
         if let Some(refusal) = core.health.write_error().cloned() {
             self.postpone_queued(core, &refusal);
@@ -299,7 +299,7 @@ impl Leading {
         }
     }
 
-    /// A job of the log came back.
+    /// Handles a completed log job.
     pub(super) fn completed(&mut self, core: &mut Core, now: Now, completed: Completed) {
         if completed.space {
             self.awaits_space = false;
@@ -315,7 +315,7 @@ impl Leading {
         }
     }
 
-    /// Appends what was queued, wakes followers, and hands out the jobs that are due.
+    /// Appends queued batches, wakes followers, and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.tell(core, now, LeaderInput::TimePassed);
@@ -360,7 +360,7 @@ impl Leading {
         }
     }
 
-    /// Sends the answers whose turn has come.
+    /// Sends the replies that are due.
     pub(super) fn answer(&mut self, core: &Core) {
         if self.waiters.is_empty() {
             return;
@@ -392,18 +392,17 @@ impl Leading {
         }
     }
 
-    /// Takes nothing more. What is not in the log yet is refused; what is gets its answer as ever.
+    /// Rejects queued batches. Appended ones still get their replies.
     pub(super) fn stop(&mut self, refusal: &RequestError) {
         self.refuse_queued(refusal);
         self.awaits_space = false;
     }
 
-    /// Answers everything that waits with a failure.
+    /// Fails every pending reply.
     pub(super) fn abandon(&mut self, error: &RequestError) {
         self.waiters.fail(error);
     }
 
-    /// What decides.
     pub(super) fn machine(&self) -> &Leader {
         &self.leader
     }
@@ -419,7 +418,8 @@ impl Leading {
         is_on(Mutant::ProgressReset) || is_on(Mutant::FollowedInEpoch)
     }
 
-    /// Appends as many queued batches as go into the log at once, or answers the first where it is not to be appended.
+    /// Appends as many queued batches as fit in one write, or replies to the first if it must not be
+    /// appended.
     fn append_group(&mut self, core: &mut Core, now: Now) {
         let count = match self.judge_queued(core) {
             Ok(count) => count,
@@ -452,8 +452,8 @@ impl Leading {
         core.producers.settle();
     }
 
-    /// How many queued batches are to be appended with one write, at least one; or what is to become of the first if it
-    /// is not to be appended. One behind others waits until those are in the log: its answer follows theirs.
+    /// Returns how many queued batches go into the next write, at least one, or why the first must not be
+    /// appended. A later batch that must not be appended ends the group, so that replies stay in order.
     fn judge_queued(&mut self, core: &mut Core) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
@@ -475,7 +475,7 @@ impl Leading {
         Ok(count)
     }
 
-    /// Answers the first queued batch, which is not appended.
+    /// Replies to the first queued batch without appending it.
     fn answer_first(&mut self, core: &mut Core, what: NotAppended) {
         let Some(Queued { answer, .. }) = self.queued.pop_front() else { return };
         match what {
@@ -538,7 +538,7 @@ impl Leading {
         }
     }
 
-    /// Tells the leader and does what it wants done.
+    /// Feeds an input to the state machine and runs its actions.
     fn tell(&mut self, core: &mut Core, now: Now, input: LeaderInput) {
         self.leader.handle(now.time, input, &mut self.actions);
         self.act(core);
@@ -566,11 +566,11 @@ impl Leading {
                 self.waiters.fail(&error);
                 core.wanted.push(Wanted::Distrust);
             }
-            LeaderAction::Answer(_) => unreachable!("only a request to follow is answered"),
+            LeaderAction::Answer(_) => unreachable!("only a follow request gets a response"),
         }
     }
 
-    /// Refuses what waits. Producers may send it again.
+    /// Rejects the queued batches, and remembers that their producers may retry them.
     fn postpone_queued(&mut self, core: &mut Core, error: &RequestError) {
         for queued in &self.queued {
             postpone(&mut core.producers, &queued.batch.header, error);
@@ -589,7 +589,7 @@ impl Leading {
         if let (true, Reply::Stream(stream)) = (is_first, &answer.reply) {
             self.broken.push(stream.downgrade());
         }
-        // No window bounds how many batches of a stream without acknowledgements are refused at once.
+        // An `acks = none` stream has no window to bound its errors, so it gets only the first.
         if is_first || answer.acks != Acks::None {
             self.waiters.refused(answer, error);
         }
@@ -599,11 +599,11 @@ impl Leading {
 /// Why a batch is not appended.
 #[derive(Debug)]
 enum NotAppended {
-    /// Its stream was told of a failure: it is not awaited any more.
+    /// Its stream was already sent an error, so no reply is expected.
     Dropped,
-    /// It is not to be.
+    /// It is rejected with this error.
     Refused(RequestError),
-    /// It is in the log.
+    /// It is already in the log.
     Duplicate(Remembered),
 }
 
@@ -616,25 +616,25 @@ fn judge(
     match producers.admit(&numbering, unknown) {
         Ok(Verdict::Append) => Ok(()),
         Ok(Verdict::Duplicate(original)) => Err(NotAppended::Duplicate(original)),
-        // Only behind others, where it is asked again.
+        // Occurs only for a batch that is not first, and that is checked again later.
         Ok(Verdict::Undecided) => Err(NotAppended::Dropped),
         Err(refusal) => Err(NotAppended::Refused(refusal.into())),
     }
 }
 
-/// Has later batches of the same producer wait for one that is refused, if it may be sent again.
+/// After a retriable error, makes the producer's later batches wait for the retry of this one.
 fn postpone(producers: &mut ProducerStates, header: &BatchHeader, error: &RequestError) {
     if let Some(numbering) = numbering(header).filter(|_| error.code.is_retriable()) {
         producers.postpone(&numbering, error.code);
     }
 }
 
-/// Its place among its producer's batches; whoever received it has seen that it makes sense.
+/// Returns the batch's producer id, epoch and sequence, which the listener has validated.
 fn numbering(header: &BatchHeader) -> Option<Numbering> {
     header.numbering().ok().flatten()
 }
 
-/// Whether the stream was told of a failure.
+/// Returns whether the stream was already sent an error.
 fn is_broken(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &Reply) -> bool {
     let Reply::Stream(stream) = reply else { return false };
     if broken.is_empty() {
@@ -649,13 +649,13 @@ fn is_broken(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &Reply) ->
     is_broken
 }
 
-/// What a producer is told whose stream is of another leadership.
+/// Returns the error for a stream that was opened in another leader epoch.
 fn other_leadership(opened_in: LeaderEpoch, current: LeaderEpoch) -> RequestError {
     let message = format!("the stream was opened in leader epoch {opened_in}, it is {current} now");
     RequestError::new(ErrorCode::FencedLeaderEpoch, message)
 }
 
-/// What a producer is told that wants more replicas to have its records than are in sync.
+/// Returns the error for `acks = all` while the ISR is too small.
 fn not_enough_replicas(in_sync: usize) -> RequestError {
     let message = format!("{in_sync} replicas are in sync, fewer than the topic's min.insync.replicas");
     RequestError::new(ErrorCode::NotEnoughReplicas, message)

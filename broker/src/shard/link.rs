@@ -1,7 +1,6 @@
-//! Where a shard leaves what goes to other brokers: a mailbox for each replicate stream, emptied by the task that writes
-//! it.
+//! Mailboxes from shards to replicate streams. Each stream has one, which its writing task empties.
 //!
-//! A mailbox is bounded by what it is about: a slot that moved ten times since the last look is in it once.
+//! A mailbox is bounded by the number of slots: repeated updates of one slot are merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +11,7 @@ use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use tokio::sync::Notify;
 
-/// The leader's end of a replicate stream, as the shards that lead see it.
+/// The leader's end of a replicate stream, as shards see it.
 pub struct Downlink {
     follower: BrokerId,
     mailbox: Mutex<ForFollower>,
@@ -21,32 +20,32 @@ pub struct Downlink {
     reads_tombstones: AtomicBool,
 }
 
-/// What a shard answers to a request to follow.
+/// A shard's message about a follow request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowAnswered {
-    /// The partition that was asked for.
+    /// The requested partition.
     pub partition: TopicPartition,
-    /// The leadership in which it is answered: what is sent for it is of no other one.
+    /// The leader epoch of the response. Only frames of a leader in this epoch may be sent for the request.
     pub leader_epoch: LeaderEpoch,
-    /// The answer.
+    /// The message.
     pub message: LeaderMessage,
 }
 
-/// What is to be done on a replicate stream for its follower.
+/// The contents of a [`Downlink`]'s mailbox.
 #[derive(Debug, Default)]
 pub struct ForFollower {
-    /// Answers to requests to follow, and refusals, in order.
+    /// Responses to follow requests, and tombstone limits, in order.
     pub answers: Vec<FollowAnswered>,
-    /// Slots whose partition has another log end, log start or high watermark than before.
+    /// Slots whose log end, log start or high watermark changed.
     pub moved: BTreeSet<u32>,
-    /// Bytes that slots may be sent in addition.
+    /// Additional credit for each slot, in bytes.
     pub credit: BTreeMap<u32, u64>,
-    /// Slots that are not wanted any more.
+    /// Cancelled slots.
     pub forgotten: Vec<u32>,
 }
 
 impl ForFollower {
-    /// Whether there is nothing to do.
+    /// Returns whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()
             && self.moved.is_empty()
@@ -56,7 +55,7 @@ impl ForFollower {
 }
 
 impl Downlink {
-    /// For a stream that this broker opened.
+    /// Creates the mailbox for a stream that `follower` opened.
     pub fn new(follower: BrokerId) -> Downlink {
         Downlink {
             follower,
@@ -67,12 +66,12 @@ impl Downlink {
         }
     }
 
-    /// The broker at the other end.
+    /// Returns the broker at the other end.
     pub fn follower(&self) -> BrokerId {
         self.follower
     }
 
-    /// The follower sent [`FollowerMessage::READS_TOMBSTONES`].
+    /// Records that the follower sent [`FollowerMessage::READS_TOMBSTONES`].
     pub(crate) fn enable_tombstones(&self) {
         self.reads_tombstones.store(true, Ordering::Relaxed);
     }
@@ -86,7 +85,7 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// The request is not accepted.
+    /// Rejects a follow request.
     pub(super) fn refuse(&self, asked: &Follow, code: ErrorCode) {
         let Follow { slot, partition, leader_epoch, .. } = *asked;
         let message = LeaderMessage::Refused { slot, code };
@@ -98,13 +97,13 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// A request to follow came, with what its slot may be sent at once: maybe nothing yet.
+    /// Records the initial credit of a follow request, which may be 0.
     pub(crate) fn asked(&self, slot: u32, credit: u32) {
         self.lock().credit.insert(slot, credit.into());
         self.wake.notify_one();
     }
 
-    /// Slots may be sent more.
+    /// Adds credit to slots.
     pub fn grant(&self, credits: impl Iterator<Item = (u32, u32)>) {
         let mut mailbox = self.lock();
         for (slot, credit) in credits.filter(|(_, credit)| *credit > 0) {
@@ -115,7 +114,7 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// A slot is not wanted any more.
+    /// Cancels a slot.
     pub fn forget(&self, slot: u32) {
         let mut mailbox = self.lock();
         mailbox.answers.retain(|answer| answer.message.slot() != slot);
@@ -126,7 +125,7 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// Everything left here since the last look.
+    /// Empties the mailbox.
     pub fn take(&self) -> ForFollower {
         std::mem::take(&mut *self.lock())
     }
@@ -136,12 +135,12 @@ impl Downlink {
         self.wake.notified().await;
     }
 
-    /// The stream is gone.
+    /// Marks the stream as closed.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
 
-    /// Whether the stream is gone.
+    /// Returns whether the stream is closed.
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
@@ -151,7 +150,7 @@ impl Downlink {
     }
 }
 
-/// The follower's end of a replicate stream, as the one shard that follows on it sees it.
+/// The follower's end of a replicate stream, as the one shard that uses it sees it.
 pub struct Uplink {
     leader: BrokerId,
     mailbox: Mutex<ForLeader>,
@@ -170,7 +169,7 @@ impl Uplink {
         Uplink { leader, mailbox: Mutex::default(), wake: Notify::new() }
     }
 
-    /// The broker at the other end.
+    /// Returns the broker at the other end.
     pub fn leader(&self) -> BrokerId {
         self.leader
     }
@@ -180,7 +179,7 @@ impl Uplink {
         self.wake.notify_one();
     }
 
-    /// Told with the next vector.
+    /// Queues a progress report, merging it with an unsent one for the same slot.
     pub(super) fn progressed(&self, progress: Progress) {
         let mut mailbox = self.lock();
         let earlier = mailbox.progress.insert(progress.slot, progress);
@@ -191,25 +190,25 @@ impl Uplink {
         self.wake.notify_one();
     }
 
-    /// Whether there is anything to follow: if not, no stream is needed.
+    /// Sets whether the shard follows any partition at this leader. If not, no stream is needed.
     pub(super) fn set_wanted(&self, is_wanted: bool) {
         self.lock().is_wanted = is_wanted;
         self.wake.notify_one();
     }
 
-    /// What is here is for a stream that is gone.
+    /// Drops the messages for a stream that was closed.
     pub(super) fn clear(&self) {
         let mut mailbox = self.lock();
         mailbox.requests.clear();
         mailbox.progress.clear();
     }
 
-    /// Whether the shard follows anything at this leader.
+    /// Returns whether the shard follows any partition at this leader.
     pub fn is_wanted(&self) -> bool {
         self.lock().is_wanted
     }
 
-    /// Everything left here since the last look, in the order in which it is to be sent.
+    /// Empties the mailbox. Returns the messages in sending order.
     pub fn take(&self) -> Vec<FollowerMessage> {
         let mut mailbox = self.lock();
         let mut messages = std::mem::take(&mut mailbox.requests);
@@ -220,7 +219,7 @@ impl Uplink {
         messages
     }
 
-    /// Waits until there may be something to take, or a stream is needed or not.
+    /// Waits until there may be something to take, or [`Uplink::is_wanted`] may have changed.
     pub async fn changed(&self) {
         self.wake.notified().await;
     }

@@ -1,4 +1,5 @@
-//! One line in the log for all logs whose files are missing: after a restore from a copy that can be every one of them.
+//! Logs one message for all partitions whose files are missing. After a restore from a copy, that can be all
+//! of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use super::handle::Shared;
 use super::partitions::Partitions;
 
-/// How many topics a line names.
+/// Maximum topics named in one message.
 const NAMED_MAX: usize = 5;
 
 /// Waits until each of these logs is open or failed to open, and reports those that are missing.
@@ -35,7 +36,8 @@ pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<Shared>>) {
     }
 }
 
-/// `3 partitions (2 of orders, 1 of payments)`; `None` for none. `topics` has the topic of each partition.
+/// Formats `3 partitions (2 of orders, 1 of payments)`, or `None` for none. `topics` yields each partition's
+/// topic.
 fn summary<'a>(topics: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     topics.for_each(|topic| *counts.entry(topic).or_default() += 1);

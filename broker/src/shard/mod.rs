@@ -1,17 +1,18 @@
-//! Shards: threads that own partitions outright.
+//! Shards: threads that own partitions exclusively.
 //!
-//! A shard takes every event that is ready, applies them, writes each partition's batches with one call, hands what
-//! waits for the disk to the flushers, and sends the answers whose turn has come. Many producers on one partition thus
-//! share a write and a sync without any timer, and nothing a shard owns needs a lock.
+//! In each round a shard applies all ready events, writes each partition's batches with one call, hands
+//! blocking disk work to the flushers, and sends the replies that are due. Producers on one partition thus
+//! share a write and a sync without a timer, and a shard's state needs no lock.
 //!
 //! - From outside: `partitions` finds a partition's `handle`, which sends a `request` and gets a `reply`.
-//! - The loop: `event` lists what can happen, `router` delivers events, `doorbell` wakes the thread, `run` picks the next ones,
-//!   [`Shard`] applies them.
-//! - One `partition`: `core` is its log, `leading` and `following` are its roles, `waiters` its unanswered batches.
-//! - Other brokers: `replication` is what goes to them and comes from them, `link` where it is left for them.
-//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` is whether the broker can write.
-//!   `salvage` rebuilds a log after an unclean election.
-//! - `assign` follows the metadata, of which a partition needs its `assignment`. `pool` starts and stops it all.
+//! - The loop: `event` lists the inputs, `router` delivers them, `doorbell` wakes the thread, `run` collects
+//!   them, [`Shard`] applies them.
+//! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
+//!   pending replies.
+//! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
+//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` tracks whether
+//!   the broker can write, `salvage` rebuilds a log after an unclean election.
+//! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 
 mod assign;
 mod assignment;
@@ -80,7 +81,7 @@ pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
 pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
 
-/// Where a broker's partitions lie.
+/// The location of a broker's logs.
 #[derive(Debug, Clone)]
 pub struct Store {
     /// The file system.
@@ -99,7 +100,7 @@ impl Store {
     }
 }
 
-/// The state of one shard; synchronous, and without a clock of its own.
+/// The state of one shard. It is synchronous and reads no clock.
 #[derive(Debug)]
 pub struct Shard {
     broker: BrokerId,
@@ -107,11 +108,11 @@ pub struct Shard {
     limits: Limits,
     slots: BTreeMap<TopicPartition, Slot>,
     replication: Replication,
-    /// Partitions to be looked at before the round ends.
+    /// Partitions to process at the end of this round.
     touched: Vec<TopicPartition>,
-    /// When partitions want to be looked at, whatever happens.
+    /// When partitions must be processed even if no event arrives.
     deadlines: BTreeSet<(Time, TopicPartition)>,
-    /// What keeps logs from taking records for now.
+    /// The resource that each blocked log is short of. Outlives a reopening of the log.
     shortages: BTreeMap<TopicPartition, Shortage>,
     retention_interval: Duration,
     retention_due: Time,
@@ -131,7 +132,7 @@ enum Slot {
         partition: Box<Partition>,
         end: Option<End>,
     },
-    /// Its log is with a flusher, to be closed.
+    /// A flusher is closing its log.
     Closing {
         shared: Arc<handle::Shared>,
     },
@@ -142,23 +143,24 @@ enum Slot {
     },
 }
 
-/// What may help a partition whose log could not be opened.
+/// How a log that could not be opened can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mend {
-    /// Time: the operating system refused, for a full disk or a lack of descriptors.
+    /// Open it again later: the operating system failed, for example for lack of space or file descriptors.
     Retry,
-    /// A new log, which is fetched from the leader or salvaged after an unclean election.
+    /// Create a new log, which is fetched from the leader or salvaged after an unclean election.
     Replace,
-    /// The operator: the files of another log are there.
+    /// The operator must act: the directory holds another partition's log.
     Nothing,
 }
 
-/// Why a partition is to be let go of.
+/// Why a partition is being closed.
 #[derive(Debug)]
 enum End {
-    /// Its topic was deleted, or others hold it now, or first this and then that; to be told when no file is in use.
+    /// Its topic was deleted, or it moved to other brokers, or both. The senders are notified once no file is
+    /// in use.
     Remove(Vec<oneshot::Sender<()>>),
-    /// The shard closes.
+    /// The shard is closing.
     Close,
 }
 
@@ -169,7 +171,7 @@ struct Closing {
 }
 
 impl Shard {
-    /// A shard that owns nothing yet.
+    /// Creates a shard without partitions.
     pub fn new(
         now: Now,
         broker: BrokerId,
@@ -196,7 +198,7 @@ impl Shard {
         }
     }
 
-    /// Applies one event. Appends, jobs and answers follow at the end of the round.
+    /// Applies one event. Appends, jobs and replies follow at the end of the round.
     pub fn apply(&mut self, now: Now, event: Event, tasks: &mut Vec<(TopicPartition, Task)>) {
         match event {
             Event::Produce(id, request) => self.produce(id, request),
@@ -243,8 +245,8 @@ impl Shard {
         }
     }
 
-    /// The first half of a round's end: appends what was gathered and hands out what waits for the disk, so that the
-    /// disk is at work before answers are sent.
+    /// First half of ending a round: appends queued batches and collects disk tasks, so that the disk is busy
+    /// while replies are sent.
     pub fn write(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         self.take_due(now, tasks);
         let mut jobs = Vec::new();
@@ -256,7 +258,7 @@ impl Shard {
                 Some(End::Close) => partition.wind_down(now, &mut jobs),
                 Some(End::Remove(_)) => {}
             }
-            // What it waits for as a leader or follower comes to nothing any more, and is not looked for again and again.
+            // A closing partition's role no longer handles its deadline, which would fire again and again.
             let due = end.is_none().then(|| partition.deadline()).flatten();
             if partition.scheduled != due {
                 if let Some(earlier) = std::mem::replace(&mut partition.scheduled, due) {
@@ -273,7 +275,7 @@ impl Shard {
         }
     }
 
-    /// The second half of a round's end: sends answers, and lets go of partitions that are done.
+    /// Second half of ending a round: sends replies, and releases closing partitions that are idle.
     pub fn answer(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
         for id in std::mem::take(&mut self.touched) {
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
@@ -288,24 +290,23 @@ impl Shard {
         self.finish_close();
     }
 
-    /// When the next round has to be, if no event comes before.
+    /// Returns when the next round is due if no event arrives.
     pub fn deadline(&self) -> Option<Time> {
         let first = self.deadlines.first().map(|(due, _)| *due);
         let scrub = self.scrubbing.as_ref().and_then(Scrubbing::due);
         [first, scrub, Some(self.retention_due)].into_iter().flatten().min()
     }
 
-    /// What keeps some of its logs from taking records for now.
+    /// Returns why some of the shard's logs cannot write, if any cannot.
     pub fn trouble(&self) -> Option<Trouble> {
         self.shortages.values().map(|lack| Trouble::from(*lack)).max()
     }
 
-    /// What is counted.
     pub(crate) fn metrics(&self) -> &ShardMetrics {
         &self.metrics
     }
 
-    /// How far a partition's log is, if it is open.
+    /// Returns a partition's log end and durable end, if its log is open.
     pub fn ends(&self, id: TopicPartition) -> Option<Progress> {
         match self.slots.get(&id) {
             Some(Slot::Open { partition, .. }) => Some(partition.ends()),
@@ -313,12 +314,12 @@ impl Shard {
         }
     }
 
-    /// Whether it was told to close, and has.
+    /// Returns whether the shard has finished closing.
     pub fn is_closed(&self) -> bool {
         self.closing.as_ref().is_some_and(|closing| closing.done.is_none())
     }
 
-    /// The span for a task of this partition.
+    /// Returns the tracing span for a task of this partition.
     pub(super) fn span_of(&self, id: TopicPartition) -> tracing::Span {
         match self.slots.get(&id) {
             Some(Slot::Open { partition, .. }) => partition.shared().span(),
@@ -339,7 +340,7 @@ impl Shard {
 
     fn produce(&mut self, id: TopicPartition, request: ProduceRequest) {
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else {
-            // Let go of since the handle was looked up, or being opened again. A stream that is gone needs no answer.
+            // The partition was released since the handle was looked up, or is being reopened.
             let error = match (&self.closing, self.slots.get(&id)) {
                 (Some(_), _) => RequestError::shutting_down(),
                 (None, Some(Slot::Opening { shared, .. } | Slot::Failed { shared, .. })) => shared
@@ -402,7 +403,7 @@ impl Shard {
         let slot = match opened {
             Ok(OpenedLog { log, report, producers, is_salvaged }) => {
                 report_recovery(&shared, &report);
-                // One that is opened again may have had no room to note what is held against it.
+                // A reopened log may have had no room to persist that it is suspect.
                 let is_suspect = report.is_suspect || report.corruption.is_some() || shared.is_distrusted();
                 if is_suspect {
                     shared.mark_suspect();
@@ -433,7 +434,7 @@ impl Shard {
                     | OpenError::ManifestDamaged { .. } => (PartitionState::Lost { what }, Mend::Replace),
                     OpenError::WrongPartition { .. } => (PartitionState::Lost { what }, Mend::Nothing),
                 };
-                // Said once, however often it is tried again.
+                // Logged once, however often the open is retried.
                 if *shared.state() != failed {
                     if !is_missing {
                         tracing::error!(partition = %shared, %error, "cannot open the partition's log");
@@ -451,7 +452,7 @@ impl Shard {
             }
         };
         self.slots.insert(id, slot);
-        // What it waits for may have come while it was tried to be opened.
+        // The metadata that allows a recovery may have arrived during the open.
         self.mend(id, tasks);
         self.touch(id);
         self.relink(now, id);
@@ -467,7 +468,7 @@ impl Shard {
             && assignment.leader == Some(self.broker)
             && shared.accept_election(&assignment)
             && assignment.election == assignment::Election::Unclean;
-        // There is a leader only as far as the metadata knows of this registration.
+        // The assignment names a leader only once the metadata has the current broker epoch.
         if !salvages && (assignment.leader.is_none() || assignment.membership.replicas.len() < 2) {
             return;
         }
@@ -484,8 +485,8 @@ impl Shard {
         }
     }
 
-    /// Begins to let go of a partition. One that is let go of already stays with its first reason: a removal that comes
-    /// while the shard closes is not confirmed, and the next start does it.
+    /// Starts closing a partition. The first reason stays: a removal that arrives while the shard is closing
+    /// is not confirmed, and the next start performs it.
     fn end(&mut self, id: TopicPartition, ending: End) {
         match self.slots.get_mut(&id) {
             Some(Slot::Open { end: Some(first), .. } | Slot::Opening { end: Some(first), .. }) => {
@@ -514,8 +515,9 @@ impl Shard {
         }
     }
 
-    /// Opens a log again that failed for a lack of something. Nothing is appended to the failed one, and no sync of it repeated:
-    /// what was not synced is written again to new files. A replica is suspect until it has caught up. Reads continue.
+    /// Reopens a log that failed because of a shortage. The failed files are neither appended to nor synced
+    /// again: unsynced records are rewritten to new files. The replica is suspect until it has caught up.
+    /// Reads continue.
     fn open_again(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
         tasks.push((id, open_task(&self.store, &shared)));
@@ -538,10 +540,10 @@ impl Shard {
         partition
     }
 
-    /// Parts with a partition that has nothing under way.
+    /// Releases a closing partition that has no running job.
     fn let_go(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Open { mut partition, end: Some(end) }) = self.slots.remove(&id) else {
-            unreachable!("only an open partition that is to end is let go of");
+            unreachable!("only an open partition that is closing is released");
         };
         if let Some(scheduled) = partition.scheduled {
             self.deadlines.remove(&(scheduled, id));
@@ -594,12 +596,13 @@ impl Shard {
             return;
         }
         if let Some(done) = closing.done.take() {
-            // Whoever asked may have given up waiting; the logs are closed all the same.
+            // The caller may have stopped waiting.
             let _ = done.send(closing.closed);
         }
     }
 
-    /// Touches the partitions whose deadline has come, and tries again to open what could not be.
+    /// Touches the partitions whose deadline has passed. At each retention interval, also applies retention
+    /// and retries failed logs.
     fn take_due(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         while let Some((due, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now.time) {
             self.deadlines.remove(&(due, id));
@@ -664,7 +667,7 @@ fn refusal(end: &End) -> RequestError {
     }
 }
 
-/// Tells that a partition is let go of.
+/// Publishes the partition as closed, and confirms a removal.
 fn confirm(end: End, shared: &handle::Shared) {
     shared.publish_state(PartitionState::Closed);
     confirm_unheld(end);
@@ -673,7 +676,7 @@ fn confirm(end: End, shared: &handle::Shared) {
 fn confirm_unheld(end: End) {
     if let End::Remove(told) = end {
         for done in told {
-            // The assigner waits for it, unless the broker is shutting down.
+            // The assigner is waiting, unless the broker is shutting down.
             let _ = done.send(());
         }
     }

@@ -1,25 +1,25 @@
-//! How fast a replica that is not in sync catches up: a token bucket that holds at most a second's worth (the committed
-//! rate and burst size of RFC 2697).
+//! Limits the catch-up rate of an out-of-sync replica with a token bucket that holds one second's worth (the
+//! committed rate and burst size of RFC 2697).
 
 use std::time::Duration;
 
 use quire_engine::Time;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
-/// A leader is told to send on about so often in a second.
+/// Roughly how often per second the leader is granted credit.
 const STEPS_PER_SECOND: u64 = 10;
 
-/// Bytes that a leader may be told to send on, earned as time passes.
+/// Credit for a leader, in bytes, earned over time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
     bytes_per_second: u64,
     earned: u64,
-    /// Until when.
+    /// The time up to which `earned` is counted.
     at: Time,
 }
 
 impl Pace {
-    /// Nothing is earned yet.
+    /// Creates an empty bucket.
     pub(super) fn new(bytes_per_second: u64, now: Time) -> Pace {
         Pace { bytes_per_second: bytes_per_second.max(1), earned: 0, at: now }
     }
@@ -28,10 +28,10 @@ impl Pace {
         self.bytes_per_second
     }
 
-    /// Time passes.
+    /// Adds the bytes earned up to `now`.
     pub(super) fn pass(&mut self, now: Time) {
         let earned = now.since(self.at).as_nanos() * u128::from(self.bytes_per_second) / NANOS_PER_SECOND;
-        // What is earned of a byte is not lost.
+        // Leaving `at` unchanged keeps a fraction of a byte.
         if earned > 0 {
             let earned = u64::try_from(earned).unwrap_or(u64::MAX);
             self.earned = self.earned.saturating_add(earned).min(self.bytes_per_second);
@@ -39,7 +39,7 @@ impl Pace {
         }
     }
 
-    /// What is worth a word to the leader, of so many bytes that it may send in the end.
+    /// Returns the smallest part of `bytes` that is worth a credit message.
     pub(super) fn step(&self, bytes: u32) -> u32 {
         bytes.min(u32::try_from(self.bytes_per_second / STEPS_PER_SECOND).unwrap_or(u32::MAX).max(1))
     }
@@ -48,14 +48,14 @@ impl Pace {
         self.earned >= u64::from(bytes)
     }
 
-    /// When that much is earned.
+    /// Returns when `bytes` will have been earned.
     pub(super) fn affords_at(&self, bytes: u32) -> Time {
         let lacking = u128::from(u64::from(bytes).saturating_sub(self.earned));
         let nanos = (lacking * NANOS_PER_SECOND).div_ceil(u128::from(self.bytes_per_second));
         self.at + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// As many of these bytes as were earned.
+    /// Spends up to `bytes`, and returns the amount spent.
     pub(super) fn spend(&mut self, bytes: u32) -> u32 {
         let spent = u64::from(bytes).min(self.earned);
         self.earned -= spent;

@@ -1,12 +1,12 @@
-//! One partition on the shard that owns it: its log, and the part that this broker plays in it.
+//! One partition on the shard that owns it: its log, and this broker's role in it.
 //!
 //! ```text
-//!              ┌── Leading:   batches in, answers out          (leading.rs)
+//!              ┌── Leading:   batches in, replies out          (leading.rs)
 //!   Partition ─┼── Following: frames in, progress out          (following.rs)
 //!      │       └── Idle:      no leader, or none known
-//!      └── Core: the log, its jobs, what others are shown      (core.rs)
+//!      └── Core: the log, its health, its running jobs         (core.rs)
 //! ```
-//! A part begins and ends with the leader epoch. While the log is being cut for one, the next waits.
+//! A role lasts for one leader epoch. The next role waits while the log is being truncated.
 
 use std::sync::Arc;
 
@@ -36,17 +36,17 @@ use crate::metrics::ShardMetrics;
 pub(super) struct Partition {
     core: Core,
     role: Role,
-    /// The part that `role` is about, or that comes after it once the log is not being cut any more.
+    /// The assignment of `role`, or of the next role while the log is being truncated.
     assignment: Arc<Assignment>,
-    /// Whether `role` is not yet what the assignment says.
+    /// `role` does not match `assignment` yet.
     is_waiting: bool,
-    /// Whether the role is another than when the shard last asked.
+    /// The role changed since the shard last checked.
     has_new_role: bool,
     #[cfg(feature = "mutants")]
     earlier: Option<quire_engine::replication::Leader>,
-    /// Whether the shard has it on its list for the end of the round.
+    /// The shard will process the partition at the end of this round.
     pub(super) is_touched: bool,
-    /// When the shard looks at it next, whatever happens.
+    /// The partition's entry in the shard's deadlines.
     pub(super) scheduled: Option<Time>,
 }
 
@@ -54,10 +54,10 @@ pub(super) struct Partition {
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) log: Log,
-    /// What it tells of its producers.
     pub(super) producers: ProducerStates,
     pub(super) trust: Trust,
-    /// What it failed for the lack of before it was opened again; others are not to count on the broker until there is some.
+    /// The shortage that failed the log before it was reopened. The broker reports that it cannot write until
+    /// the shortage ends.
     pub(super) shortage: Option<Shortage>,
 }
 
@@ -65,12 +65,13 @@ pub(super) struct Opened {
 enum Role {
     Leading(Box<Leading>),
     Following(Box<Following>),
-    /// Nobody leads, as far as is known here: nothing is taken, and what is committed can be read.
+    /// No leader is known, or the replica can neither lead nor follow. Writes are rejected, and committed
+    /// records can be read.
     Idle,
 }
 
-/// Why nothing can be appended to a log that knows of a later leadership than the metadata does. After a crash the metadata
-/// here may be behind for a moment, until the quorum tells what it has committed.
+/// Returns why writes are rejected if the log has a later leader epoch than the metadata. After a crash the
+/// local metadata may lag briefly, until the quorum reports its commit index.
 fn outdated_leadership(led: LeaderEpoch, logged: LeaderEpoch) -> Option<String> {
     (led < logged).then(|| {
         format!(
@@ -81,7 +82,7 @@ fn outdated_leadership(led: LeaderEpoch, logged: LeaderEpoch) -> Option<String> 
 }
 
 impl Partition {
-    /// Takes over a log that was just opened, and begins with the part that the metadata gives it.
+    /// Creates the partition for a log that was just opened, and starts its assigned role.
     pub(super) fn open(
         now: Now,
         broker: BrokerId,
@@ -92,9 +93,9 @@ impl Partition {
     ) -> Partition {
         let Opened { mut log, producers, trust, shortage } = opened;
         let (config, assignment) = (shared.config(), shared.assignment());
-        // The settings may have changed while it was being opened.
+        // The settings may have changed while the log was being opened.
         log.set_options(log_options(&config));
-        // Recovery reads only the end of a log, so it does not find again what a reader found before the last stop.
+        // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
         let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
@@ -132,12 +133,13 @@ impl Partition {
             tracing::warn!(partition = %partition.core.shared, what, "the partition accepts no records");
         }
         partition.core.shared.publish_state(state);
-        // There is room again, or it would not have been opened: others can count on the broker as soon as that is certain.
+        // The log opened, so there is some room. Confirm that there is enough, so that the broker can report
+        // that it writes again.
         partition.core.look_for_room();
         partition
     }
 
-    /// There was no room to open the log for more than reading.
+    /// Handles a log that could only be opened for reading, for lack of room.
     fn is_only_read(&mut self, now: Now, reason: PoisonReason) {
         let failed = Completed { poisoned: Some(reason), ..Completed::default() };
         match &mut self.role {
@@ -147,7 +149,7 @@ impl Partition {
         }
     }
 
-    /// How far the log is.
+    /// Returns the log end and the durable end.
     pub(super) fn ends(&self) -> quire_engine::replication::Progress {
         self.core.ends()
     }
@@ -156,7 +158,7 @@ impl Partition {
         &self.core.shared
     }
 
-    /// What keeps its log from taking records for now.
+    /// Returns the resource that the log is short of.
     pub(super) fn shortage(&self) -> Option<Shortage> {
         self.core.health.shortage()
     }
@@ -165,7 +167,7 @@ impl Partition {
         self.core.health.trust() == Trust::Salvaging
     }
 
-    /// The broker that is followed.
+    /// Returns the leader that this replica follows.
     pub(super) fn followed(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Following(following) => Some(following.leader()),
@@ -173,12 +175,12 @@ impl Partition {
         }
     }
 
-    /// Whether the role is another than when this was last asked.
+    /// Returns whether the role changed since the last call.
     pub(super) fn take_role_change(&mut self) -> bool {
         std::mem::take(&mut self.has_new_role)
     }
 
-    /// Takes a batch; it is appended at the end of the round.
+    /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, request: ProduceRequest) {
         match &mut self.role {
             Role::Leading(leading) => leading.produce(&mut self.core, request),
@@ -188,7 +190,7 @@ impl Partition {
         }
     }
 
-    /// Follows the metadata.
+    /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, now: Now, assignment: Arc<Assignment>, config: Arc<TopicConfig>) {
         self.core.configure(now, &assignment, config);
         self.is_waiting |= self.core.was_outdated_until(&assignment);
@@ -212,7 +214,7 @@ impl Partition {
         }
     }
 
-    /// Begins with the part that the metadata gives this broker, once the log is not being cut for the one before.
+    /// Starts the assigned role, unless the log is still being truncated for the previous one.
     fn play(&mut self, now: Now) {
         if let Role::Following(following) = &self.role
             && following.is_cutting()
@@ -242,7 +244,8 @@ impl Partition {
                 let following = Following::start(&mut self.core, leader, &assignment);
                 Role::Following(Box::new(following))
             }
-            // Who can not lead says so: another replica may. Who only does not know the latest leadership yet waits for it.
+            // An elected replica that cannot lead reports itself, so that another is elected. One with
+            // outdated metadata just waits.
             Some(leader) if leader == self.core.broker && !self.core.health.is_outdated() => {
                 self.core.wanted.push(Wanted::Distrust);
                 Role::Idle
@@ -262,8 +265,8 @@ impl Partition {
         Role::Leading(Box::new(leading))
     }
 
-    /// Ends the part. What the next one takes over of it, if the broker leads on: nothing was cut from the log meanwhile, for
-    /// that follows only another's leadership, so what waits to be committed is where it was.
+    /// Ends the role. If this broker leads again, returns the pending replies for the next leader epoch. They
+    /// stay valid, because a log is truncated only under another leader.
     fn end_role(&mut self, leads_next: bool) -> Unanswered {
         match std::mem::replace(&mut self.role, Role::Idle) {
             Role::Leading(leading) => {
@@ -282,7 +285,7 @@ impl Partition {
         Unanswered::default()
     }
 
-    /// A broker asks to follow, on a stream of its.
+    /// Handles another broker's request to follow.
     pub(super) fn follow(&mut self, now: Now, link: &Arc<Downlink>, follow: &Follow) {
         match &mut self.role {
             Role::Leading(leading) => leading.follow(&mut self.core, now, link, follow),
@@ -290,21 +293,21 @@ impl Partition {
         }
     }
 
-    /// A follower wants nothing more.
+    /// Handles a follower's request to stop.
     pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
         if let Role::Leading(leading) = &mut self.role {
             leading.unfollow(link, slot);
         }
     }
 
-    /// A follower tells how far it is.
+    /// Handles a follower's progress report.
     pub(super) fn progressed(&mut self, now: Now, link: &Arc<Downlink>, progress: SlotProgress) {
         if let Role::Leading(leading) = &mut self.role {
             leading.progressed(&mut self.core, now, link, progress);
         }
     }
 
-    /// The controller answered a proposal, or did not.
+    /// Handles the outcome of an ISR change.
     pub(super) fn proposal_answered(
         &mut self,
         now: Now,
@@ -317,14 +320,14 @@ impl Partition {
         }
     }
 
-    /// The leader that is followed can be reached, or not any more.
+    /// Handles the stream to the leader going up or down.
     pub(super) fn linked(&mut self, now: Now, is_up: bool) {
         if let Role::Following(following) = &mut self.role {
             following.linked(&mut self.core, now, is_up);
         }
     }
 
-    /// The request to follow has this slot.
+    /// Records the slot of the follow request that is being sent. Returns the request's initial credit.
     pub(super) fn asked(&mut self, slot: u32, credit: u32) -> u32 {
         match &mut self.role {
             Role::Following(following) => following.asked(slot, credit),
@@ -332,14 +335,13 @@ impl Partition {
         }
     }
 
-    /// The leader that is followed says something.
     pub(super) fn told(&mut self, now: Now, message: LeaderMessage, frames: Fetched) {
         if let Role::Following(following) = &mut self.role {
             following.told(&mut self.core, now, message, frames);
         }
     }
 
-    /// What is to be told to the leader that is followed: slot, credit and ends.
+    /// Takes the progress report for the leader, if one is due.
     pub(super) fn take_progress(&mut self) -> Option<Progress> {
         match &mut self.role {
             Role::Following(following) => following.take_progress(self.core.health.shortage().is_some()),
@@ -347,13 +349,12 @@ impl Partition {
         }
     }
 
-    /// What is wanted of others.
     pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
         std::mem::take(&mut self.core.wanted)
     }
 
-    /// Takes nothing more: a damaged replica does not lead. What is in the log already gets its answer as ever, and what
-    /// is intact can be read.
+    /// Handles damage in the log. New batches are rejected, appended ones still get their replies, and intact
+    /// records stay readable.
     pub(super) fn damaged(&mut self, now: Now, what: String) {
         if !self.core.damaged(what) {
             return;
@@ -372,7 +373,8 @@ impl Partition {
         }
     }
 
-    /// Who is in sync by a decision about this registration, in which what is held against it was told, holds everything.
+    /// Clears the suspicion if the replica is in the ISR. Only metadata of the current broker epoch names a
+    /// leader, and the controller had the suspect report by then, so the replica has every committed record.
     fn trust(&mut self) {
         let is_current = self.assignment.leader.is_some() && !self.is_waiting;
         if is_current && self.assignment.membership.in_sync.contains(&self.core.broker) {
@@ -380,14 +382,14 @@ impl Partition {
         }
     }
 
-    /// What is to be read again to find damage; nothing where it is known to be, or where nothing is.
+    /// Returns a reader for scrubbing, unless the log is empty or known to be damaged or failed.
     pub(super) fn scrubbed(&self) -> Option<LogReader> {
         let log = &self.core.log;
         let is_worthwhile = self.core.is_intact() && log.start_offset() < log.high_watermark();
         is_worthwhile.then(|| log.reader())
     }
 
-    /// Takes back a job that was handed out.
+    /// Applies the result of a log job.
     pub(super) fn job_done(&mut self, now: Now, done: JobDone) {
         let completed = self.core.complete(done);
         if completed.space {
@@ -412,7 +414,7 @@ impl Partition {
         }
     }
 
-    /// Compaction could not read the log. What is damaged is damaged for every reader.
+    /// Handles a read error during compaction. Damage counts as if a reader had found it.
     fn not_compacted(&mut self, now: Now, error: &ReadError) {
         if is_damage(error, self.core.shared.is_replicated()) {
             self.damaged(now, format!("found by compacting it: {error}"));
@@ -428,8 +430,7 @@ impl Partition {
         }
     }
 
-    /// Deletes what the topic's settings do not keep, and lets go of files that nobody uses. A follower keeps what its
-    /// leader does.
+    /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn retain(&mut self, now: Now) {
         match self.role {
             Role::Leading(_) => self.core.retain(now),
@@ -442,18 +443,17 @@ impl Partition {
         self.core.look_for_room();
     }
 
-    /// Has the log compacted if it is due, whoever leads: each replica compacts what is committed by itself. Whether it is
-    /// due or under way.
+    /// Starts a compaction if one is due, and returns whether one is pending. Every replica compacts its
+    /// committed records independently.
     pub(super) fn compact(&mut self, now: Now) -> bool {
         self.core.compact(now)
     }
 
-    /// Whether the log is being compacted.
     pub(super) fn is_compacting(&self) -> bool {
         self.core.log.is_compacting()
     }
 
-    /// Appends what was queued and hands out the jobs that are due.
+    /// Appends queued batches and collects the jobs that are due.
     pub(super) fn write(&mut self, now: Now, tasks: &mut Vec<Task>) {
         self.trust();
         if self.core.config.cleanup.compacts() {
@@ -470,8 +470,8 @@ impl Partition {
         }
     }
 
-    /// Wakes readers and sends the answers whose turn has come. The high watermark is published before: who gets an
-    /// answer can read the record.
+    /// Wakes readers and sends the replies that are due. The high watermark is published first, so that an
+    /// acknowledged record is readable.
     pub(super) fn answer(&mut self) {
         self.core.publish_moves();
         self.publish_standing();
@@ -480,7 +480,7 @@ impl Partition {
         }
     }
 
-    /// When the partition wants to be written next, whatever happens.
+    /// Returns when `write` must next be called, even if no event arrives.
     pub(super) fn deadline(&self) -> Option<Time> {
         let role = match &self.role {
             Role::Leading(leading) => leading.deadline(),
@@ -490,17 +490,17 @@ impl Partition {
         [self.core.sync_due(), role].into_iter().flatten().min()
     }
 
-    /// Whether its log failed for a lack of something, and nobody uses it any more.
+    /// Returns whether the log failed because of a shortage and has no running job.
     pub(super) fn is_to_be_opened_again(&self) -> bool {
         self.core.log.poisoning_shortage().is_some() && self.core.is_idle()
     }
 
-    /// Plays no part any more.
+    /// Ends the current role.
     pub(super) fn give_up(&mut self) {
         self.end_role(false);
     }
 
-    /// Takes nothing more. What is not in the log yet is refused; what is gets its answer as ever.
+    /// Rejects new and queued batches. Appended ones still get their replies.
     pub(super) fn stop(&mut self, refusal: RequestError) {
         if let Role::Leading(leading) = &mut self.role {
             leading.stop(&refusal);
@@ -510,29 +510,27 @@ impl Partition {
         self.core.stop(refusal);
     }
 
-    /// Answers everything that waits with a failure.
+    /// Fails every pending reply.
     pub(super) fn abandon(&mut self, error: &RequestError) {
         if let Role::Leading(leading) = &mut self.role {
             leading.abandon(error);
         }
     }
 
-    /// Hands out what must be done before the log can be closed.
+    /// Collects the jobs that must run before the log is closed.
     pub(super) fn wind_down(&mut self, now: Now, tasks: &mut Vec<Task>) {
         self.core.next_jobs(now, true, tasks);
     }
 
-    /// Whether no job is under way.
+    /// Returns whether no job is running.
     pub(super) fn is_idle(&self) -> bool {
         self.core.is_idle()
     }
 
-    /// The log, to be closed.
     pub(super) fn into_log(self) -> Log {
         self.core.into_log()
     }
 
-    /// Shows others what the shard does.
     fn publish_standing(&mut self) {
         let standing = match &self.role {
             Role::Leading(leading) => leading.standing(&self.assignment),
@@ -550,7 +548,7 @@ impl Partition {
     }
 }
 
-/// What a producer is told of batches that were appended here and not committed here.
+/// Returns the error for batches that this broker appended but did not commit.
 fn leadership_lost() -> RequestError {
     RequestError::new(
         ErrorCode::LeadershipLost,

@@ -1,4 +1,4 @@
-//! Finding the partitions that this broker holds, and waiting until they are open.
+//! Looks up this broker's partitions, and waits for them to open.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use super::router::Router;
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 
-/// The partitions that this broker holds, found without a lock.
+/// The partitions that this broker holds. Lookups take no lock.
 #[derive(Debug, Clone)]
 pub struct Partitions {
     held: Arc<ArcSwap<Held>>,
     assigner: Arc<watch::Sender<Watch>>,
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
-    /// The shards' queues, to tell how full they are.
+    /// The shards' request queues, for measuring their length.
     queues: Arc<[mpsc::Sender<Request>]>,
     router: Router,
     health: Arc<DiskHealth>,
     store: Store,
 }
 
-/// The held partitions; replaced whole when some come or go.
+/// The held partitions. The whole map is replaced on each change.
 pub(super) type Held = HashMap<TopicPartition, Arc<Shared>>;
 
-/// Wakes whoever waits for a partition to be held.
+/// The assigner's state. Its channel also wakes tasks that wait for a partition to be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Watch {
     #[default]
     Following,
-    /// Nothing will be held any more that is not held now.
+    /// No more partitions will be assigned.
     Ended,
 }
 
@@ -67,17 +67,15 @@ impl Partitions {
         &self.store
     }
 
-    /// Whether the broker can write.
     pub(crate) fn health(&self) -> &Arc<DiskHealth> {
         &self.health
     }
 
-    /// The way to the shards for what must never wait.
     pub(crate) fn router(&self) -> &Router {
         &self.router
     }
 
-    /// Requests that wait for a shard.
+    /// Returns how many requests are queued for the shards.
     pub fn queued(&self) -> usize {
         self.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
     }
@@ -120,23 +118,23 @@ impl Partitions {
         }
     }
 
-    /// The state of every partition that this broker replicates, open or not.
+    /// Returns the state of every replica on this broker, open or not.
     pub(crate) fn states(&self) -> Vec<Arc<PartitionState>> {
         self.held.load().values().map(|shared| shared.state()).collect()
     }
 
-    /// The partitions whose log can not be trusted to have all that was acknowledged, as far as they were opened.
+    /// Returns the replicas that are known to be suspect: they may lack acknowledged records.
     pub(crate) fn suspects(&self) -> Vec<TopicPartition> {
         self.held.load().values().filter(|shared| shared.is_suspect()).map(|shared| shared.id).collect()
     }
 
-    /// Every partition whose log is open.
+    /// Returns every partition whose log is open.
     pub fn all(&self) -> Vec<PartitionHandle> {
         let held = self.held.load();
         held.values().filter(|shared| shared.is_open()).cloned().map(PartitionHandle::of).collect()
     }
 
-    /// Waits until every partition of the topic that this broker replicates was opened, or could not be.
+    /// Waits until each of the topic's replicas on this broker has opened or failed to open.
     pub async fn opened(&self, topic: TopicId) {
         let image = self.metadata.image();
         for partition in image.topic(topic).iter().flat_map(|topic| &topic.partitions) {
@@ -146,8 +144,7 @@ impl Partitions {
         }
     }
 
-    /// Waits until every partition of the topic that this broker replicates was opened and is known to be held, or could not
-    /// be opened.
+    /// Like [`Partitions::opened`], but if all opened, also waits until the metadata records them as on disk.
     pub async fn opened_and_held(&self, topic: TopicId) {
         self.opened(topic).await;
         let is_open = |id| self.held.load().get(&id).is_some_and(|shared| shared.is_open());
@@ -164,11 +161,11 @@ impl Partitions {
                 || !held
                     .all(|partition| is_open(TopicPartition { topic: topic.id, partition: partition.index }))
         };
-        // An error is the end of the metadata.
+        // An error means that the metadata log has stopped.
         let _ = self.metadata.changes().wait_for(is_settled).await;
     }
 
-    /// Waits until a partition's log was opened, or could not be for now; whether it is open, and so on disk.
+    /// Waits for the current attempt to open a log. Returns whether the log is open, and therefore on disk.
     pub(super) async fn was_opened(&self, id: TopicPartition) -> bool {
         let Some(shared) = self.held.load().get(&id).cloned() else { return false };
         let mut changes = shared.changes();
@@ -176,7 +173,7 @@ impl Partitions {
         shared.is_open()
     }
 
-    /// Waits until a partition's log is open, and so on disk; whether that came.
+    /// Waits until a log is open, and therefore on disk. Returns `false` if the partition is closed first.
     pub(super) async fn is_on_disk(&self, id: TopicPartition) -> bool {
         let Some(shared) = self.held.load().get(&id).cloned() else { return false };
         let mut changes = shared.changes();
@@ -190,7 +187,7 @@ impl Partitions {
         }
     }
 
-    /// Waits until every partition that this broker replicates was opened, or could not be.
+    /// Waits until every replica on this broker has opened or failed to open.
     pub async fn all_opened(&self) {
         let image = self.metadata.image();
         for topic in image.topics() {
@@ -198,13 +195,13 @@ impl Partitions {
         }
     }
 
-    /// Waits until a partition that is to be held here is open; `None` if it is not to be, or could not be opened.
+    /// Waits until a local replica is open. Returns `None` if there is none or it failed to open.
     pub(crate) async fn opened_replica(&self, id: TopicPartition) -> Option<PartitionHandle> {
         self.settled(id).await;
         self.find_replica(id).ok()
     }
 
-    /// Waits until a partition is held and is not being opened any more, or is not to be held.
+    /// Waits until a partition is held and no longer opening, or will never be held.
     async fn settled(&self, id: TopicPartition) {
         let mut image = self.metadata.changes();
         let mut assigner = self.assigner.subscribe();

@@ -1,4 +1,4 @@
-//! Starts and stops the shards, their flushers, and the assigner that tells them what to own.
+//! Starts and stops the shards, their flushers, and the assigner.
 
 use std::io;
 use std::path::PathBuf;
@@ -26,39 +26,38 @@ use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::ShardMetrics;
 use crate::threads;
 
-/// How a broker keeps its partitions.
+/// Settings for a broker's shards.
 #[derive(Debug, Clone)]
 pub struct ShardsOptions {
-    /// The broker whose partitions these are.
+    /// This broker's id.
     pub broker: BrokerId,
     /// The file system.
     pub disk: Arc<dyn Disk>,
     /// `<data>/topics`
     pub dir: PathBuf,
-    /// How many shards; at least 1. More than there are cores gains nothing.
+    /// The number of shards, at least 1. More than the number of cores gains nothing.
     pub shards: usize,
-    /// Where the time comes from.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// How often retention looks at every partition.
+    /// How often retention checks every partition.
     pub retention_interval: Duration,
     /// How long a deleted topic's files stay.
     pub deletion_grace: Duration,
-    /// A follower further behind than this leaves the in-sync replicas.
+    /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
-    /// What leaders may have sent that is not appended yet, over all shards (bytes).
+    /// Maximum bytes that leaders have sent and that are not appended yet, over all shards.
     pub fetch_bytes: usize,
-    /// How the logs are read again to find damage, over all shards.
+    /// Scrubbing settings. The rate is for all shards together.
     pub scrub: ScrubOptions,
-    /// The broker's registration, once it is registered: it plays no part in any partition before.
+    /// The broker epoch, once the broker has registered. Until then it neither leads nor follows.
     pub registration: watch::Receiver<Option<u64>>,
-    /// Where shards leave what is not about their own disk, each with its number.
+    /// Receives the shards' outgoing requests, each with its shard's index.
     pub(crate) outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
-    /// What is counted.
     pub(crate) metrics: Arc<ShardMetrics>,
 }
 
 impl ShardsOptions {
-    /// How often retention looks at every partition, by default.
+    /// The default for `retention_interval`.
     pub const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 }
 
@@ -71,7 +70,6 @@ pub struct Shards {
     flushers: Flushers,
 }
 
-/// One shard, as the rest of the pool reaches it.
 #[derive(Debug)]
 struct ShardThread {
     way_in: WayIn,
@@ -120,12 +118,12 @@ impl Shards {
         })
     }
 
-    /// The partitions, for handlers to look up.
+    /// Returns the partitions, for handlers to look up.
     pub fn partitions(&self) -> Partitions {
         self.partitions.clone()
     }
 
-    /// Takes nothing more, answers what was taken, syncs and closes every log, and ends the threads.
+    /// Rejects new requests, replies to accepted ones, syncs and closes every log, and joins the threads.
     pub async fn close(self) -> Closed {
         self.assigner.abort();
         self.partitions.end_assignment();
@@ -137,7 +135,7 @@ impl Shards {
             answers.push(answer);
         }
         for answer in answers {
-            let closed = answer.await.expect("a shard answers before it ends");
+            let closed = answer.await.expect("a shard replies before it stops");
             total.partitions += closed.partitions;
             total.clean += closed.clean;
         }

@@ -1,13 +1,12 @@
-//! What is known of a partition's producers, made from its log when that is opened: from what was stored last, and from the
-//! frames behind it.
+//! Loads a partition's producer state from the latest snapshot and the frames after it.
 
 use quire_engine::producer::{ProducerLimits, ProducerStates};
 use quire_protocol::{Offset, frame};
 use quire_storage::{Log, LogReader};
 
-/// What the log tells of its producers. Blocks on the disk.
+/// Loads the producer state. Blocks on the disk.
 ///
-/// Damage that it comes to ends it: what lies behind can not be read, and a damaged log takes nothing.
+/// Stops at damage: later frames cannot be read, and a damaged log accepts no writes.
 pub(super) fn load(log: &Log) -> ProducerStates {
     let reader = log.reader();
     let (mut states, covered) = stored(&reader).unwrap_or_else(|| {
@@ -26,7 +25,7 @@ pub(super) fn load(log: &Log) -> ProducerStates {
     states
 }
 
-/// What was stored, and up to where it knows the log. What can not be used is made again from the log.
+/// Returns the snapshot and the offset that it covers, unless it is missing or unusable.
 fn stored(reader: &LogReader) -> Option<(ProducerStates, Offset)> {
     let snapshot = match reader.producers() {
         Ok(snapshot) => snapshot?,

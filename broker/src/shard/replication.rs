@@ -1,5 +1,5 @@
-//! What a shard exchanges with other brokers: which partitions follow which leader, under which slot, and what is left in
-//! the mailboxes of their streams.
+//! A shard's side of replication: tracks which partitions follow which leader in which slot, and fills the
+//! streams' mailboxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::partition::Partition;
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// A shard's account of whom it follows.
+/// The leaders that a shard follows.
 #[derive(Debug)]
 pub(super) struct Replication {
     leaders: BTreeMap<BrokerId, Followed>,
-    /// The partitions that asked to follow, by the slot they were given last.
+    /// The following partitions, by the slot of their latest request.
     slots: BTreeMap<u32, TopicPartition>,
-    /// The same by partition: a partition forgets its slot when it is refused, or its stream is lost.
+    /// The reverse of `slots`, because a partition forgets its slot when it is rejected or its stream is
+    /// lost.
     last_slots: BTreeMap<TopicPartition, u32>,
     next_slot: u32,
-    /// What leaders may have sent that is not appended yet (bytes).
+    /// Maximum bytes that leaders have sent and that are not appended yet.
     fetch_bytes: usize,
     outgoing: Vec<Outgoing>,
 }
 
-/// A leader that is followed.
 #[derive(Debug)]
 struct Followed {
     uplink: Arc<Uplink>,
@@ -48,7 +48,6 @@ impl Replication {
         }
     }
 
-    /// The leader that a partition is known to follow.
     fn leader_of(&self, id: TopicPartition) -> Option<BrokerId> {
         let mut leaders = self.leaders.iter();
         leaders.find(|(_, followed)| followed.partitions.contains(&id)).map(|(leader, _)| *leader)
@@ -61,12 +60,12 @@ impl Replication {
         }
     }
 
-    /// The controller is to be told that a partition's replica here can not be trusted.
+    /// Reports the local replica to the controller as suspect.
     pub(super) fn distrust(&mut self, id: TopicPartition) {
         self.outgoing.push(Outgoing::Distrust { partition: id });
     }
 
-    /// Whether the leader can be reached.
+    /// Adds a partition to those that follow `leader`. Returns whether the leader is reachable.
     fn join(&mut self, leader: BrokerId, id: TopicPartition) -> bool {
         let outgoing = &mut self.outgoing;
         let followed = self.leaders.entry(leader).or_insert_with(|| {
@@ -79,7 +78,7 @@ impl Replication {
         followed.is_up
     }
 
-    /// Draws the slot of a request to follow, which takes the place of the partition's earlier one.
+    /// Allocates the slot for a follow request, replacing the partition's earlier one.
     fn draw_slot(&mut self, id: TopicPartition) -> u32 {
         self.release_slot(id);
         let slot = self.next_slot;
@@ -108,7 +107,7 @@ impl Replication {
         }
     }
 
-    /// What each partition may be sent ahead: its share of the memory for that.
+    /// Returns each partition's flow control window: its share of `fetch_bytes`.
     fn credit(&self) -> u32 {
         let followed: usize = self.leaders.values().map(|followed| followed.partitions.len()).sum();
         let share = self.fetch_bytes / followed.max(1);
@@ -117,19 +116,19 @@ impl Replication {
 }
 
 impl Shard {
-    /// What the shard wants done since the last look, in order.
+    /// Takes the shard's requests to other brokers and to the controller, in order.
     pub fn take_outgoing(&mut self) -> Vec<Outgoing> {
         std::mem::take(&mut self.replication.outgoing)
     }
 
-    /// Applies an event that came from, or is about, another broker.
+    /// Applies a replication event.
     pub(super) fn replicate(&mut self, now: Now, event: Event) {
         match event {
             Event::Follow { link, follow } => {
                 let id = follow.partition;
                 match self.open_partition(id) {
                     Some(partition) => partition.follow(now, &link, &follow),
-                    // It may be opened yet.
+                    // The log may still be opening.
                     None => link.refuse(&follow, ErrorCode::Unavailable),
                 }
                 self.touch(id);
@@ -182,7 +181,7 @@ impl Shard {
         }
     }
 
-    /// Keeps account of whom a partition follows, if that changed.
+    /// Updates which leader a partition follows, if its role changed.
     pub(super) fn relink(&mut self, now: Now, id: TopicPartition) {
         let Some(partition) = self.open_partition(id) else { return };
         if !partition.take_role_change() {
@@ -201,7 +200,7 @@ impl Shard {
         }
     }
 
-    /// A partition is let go of.
+    /// Detaches a closing partition from its leader.
     pub(super) fn unlink(&mut self, id: TopicPartition) {
         self.send_wanted(id);
         self.replication.release_slot(id);
@@ -210,7 +209,7 @@ impl Shard {
         }
     }
 
-    /// Sends what a partition wants of others, and how far it is.
+    /// Sends a partition's outbound messages and its progress.
     pub(super) fn send_wanted(&mut self, id: TopicPartition) {
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
         let replication = &mut self.replication;

@@ -1,4 +1,4 @@
-//! Where a batch is answered: on a stream, in the order of its batches, or by itself.
+//! Reply channels for produced batches: an ordered stream, or one slot per batch.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,18 +9,18 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::error::RequestError;
 
-/// The answer to one produce request.
+/// The result of one produce request.
 pub type ProduceReply = Result<Ack, RequestError>;
 
-/// Where one batch is answered.
+/// Where the reply to one batch goes.
 #[derive(Debug)]
 pub enum Reply {
-    /// On a stream, in the order of its batches.
+    /// To a stream, in the order of its batches.
     ///
-    /// The channel needs room for every unanswered batch of the stream, and for one failure. A failure is the stream's last
-    /// answer: batches of the same stream that come after it are dropped, not appended.
+    /// The channel needs room for every batch in flight, and for one error. An error is the stream's last
+    /// reply: its later batches are dropped, not appended.
     Stream(mpsc::Sender<ProduceReply>),
-    /// By itself: what becomes of other batches changes nothing.
+    /// To a slot of its own, independent of other batches.
     Once(OnceReply),
 }
 
@@ -31,7 +31,7 @@ impl From<mpsc::Sender<ProduceReply>> for Reply {
 }
 
 impl Reply {
-    /// Whether both are answered on the same stream.
+    /// Returns whether both replies go to the same stream.
     pub(super) fn is_of_stream(&self, other: &Reply) -> bool {
         match (self, other) {
             (Reply::Stream(one), Reply::Stream(other)) => one.same_channel(other),
@@ -39,7 +39,8 @@ impl Reply {
         }
     }
 
-    /// Answers a batch that no partition took. A stream that is gone, or that was answered so before, needs no answer.
+    /// Rejects a batch that reached no leader. A stream that is closed, or full of earlier errors, needs no
+    /// reply.
     pub(super) fn refuse(self, error: RequestError) {
         match self {
             Reply::Stream(stream) => drop(stream.try_send(Err(error))),
@@ -47,7 +48,7 @@ impl Reply {
         }
     }
 
-    /// Answers. The client may be gone: then nobody wants to know.
+    /// Sends the reply, unless the client is gone.
     pub(super) fn send(self, reply: ProduceReply) {
         match self {
             Reply::Stream(stream) => {
@@ -62,16 +63,16 @@ impl Reply {
     }
 }
 
-/// The answers to the batches of one request.
+/// The replies to the batches of one request.
 #[derive(Debug)]
 struct Answers {
     given: Mutex<Vec<Option<ProduceReply>>>,
-    /// Batches that may still be answered.
+    /// Batches that may still get a reply.
     left: AtomicUsize,
     complete: Notify,
 }
 
-/// The place for the answer to one batch. Dropped, it stays empty.
+/// The slot for one batch's reply. It stays empty if dropped.
 #[derive(Debug)]
 pub struct OnceReply {
     answers: Arc<Answers>,
@@ -81,7 +82,7 @@ pub struct OnceReply {
 impl OnceReply {
     fn answer(self, reply: ProduceReply) {
         let mut given = self.answers.given.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody waits any more once the answers were taken.
+        // The vector is empty once the replies were taken.
         if let Some(place) = given.get_mut(self.index) {
             *place = Some(reply);
         }
@@ -96,12 +97,12 @@ impl Drop for OnceReply {
     }
 }
 
-/// Waits for the answers to all batches of one request.
+/// Collects the replies to all batches of one request.
 #[derive(Debug)]
 pub struct Collected(Arc<Answers>);
 
 impl Collected {
-    /// Places for so many answers.
+    /// Creates a collector and its `count` slots.
     pub fn new(count: usize) -> (Collected, Vec<OnceReply>) {
         let answers = Arc::new(Answers {
             given: Mutex::new(vec![None; count]),
@@ -112,14 +113,14 @@ impl Collected {
         (Collected(Arc::clone(&answers)), (0..count).map(slot).collect())
     }
 
-    /// Returns once nothing more can be answered. Cancel-safe.
+    /// Waits until every slot is filled or dropped. Cancel-safe.
     pub async fn complete(&self) {
         while self.0.left.load(Ordering::Acquire) > 0 {
             self.0.complete.notified().await;
         }
     }
 
-    /// The answers so far; `None` for a batch without one.
+    /// Takes the replies so far; `None` for a batch without one.
     pub fn take(self) -> Vec<Option<ProduceReply>> {
         std::mem::take(&mut *self.0.given.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -143,7 +144,7 @@ mod tests {
         assert_eq!(collected.take(), [None, Some(Err(refused))]);
     }
 
-    /// A request whose client stopped waiting may still be answered.
+    /// A reply may arrive after the client has stopped waiting.
     #[test]
     fn late_answers_find_their_place() {
         let (collected, mut slots) = Collected::new(1);

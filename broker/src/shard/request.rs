@@ -1,4 +1,4 @@
-//! What the holder of a partition's handle can ask of its shard.
+//! Requests from a partition's handle to its shard.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -21,26 +21,28 @@ pub enum Request {
     Damaged { partition: TopicPartition, what: String },
 }
 
-/// One batch to be appended.
+/// A request to append one batch.
 #[derive(Debug)]
 pub struct ProduceRequest {
-    /// The batch's header, parsed from it and checked.
+    /// The batch's parsed and validated header.
     pub header: BatchHeader,
     /// The whole batch.
     pub batch: BytesMut,
-    /// The leadership that its stream was opened in.
+    /// The leader epoch in which its stream was opened.
     pub leader_epoch: LeaderEpoch,
-    /// When it is answered. All requests of one stream have the same.
+    /// When it is acknowledged. The same for all requests of one stream.
     pub acks: Acks,
     /// How the batch is treated if the partition has no state for its producer.
     pub unknown_producer: Unknown,
-    /// The batch's share of the broker's produce memory, returned when it is on this broker's disk or refused.
+    /// The batch's share of the broker's produce memory, released when it is on this broker's disk or
+    /// rejected.
     pub permit: Permit,
-    /// Where it is answered. `acks = none` is answered only by a failure.
+    /// Where the reply goes. With `acks = none` only errors are sent.
     pub reply: Reply,
 }
 
-/// Memory that is returned when the last clone is dropped: the batches of one Kafka request share a buffer.
+/// Memory that is released when the last clone is dropped, because the batches of one Kafka request share a
+/// buffer.
 #[derive(Debug, Clone, Default)]
 pub struct Permit {
     _memory: Option<Arc<dyn Debug + Send + Sync>>,

@@ -1,4 +1,4 @@
-//! Which shard owns a partition, and how events reach it.
+//! Maps partitions to shards, and delivers events to them.
 
 use std::sync::Arc;
 use std::thread::Thread;
@@ -10,17 +10,17 @@ use tokio::sync::mpsc;
 use super::event::Event;
 use super::request::Request;
 
-/// How events reach one shard.
+/// The two queues of one shard.
 #[derive(Debug, Clone)]
 pub(super) struct WayIn {
-    /// For handlers: bounded, waits for room.
+    /// For handlers. Bounded, so senders wait.
     pub(super) requests: mpsc::Sender<Request>,
-    /// For control: never waits.
+    /// For control events. Never blocks.
     pub(super) direct: Direct,
 }
 
-/// The way into a shard that never waits for room. What may be under way is bounded by what a shard owns: two file
-/// jobs for each partition.
+/// Sends events to a shard without blocking. The queue is bounded in effect by the shard's partitions, with
+/// two file jobs each.
 #[derive(Debug, Clone)]
 pub(crate) struct Direct {
     pub(super) events: Sender<Event>,
@@ -28,7 +28,8 @@ pub(crate) struct Direct {
 }
 
 impl Direct {
-    /// Delivers an event and wakes the shard. Lost if the shard has ended, which it does only when nothing is awaited.
+    /// Sends an event and wakes the shard. The event is dropped if the shard has stopped, which it does only
+    /// when it expects none.
     pub(crate) fn send(&self, event: Event) {
         if self.events.send(event).is_ok() {
             self.shard.unpark();
@@ -36,22 +37,21 @@ impl Direct {
     }
 }
 
-/// The way to the shards that never waits.
+/// Sends events to any shard without blocking.
 #[derive(Debug, Clone)]
 pub(crate) struct Router(pub(super) Arc<[Direct]>);
 
 impl Router {
-    /// How many shards there are.
+    /// Returns the number of shards.
     pub(crate) fn shards(&self) -> usize {
         self.0.len()
     }
 
-    /// The number of the shard that owns a partition.
+    /// Returns the index of the shard that owns a partition.
     pub(crate) fn shard_of(&self, id: TopicPartition) -> usize {
         shard_of(id, self.0.len())
     }
 
-    /// Delivers an event to a shard.
     pub(crate) fn send(&self, shard: usize, event: Event) {
         self.0[shard].send(event);
     }
@@ -62,7 +62,7 @@ impl Router {
     }
 }
 
-/// Which shard owns a partition: neighbours go to different ones.
+/// Returns the index of the shard that owns a partition. Consecutive partitions go to different shards.
 pub(super) fn shard_of(id: TopicPartition, shards: usize) -> usize {
     let topic =
         id.topic.0.iter().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte)));

@@ -1,4 +1,4 @@
-//! The shard's thread: picks the next events, and sleeps when there are none. What they mean is the shard's business.
+//! The shard's thread: collects events, passes them to the [`Shard`], and sleeps when there are none.
 
 use std::task::{Context, Poll};
 use std::thread;
@@ -18,23 +18,24 @@ use super::router::Direct;
 use super::task::Task;
 use crate::clock::{Clock, Now};
 
-/// The two ways in. Handlers wait for room in `requests`; `direct` is what must never wait.
+/// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
 pub(super) struct Inbox {
     pub(super) requests: mpsc::Receiver<Request>,
-    /// Rung by a request that comes while none waits.
+    /// Rung when a request arrives in the empty queue.
     pub(super) doorbell: Doorbell,
     pub(super) direct: Receiver<Event>,
 }
 
 impl Inbox {
-    /// Moves every event that is ready into `events`, requests up to a round's worth. Returns how many requests they are.
+    /// Moves ready events into `events`: requests up to the limit of a round, and all direct events. Returns
+    /// the number of requests.
     fn gather(&mut self, events: &mut Vec<Event>) -> usize {
         let mut context = Context::from_waker(&self.doorbell.waker);
         let before = events.len();
         while events.len() < limits::SHARD_ROUND_EVENTS {
             match self.requests.poll_recv(&mut context) {
                 Poll::Ready(Some(request)) => events.push(request.into()),
-                // Whoever sends next rings. All senders gone: only direct events can come.
+                // The next sender rings the doorbell. If all senders are gone, only direct events can come.
                 Poll::Pending | Poll::Ready(None) => break,
             }
         }
@@ -48,21 +49,20 @@ impl Inbox {
     }
 }
 
-/// The ways out.
+/// The destinations of a shard's output.
 pub(super) struct Exits<'a> {
-    /// The shard's number.
+    /// The shard's index.
     pub(super) number: usize,
-    /// Whether the broker can write.
     pub(super) health: &'a DiskHealth,
-    /// Where results of tasks go: back into the shard.
+    /// Returns task results to this shard.
     pub(super) back: &'a Direct,
     pub(super) flushers: &'a FlusherQueue,
-    /// What is not about the shard's own disk.
+    /// Requests for other brokers and the controller.
     pub(super) outgoing: &'a mpsc::UnboundedSender<(usize, Outgoing)>,
 }
 
 impl Exits<'_> {
-    /// What a shard wants of others goes to a task that ends after it; who is gone gets nothing.
+    /// Forwards the shard's outgoing requests. They are dropped if the receiving task has ended.
     fn send(&self, shard: &mut Shard) {
         for outgoing in shard.take_outgoing() {
             let _ = self.outgoing.send((self.number, outgoing));
@@ -70,7 +70,7 @@ impl Exits<'_> {
     }
 }
 
-/// Runs a shard on this thread until it has closed all it owned.
+/// Runs a shard on this thread until it has closed all its partitions.
 pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: &dyn Clock) {
     let (mut events, mut tasks) = (Vec::new(), Vec::new());
     let mut lone = LoneSyncs::default();
@@ -120,22 +120,26 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
     refuse_rest(shard, inbox, clock.now());
 }
 
-/// Which syncs the shard's thread does itself: a small one with nothing else under way and nothing waiting. That saves two
-/// changes of threads, worth a sixth of the throughput of many producers with one record in flight each; whoever comes
-/// meanwhile waits for its own sync anyway. After a slow one, flushers do the syncs for a while: a short one after a
-/// single outlier, and a long one if the next is slow too, so that a slow disk hardly holds up other partitions.
+/// Decides which syncs run on the shard's own thread: a small one, while no other task runs and no event
+/// waits.
+///
+/// That saves two thread switches, worth a sixth of the throughput of many producers with one record in
+/// flight each. A request that arrives meanwhile has to wait for its own sync anyway. After a slow sync,
+/// flushers take over: briefly after one outlier, and for long if the next is slow too, so that a slow disk
+/// hardly delays other partitions.
 #[derive(Debug, Default)]
 pub(super) struct LoneSyncs {
-    /// Tasks whose result has not come back.
+    /// Tasks whose result is outstanding.
     pub(super) under_way: usize,
-    /// Not before this time again.
+    /// No sync runs inline before this time.
     not_before: Time,
-    /// Whether the last one was slow.
+    /// The last inline sync was slow.
     was_slow: bool,
 }
 
 impl LoneSyncs {
-    /// Takes out the sync to be done here, if there is one. [`LoneSyncs::done`] is to be told.
+    /// Removes the sync to run inline from `tasks`, if there is one. The caller must call
+    /// [`InlineSyncs::done`] afterwards.
     pub(super) fn take(
         &mut self,
         now: Time,
@@ -153,7 +157,7 @@ impl LoneSyncs {
         }
     }
 
-    /// One was done between these times.
+    /// Records the duration of an inline sync.
     pub(super) fn done(&mut self, began: Time, ended: Time) {
         let took = ended.since(began);
         let is_slow = took > limits::LONE_SYNC_TIME_MAX;
@@ -166,7 +170,7 @@ impl LoneSyncs {
     }
 }
 
-/// Answers what came too late to be taken.
+/// Rejects the requests that are still queued after the shard has closed.
 fn refuse_rest(mut shard: Shard, mut inbox: Inbox, now: Now) {
     inbox.requests.close();
     while let Ok(request) = inbox.requests.try_recv() {

@@ -1,4 +1,5 @@
-//! A replica's part in an unclean election: it reports what its files hold intact, and if it is elected it rebuilds its log from that.
+//! A replica's part in an unclean election: it reports its intact records, and rebuilds its log from them if
+//! it is elected.
 
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
@@ -11,7 +12,8 @@ use crate::error::RequestError;
 use crate::threads::blocking;
 
 impl Shard {
-    /// Hands the log of an idle partition to a thread that salvages it. It comes back like a log that was opened.
+    /// Hands an idle partition's log to a thread that salvages it. The result arrives like a newly opened
+    /// log.
     pub(super) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let partition = self.take_open(id);
         let shared = partition.shared().clone();
@@ -26,7 +28,7 @@ impl Shard {
 }
 
 impl Partitions {
-    /// See [`Shared::survey`]. Damage that this finds is reported to the shard.
+    /// Runs [`SharedPartition::survey`], and reports any damage to the shard.
     pub(crate) async fn survey(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
         let shared = self.held().get(&id).cloned().ok_or_else(|| self.why_not_held(id))?;
         let (read, store) = (shared.clone(), self.store().clone());

@@ -1,8 +1,8 @@
-//! Reading what nobody reads: a shard has its logs gone through again, one after another, at a bounded rate, so that damage is
-//! found while another replica still has what was damaged.
+//! Scrubbing: a shard rereads its logs one by one at a limited rate, to find damage while another replica
+//! still has the records.
 //!
-//! A step is a value that is run by a thread of its own, for all shards together, so that nothing that somebody waits for
-//! stands behind it: no more than one piece is read at a time. What it finds comes back as an event.
+//! One thread runs the steps of all shards, one at a time, so that scrubbing never delays other disk work.
+//! Results return as events.
 
 use std::time::Duration;
 
@@ -15,34 +15,34 @@ use super::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// Before every other partition.
+/// Sorts before every other partition.
 const FIRST: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(0) };
-/// The time between two steps at least: a step that finds little to read costs something too.
+/// Minimum time between steps, because even a step that reads little has a cost.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(5);
 
-/// How a shard's logs are read again.
+/// Scrubbing settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubOptions {
-    /// Bytes a second; 0 reads none.
+    /// The read rate; 0 disables scrubbing.
     pub bytes_per_second: u64,
-    /// A round over all logs begins at most so often.
+    /// Minimum time between the starts of two passes over all logs.
     pub interval: Duration,
 }
 
-/// How far the shard is.
+/// A shard's scrubbing progress.
 #[derive(Debug)]
 pub(super) struct Scrubbing {
     options: ScrubOptions,
-    /// When the round under way began.
+    /// When the current pass started.
     began: Time,
-    /// Where the next step is; none before the first partition of a round.
+    /// The position of the next step; `None` at the start of a pass.
     at: Option<(TopicPartition, Scrub)>,
-    /// When the next step is due; none while one is under way.
+    /// When the next step is due; `None` while one is running.
     due: Option<Time>,
 }
 
 impl Scrubbing {
-    /// Begins with a round, unless nothing is to be read.
+    /// Starts the first pass, unless scrubbing is disabled.
     pub(super) fn start(now: Time, options: ScrubOptions) -> Option<Scrubbing> {
         let is_wanted = options.bytes_per_second > 0;
         is_wanted.then_some(Scrubbing { options, began: now, at: None, due: Some(now) })
@@ -52,12 +52,12 @@ impl Scrubbing {
         self.due
     }
 
-    /// So much was read; `rest` is where that partition goes on.
+    /// Schedules the next step after one that read `bytes`. `rest` is where that partition continues.
     fn stepped(&mut self, now: Time, partition: TopicPartition, bytes: u64, rest: Option<Scrub>) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.options.bytes_per_second);
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).max(STEP_PAUSE_MIN);
         self.due = Some(now + pause);
-        // Gone through: the next partition's turn.
+        // Without a rest, continue with the next partition.
         self.at = Some(rest.map_or((after(partition), Scrub::new()), |rest| (partition, rest)));
     }
 
@@ -69,7 +69,7 @@ impl Scrubbing {
     }
 }
 
-/// The partition that comes next in order.
+/// Returns the next partition id in sort order.
 fn after(id: TopicPartition) -> TopicPartition {
     let mut next = id;
     match id.partition.0.checked_add(1) {
@@ -83,12 +83,12 @@ fn after(id: TopicPartition) -> TopicPartition {
 }
 
 impl Shard {
-    /// Has the shard's logs read again from here on, at this rate. Without it they are not.
+    /// Starts scrubbing, which is off until this is called.
     pub fn scrub(&mut self, now: Now, options: ScrubOptions) {
         self.scrubbing = Scrubbing::start(now.time, options);
     }
 
-    /// The piece of a log that is to be read next, if it is time for one.
+    /// Takes the next scrub step, if one is due.
     pub fn take_scrub(&mut self, now: Now) -> Option<ScrubStep> {
         let scrubbing = self.scrubbing.as_mut()?;
         scrubbing.due.filter(|due| *due <= now.time)?;
@@ -110,7 +110,7 @@ impl Shard {
         Some(ScrubStep { partition, reader, scrub: begun.unwrap_or_else(Scrub::new) })
     }
 
-    /// A step is done.
+    /// Handles the result of a step.
     pub(super) fn scrubbed(&mut self, now: Now, done: ScrubDone) {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {

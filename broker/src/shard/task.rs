@@ -1,4 +1,4 @@
-//! Work that waits for the disk, as values: a shard makes them, another thread runs them.
+//! Blocking disk work as values: a shard creates them, and another thread runs them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,25 +15,25 @@ use quire_storage::{
 use super::producers;
 use crate::metrics::ShardMetrics;
 
-/// Bytes read by one step of scrubbing: what it takes from a disk is over in a few milliseconds.
+/// Bytes read by one scrub step, which occupies the disk for a few milliseconds.
 pub(super) const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 
-/// Something slow that a shard wants done.
+/// Blocking disk work for one partition.
 #[derive(Debug)]
 pub enum Task {
-    /// Open a log, and recover it if needed; create it unless it is known to be there.
+    /// Open a log, and recover it if needed. Creates it unless it is known to exist.
     Open {
         /// The file system.
         disk: Arc<dyn Disk>,
         /// The log's directory.
         dir: PathBuf,
-        /// Whose log it is.
+        /// The log's partition.
         partition: TopicPartition,
-        /// Whether it is known to be there.
+        /// Whether the log is known to exist.
         is_held: bool,
-        /// How it is kept.
+        /// The log's options.
         options: LogOptions,
-        /// Those of the same log before a write or sync of it failed, which read this one then.
+        /// The reader from before a failed write or sync, which is switched to the reopened log.
         readers: Option<LogReader>,
     },
     /// Set aside the segments of a log that cannot be opened, and create a new log.
@@ -42,9 +42,9 @@ pub enum Task {
         disk: Arc<dyn Disk>,
         /// The log's directory.
         dir: PathBuf,
-        /// Whose log it is.
+        /// The log's partition.
         partition: TopicPartition,
-        /// How it is kept.
+        /// The log's options.
         options: LogOptions,
         /// As in [`Task::Open`].
         readers: Option<LogReader>,
@@ -55,25 +55,25 @@ pub enum Task {
     Salvage {
         /// The log's directory.
         dir: PathBuf,
-        /// The log, with no job under way.
+        /// The log, which has no running job.
         log: Box<Log>,
     },
-    /// A log's own file job.
+    /// Run a file job of a log.
     Job(Job),
     /// Sync a log and mark it clean.
     Close(Box<Log>),
 }
 
-/// A log that was opened.
+/// An opened log.
 #[derive(Debug)]
 pub struct OpenedLog {
     /// The log.
     pub log: Log,
-    /// What was found.
+    /// The findings of recovery.
     pub report: RecoveryReport,
-    /// What it tells of its producers.
+    /// The producer state, loaded from the log.
     pub producers: ProducerStates,
-    /// Whether it was salvaged. Its records are the partition from now on.
+    /// Whether the log was salvaged. Its records define the partition from now on.
     pub is_salvaged: bool,
 }
 
@@ -89,7 +89,7 @@ pub enum TaskDone {
 }
 
 impl Task {
-    /// Does it, however long that takes, and counts it.
+    /// Runs the task and records sync metrics. Blocks on the disk.
     pub(super) fn perform(self, metrics: &ShardMetrics) -> TaskDone {
         let is_sync = matches!(&self, Task::Job(job) if job.kind() == JobKind::Sync);
         let began = Instant::now();
@@ -101,7 +101,7 @@ impl Task {
         done
     }
 
-    /// Does it, however long that takes.
+    /// Runs the task. Blocks on the disk.
     pub fn run(self) -> TaskDone {
         match self {
             Task::Open { disk, dir, partition, is_held, options, readers } => {
@@ -110,7 +110,7 @@ impl Task {
                     (None, true) => Log::open_existing(disk.clone(), &dir, partition, options),
                     (None, false) => Log::open(disk.clone(), &dir, partition, options),
                 };
-                // A log that failed for a lack of space would fail again.
+                // Check for room first, or a log that failed for lack of space would fail again.
                 let room = readers.as_ref().map_or(Ok(()), |_| probe_disk_space(&*disk, &dir));
                 let opened = room
                     .map_err(|source| OpenError::Io {
@@ -155,7 +155,7 @@ fn opened_log(
     })))
 }
 
-/// A piece of a log that is to be read.
+/// One piece of a log to scrub.
 #[derive(Debug)]
 pub struct ScrubStep {
     pub(super) partition: TopicPartition,
@@ -163,7 +163,7 @@ pub struct ScrubStep {
     pub(super) scrub: Scrub,
 }
 
-/// What came of a step.
+/// The result of a scrub step.
 #[derive(Debug)]
 pub struct ScrubDone {
     pub(super) partition: TopicPartition,
@@ -171,7 +171,7 @@ pub struct ScrubDone {
 }
 
 impl ScrubStep {
-    /// Does it, however long that takes.
+    /// Runs the step. Blocks on the disk.
     pub fn run(self) -> ScrubDone {
         let result = self.reader.scrub(self.scrub, SCRUB_STEP_BYTES);
         ScrubDone { partition: self.partition, result }

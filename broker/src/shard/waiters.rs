@@ -1,8 +1,8 @@
-//! Answers that must not leave yet, in the order in which they must leave.
+//! Produce replies that are not due yet, in sending order.
 //!
-//! A stream's answers leave in the order of its batches. All batches of a stream wait for the same thing, so a queue
-//! for each such thing keeps every stream's order. A refusal waits in line like an acknowledgement: it tells the
-//! client that its oldest unanswered batch was not appended.
+//! A stream's replies are sent in the order of its batches. All its batches have the same `acks`, so one
+//! queue per `acks` keeps that order. Errors queue too, because an error tells the client that its oldest
+//! batch in flight was not appended.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::reply::{ProduceReply, Reply};
 use super::request::Permit;
 use crate::error::RequestError;
 
-/// Where one batch is answered, and what is returned when it is.
+/// A batch's reply channel, and the memory that it holds.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) acks: Acks,
@@ -46,29 +46,29 @@ impl Waiter {
 
 #[derive(Debug)]
 enum Outcome {
-    /// To be sent once everything before `end` is safe.
+    /// Sent once everything before `end` is safe.
     Appended { end: Offset, ack: Ack },
-    /// To be sent when its turn has come.
+    /// Sent when it reaches the front of the queue.
     Refused(RequestError),
 }
 
-/// What is safe by now.
+/// The offsets that decide which replies are due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Safe {
-    /// Committed: answers `acks = all`.
+    /// For `acks = all`.
     pub(super) high_watermark: Offset,
-    /// Safe on the leader: answers `acks = leader`.
+    /// The end of what is safe on the leader, for `acks = leader`.
     pub(super) leader: Offset,
-    /// The log start offset, which every acknowledgement tells.
+    /// The log start offset, which every acknowledgement carries.
     pub(super) log_start: Offset,
 }
 
-/// One partition's waiting answers.
+/// One partition's pending replies.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     all: VecDeque<Waiter>,
     leader: VecDeque<Waiter>,
-    /// How many at the front of `all` have returned their memory.
+    /// How many at the front of `all` have released their memory.
     released: usize,
 }
 
@@ -77,15 +77,15 @@ impl Waiters {
         self.all.is_empty() && self.leader.is_empty()
     }
 
-    /// The batch is in the log and ends before `end`. With `acks = none` that was all.
+    /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
     pub(super) fn appended(&mut self, answer: Answer, end: Offset, ack: Ack) {
         if let Some(queue) = self.queue(answer.acks) {
             queue.push_back(Waiter { answer, outcome: Outcome::Appended { end, ack } });
         }
     }
 
-    /// The batch is not in the log. It waits for its turn only behind batches of its own stream: what others wait for may
-    /// never come.
+    /// Rejects a batch. The error is queued only if its own stream has pending replies, because those of
+    /// other streams may never be due.
     pub(super) fn refused(&mut self, answer: Answer, error: RequestError) {
         match self.queue(answer.acks) {
             Some(queue) if !queue.iter().any(|waiter| waiter.answer.reply.is_of_stream(&answer.reply)) => {
@@ -96,8 +96,8 @@ impl Waiters {
         }
     }
 
-    /// Sends every answer whose turn has come. `replicas_on_disk` tells how many replicas have everything before an
-    /// end on disk.
+    /// Sends every reply that is due. `replicas_on_disk` returns how many replicas have synced everything
+    /// before an offset.
     pub(super) fn complete(&mut self, safe: Safe, replicas_on_disk: impl Fn(Offset) -> u32) {
         let before = self.all.len();
         complete(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
@@ -106,8 +106,8 @@ impl Waiters {
         self.release(safe.leader);
     }
 
-    /// Batches on this broker's disk return their memory. A partition that waits for other replicas would otherwise take the memory of
-    /// all other partitions.
+    /// Releases the memory of batches that are on this broker's disk. Otherwise a partition that waits for
+    /// its followers would take the memory of all other partitions.
     fn release(&mut self, safe_end: Offset) {
         while self.released < limits::REPLICATING_BATCHES_MAX
             && let Some(waiter) = self.all.get_mut(self.released).filter(|waiter| waiter.is_due(safe_end))
@@ -117,7 +117,7 @@ impl Waiters {
         }
     }
 
-    /// Nothing will be safe any more: every appended batch gets `error`, every refused one its own.
+    /// Fails all replies: appended batches get `error`, and rejected ones their own.
     pub(super) fn fail(&mut self, error: &RequestError) {
         self.released = 0;
         for Waiter { answer, outcome } in self.all.drain(..).chain(self.leader.drain(..)) {

@@ -1,4 +1,4 @@
-//! What a partition remembers of its idempotent producers, so that a batch sent again is answered and not appended again.
+//! A partition's idempotent producer state, which lets a resent batch be acknowledged without being appended again.
 //!
 //! ```text
 //!                      remembered, with their offsets
@@ -6,24 +6,22 @@
 //!  sequences ──────────┴──────────────────┴──────────►
 //!              Forgotten     Duplicate    Append   OutOfOrder
 //! ```
-//! A producer numbers its records, from 0 in each of its epochs and without a gap. Of each producer the last batches are
-//! kept with where they were appended, as many as a client may have unanswered at once: whatever it may send again is
-//! among them. The state follows from the log alone (each batch carries its numbers), so every replica builds the same
-//! from the frames it appends, and a replica that begins to lead knows what its predecessor knew.
+//! A producer numbers its records consecutively, from 0 in each epoch. The state keeps the offsets of each producer's last batches, as many
+//! as a client may have in flight, so every batch that it may resend is among them. The state is derived from the log alone, so every
+//! replica builds the same one, and a new leader knows what its predecessor knew.
 //!
-//! Memory is limited, and no producer is refused for it: the producers that wrote longest ago keep their last batch alone, and then
-//! none. A native producer that is unknown must begin at 0, since its earlier batches may be in the log. Kafka's producers go on after a day
-//! of silence, and end for good if they are refused; their batches are appended.
+//! Memory is limited, but no producer is rejected for that: the least recently active keep only their last batch, and then none. An unknown
+//! native producer must start at 0, because its earlier batches may be in the log. Batches of unknown Kafka producers are appended,
+//! because those continue after a day of silence and fail permanently if they are rejected.
 //!
-//! It is kept beyond the records: retention moves the log start and changes nothing here, since a producer may send a batch
-//! again whose records are gone already. A truncation does: what it cuts off was never appended.
+//! Retention does not change the state, because a producer may resend a batch whose records are already deleted. Truncation does: a
+//! truncated batch counts as never appended.
 //!
-//! Kafka's producers send batches on without waiting for answers. If one is refused for a reason that passes, such as a lack of in-sync
-//! replicas, the later ones are refused for the same reason until it is sent again. Otherwise the client would see a gap, begin a new epoch,
-//! and write batches twice.
+//! Kafka's producers pipeline their batches. If one gets a retriable error, such as too few in-sync replicas, the later ones get the same
+//! error until it is resent. Otherwise the client would see a gap, start a new epoch, and write batches twice.
 //!
-//! Nothing here asks for the time. Producers age by the append times of their batches, which are the leader's clock. Where that was
-//! wrong, they age from the next time at which it is right.
+//! This module reads no clock. Producers age by their batches' append times, which come from the leader's clock. If that was wrong, they age
+//! from the next time at which it is right.
 
 mod snapshot;
 
@@ -39,18 +37,18 @@ use crate::mutant::{self, Mutant};
 
 pub use snapshot::SnapshotError;
 
-/// How much is remembered.
+/// Limits on the producer state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerLimits {
-    /// Batches of each producer: what a client is granted to have unanswered.
+    /// Batches kept per producer: as many as a client may have in flight.
     pub window: usize,
-    /// Producers.
+    /// Producers kept.
     pub producers: usize,
-    /// Batches of all producers together.
+    /// Batches kept over all producers.
     pub batches: usize,
-    /// A producer that appended nothing for so long (ms) keeps its last batch alone.
+    /// A producer that is idle this long (ms) keeps only its last batch.
     pub idle_ms: i64,
-    /// A producer that appended nothing for so long (ms) is forgotten.
+    /// A producer that is idle this long (ms) is forgotten.
     pub expiry_ms: i64,
 }
 
@@ -66,83 +64,83 @@ impl Default for ProducerLimits {
     }
 }
 
-/// Where a batch was appended.
+/// A batch that is in the log, with the values of its acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remembered {
-    /// The number of its first record.
+    /// The sequence number of its first record.
     pub base_sequence: Sequence,
-    /// Its records.
+    /// Its number of records.
     pub count: u32,
     /// The offset of its first record.
     pub base_offset: Offset,
     /// When it was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leadership it was appended in.
+    /// The leader epoch in which it was appended.
     pub leader_epoch: LeaderEpoch,
-    /// The chain up to and including it.
+    /// The chain hash up to and including it.
     pub chain: Chain,
 }
 
 impl Remembered {
-    /// The offset after its last record: it is committed once the high watermark is there.
+    /// Returns the offset after its last record. It is committed once the high watermark reaches that.
     pub fn end(&self) -> Offset {
         Offset(self.base_offset.0 + u64::from(self.count))
     }
 }
 
-/// How to treat a batch of an unknown producer that does not begin at 0.
+/// How to treat an unknown producer's batch whose sequence does not start at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unknown {
-    /// It is refused: nobody knows whether it is in the log. So for native producers.
+    /// Reject it, because it may already be in the log. Used for native producers.
     Refused,
-    /// It is appended. So for Kafka's producers.
+    /// Append it. Used for Kafka's producers.
     Appended,
 }
 
-/// What is to be done with a batch.
+/// The result of checking a batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Append it.
     Append,
-    /// It is in the log already. It is answered as it was then, once it is committed.
+    /// It is already in the log. Repeat its acknowledgement once it is committed.
     Duplicate(Remembered),
-    /// It depends on what becomes of batches that are about to be appended: ask again after that.
+    /// The result depends on admitted batches that are not appended yet. Check again afterwards.
     Undecided,
 }
 
-/// Why a batch must not be appended. Whatever the reason, it was not appended by this request.
+/// Why a batch is rejected. In every case this request did not append it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceRefusal {
-    /// Its producer has gone on to a later epoch.
+    /// Its producer has a later epoch.
     #[error("producer {producer} is in epoch {current} now, the batch is of epoch {found}")]
     Fenced {
         /// The producer.
         producer: ProducerId,
-        /// Its epoch.
+        /// The producer's epoch.
         current: ProducerEpoch,
-        /// The batch's.
+        /// The batch's epoch.
         found: ProducerEpoch,
     },
-    /// The producer's earlier batches are not known here, so neither is whether this one is there already.
+    /// The producer is unknown, so the batch may be a duplicate.
     #[error("nothing is known of producer {producer}, whose batch begins with sequence {found}")]
     UnknownProducer {
         /// The producer.
         producer: ProducerId,
-        /// The batch's first number.
+        /// The batch's first sequence number.
         found: Sequence,
     },
-    /// The batch before it was refused for a reason that passes, and has not been sent again.
+    /// An earlier batch got a retriable error and has not been resent.
     #[error(
         "sequence {expected} of producer {producer} was refused before ({why}), and comes before {found}"
     )]
     Postponed {
         /// The producer.
         producer: ProducerId,
-        /// The first number of the refused batch.
+        /// The first sequence number of that earlier batch.
         expected: Sequence,
-        /// The batch's first number.
+        /// This batch's first sequence number.
         found: Sequence,
-        /// Why the earlier one was refused.
+        /// The earlier batch's error.
         why: ErrorCode,
     },
     /// Batches before it are missing.
@@ -150,32 +148,32 @@ pub enum SequenceRefusal {
     OutOfOrder {
         /// The producer.
         producer: ProducerId,
-        /// What comes next.
+        /// The next expected sequence number.
         expected: Sequence,
-        /// The batch's first number.
+        /// The batch's first sequence number.
         found: Sequence,
     },
-    /// It was appended, so long ago that where is not remembered any more.
+    /// It is a duplicate, but too old for its offset to be known.
     #[error(
         "sequence {found} of producer {producer} was appended before, and where is forgotten; {expected} comes next"
     )]
     Forgotten {
         /// The producer.
         producer: ProducerId,
-        /// What comes next.
+        /// The next expected sequence number.
         expected: Sequence,
-        /// The batch's first number.
+        /// The batch's first sequence number.
         found: Sequence,
     },
 }
 
-/// What a truncation left.
+/// The validity of the producer state after a truncation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Truncated {
-    /// What the log that is left tells.
+    /// It matches the remaining log.
     Exact,
-    /// More than was remembered of a producer was cut off: the state is to be built again from the log.
+    /// The truncation went beyond a producer's remembered batches. The state must be rebuilt from the log.
     Rebuild,
 }
 
@@ -184,20 +182,20 @@ pub enum Truncated {
 struct Producer {
     epoch: ProducerEpoch,
     next: Sequence,
-    /// Oldest first, their numbers without a gap up to `next`.
+    /// Oldest first, with consecutive sequence numbers up to `next`.
     batches: VecDeque<Remembered>,
     /// When its last batch was appended.
     appended_at: Timestamp,
 }
 
-/// What comes next of a producer once its batches that were admitted are appended.
+/// A producer's epoch and next sequence number once its admitted batches are appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Expected {
     epoch: ProducerEpoch,
     next: Sequence,
 }
 
-/// The first batch of a producer that was refused for a reason that passes.
+/// A producer's first batch that got a retriable error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Postponed {
     epoch: ProducerEpoch,
@@ -205,37 +203,37 @@ struct Postponed {
     why: ErrorCode,
 }
 
-/// A partition's producers.
+/// A partition's idempotent producer state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProducerStates {
     limits: ProducerLimits,
     producers: BTreeMap<ProducerId, Producer>,
-    /// Batches of all producers.
+    /// The number of batches over all producers.
     batches: usize,
-    /// Of producers with batches that were admitted and are not appended yet.
+    /// Producers with batches that are admitted but not appended yet.
     admitted: BTreeMap<ProducerId, Expected>,
-    /// Of producers whose next batch was refused for a reason that passes. Not stored.
+    /// Producers whose next batch got a retriable error. Not part of snapshots.
     postponed: BTreeMap<ProducerId, Postponed>,
 }
 
 impl ProducerStates {
-    /// No producers.
+    /// Creates an empty state.
     pub fn new(limits: ProducerLimits) -> ProducerStates {
         ProducerStates { limits, ..ProducerStates::default() }
     }
 
-    /// How many producers are known.
+    /// Returns the number of known producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// Whether none is known.
+    /// Returns whether no producer is known.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
 
-    /// Judges a batch that is to be appended after those admitted before it. What is admitted is either appended
-    /// ([`ProducerStates::appended`]) and then [settled](ProducerStates::settle), or was not appended and is only settled.
+    /// Checks a batch that would be appended after those already admitted. The caller then calls
+    /// [`ProducerStates::appended`] if the append succeeds, and [`ProducerStates::settle`] in any case.
     ///
     /// # Errors
     /// If the batch must not be appended.
@@ -245,7 +243,7 @@ impl ProducerStates {
             self.check_postponed(batch)?;
         }
         let judged = match self.admitted.get(&id) {
-            // Those before it may yet fail, and what they change is not known before they are in the log.
+            // The admitted batches may still fail, so only their direct successor can be decided now.
             Some(expected) => match judge(batch, *expected, None) {
                 Ok(Verdict::Append) => Ok(Verdict::Append),
                 _ => Ok(Verdict::Undecided),
@@ -267,7 +265,7 @@ impl ProducerStates {
         judged
     }
 
-    /// Remembers a batch that is refused for a reason that passes.
+    /// Records that a batch got a retriable error.
     pub fn postpone(&mut self, batch: &Numbering, why: ErrorCode) {
         let (id, epoch) = (batch.producer.id, batch.producer.epoch);
         let is_later = |known: &Postponed| {
@@ -292,8 +290,8 @@ impl ProducerStates {
         Err(SequenceRefusal::Postponed { producer, expected: known.sequence, found, why: known.why })
     }
 
-    /// Takes note of a frame at the end of the log, which holds `batch`: a leader's own, or one that a follower got. What
-    /// the log says counts, whatever would have been admitted here.
+    /// Records a frame with `batch` that was appended, on a leader or a follower. The log is authoritative,
+    /// even for a batch that `admit` would have rejected.
     pub fn appended(&mut self, batch: &Numbering, frame: &FrameHeader) {
         let id = batch.producer.id;
         self.postponed.remove(&id);
@@ -306,7 +304,7 @@ impl ProducerStates {
             batches: VecDeque::new(),
             appended_at: frame.append_time,
         });
-        // Frames that a snapshot knows of may be seen again after it.
+        // Replay may repeat frames that the snapshot covers.
         if producer.batches.back().is_some_and(|last| frame.base_offset < last.end()) {
             return;
         }
@@ -335,8 +333,7 @@ impl ProducerStates {
         }
     }
 
-    /// Takes note of a frame as it is stored: its header and its batch. Batches without numbers are none of this
-    /// partition's producers.
+    /// Records a stored frame, given its header and its batch. Batches without a producer id are ignored.
     pub fn replay(&mut self, frame: &FrameHeader, batch: &[u8]) {
         let header = BatchHeader::parse(batch);
         if let Ok(Some(numbering)) = header.and_then(|header| header.numbering()) {
@@ -344,12 +341,12 @@ impl ProducerStates {
         }
     }
 
-    /// What was admitted is appended or never will be.
+    /// Forgets the admitted batches, which are either appended by now or never will be.
     pub fn settle(&mut self) {
         self.admitted.clear();
     }
 
-    /// The log was cut off at this offset, the beginning of a frame.
+    /// Handles a truncation of the log at `to`, a frame boundary.
     pub fn truncate(&mut self, to: Offset) -> Truncated {
         let mut truncated = Truncated::Exact;
         self.producers.retain(|_, producer| {
@@ -358,7 +355,8 @@ impl ProducerStates {
                 lowest = Some(cut);
             }
             let Some(lowest) = lowest else {
-                // Nothing of it is remembered since an earlier cut: whether this one took more, the log alone tells.
+                // An earlier truncation removed all its remembered batches. Only the log shows whether this
+                // one removed more.
                 if producer.batches.is_empty() && producer.next != Sequence::ZERO {
                     truncated = Truncated::Rebuild;
                 }
@@ -372,21 +370,21 @@ impl ProducerStates {
             if !began_here && lowest.base_offset > to {
                 truncated = Truncated::Rebuild;
             }
-            // Who began with what was cut off was never here. One in a later epoch was, and is kept: what is left of its
-            // earlier epochs stays shut out.
+            // Forget a producer whose very first batch was removed. Keep one in a later epoch, so that its
+            // earlier epochs stay fenced.
             !(began_here && producer.epoch == ProducerEpoch::default())
         });
         self.count_batches();
         truncated
     }
 
-    /// Forgets what is too old at this time, which has to be right: a producer whose last append time is later than now wrote by a
-    /// wrong clock, and ages from now on.
+    /// Expires idle producers. `now` must be correct: a later append time came from a wrong clock, and that
+    /// producer ages from `now`.
     pub fn expire(&mut self, now: Timestamp) {
         self.expire_before(now, Offset(u64::MAX));
     }
 
-    /// The same for only those producers whose batches all lie before `end`.
+    /// Like [`ProducerStates::expire`], but only for producers whose batches all lie before `end`.
     pub fn expire_before(&mut self, now: Timestamp, end: Offset) {
         let ProducerLimits { idle_ms, expiry_ms, .. } = self.limits;
         self.producers.retain(|_, producer| {
@@ -405,7 +403,7 @@ impl ProducerStates {
         self.count_batches();
     }
 
-    /// Where this batch was appended, if it is remembered.
+    /// Returns where this batch was appended, if it is remembered.
     pub fn remembered(&self, batch: &Numbering) -> Option<&Remembered> {
         let known = self.producers.get(&batch.producer.id)?;
         if known.epoch != batch.producer.epoch {
@@ -418,7 +416,8 @@ impl ProducerStates {
         self.batches = self.producers.values().map(|known| known.batches.len()).sum();
     }
 
-    /// The producers, those that wrote longest ago first, by where in the log that was: clocks may have been wrong.
+    /// Returns the producers, least recently written first. The order is by offset, because clocks may have
+    /// been wrong.
     fn oldest_first(&self) -> Vec<ProducerId> {
         let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), Remembered::end);
         let mut all: Vec<_> = self.producers.iter().map(|(id, known)| (written_to(known), *id)).collect();
@@ -426,8 +425,8 @@ impl ProducerStates {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Removes the oldest producer if there are as many as allowed, and some more of many, so that not every new one has to look for
-    /// the oldest.
+    /// Evicts the oldest producer if the limit is reached, plus 1/64 of the limit, so that not every new
+    /// producer causes a sort.
     fn make_room_for_one(&mut self) {
         let limit = self.limits.producers;
         if self.producers.len() >= limit {
@@ -443,7 +442,7 @@ impl ProducerStates {
         }
     }
 
-    /// The oldest producers keep their last batch alone, until a quarter of all batches can be added.
+    /// Trims the oldest producers to their last batch, until a quarter of the batch limit is free.
     fn shorten_oldest(&mut self) {
         let enough = self.limits.batches / 4 * 3;
         for id in self.oldest_first() {
@@ -485,7 +484,7 @@ fn judge(
     }
 }
 
-/// The newest are asked for most.
+/// Searches newest first, because recent batches are resent most often.
 fn find<'a>(batches: &'a VecDeque<Remembered>, batch: &Numbering) -> Option<&'a Remembered> {
     batches
         .iter()

@@ -1,4 +1,4 @@
-//! The state as it is stored beside a log, so that a start need not read the whole log.
+//! The snapshot of the producer state that is stored beside a log, so that a start need not read the whole log.
 //!
 //! ```text
 //! 0   1           5
@@ -6,8 +6,8 @@
 //! | 1 | u32       | u64 u16    u32   i64       u8| u32    offset  time    epoch   32    |
 //! |   |           |                              |        u64     i64     u32           |
 //! ```
-//! Little-endian; producers by their ids, their batches oldest first. A batch's own number is not stored: numbers have no
-//! gap, so it follows from `next`. The storage seals the file and knows up to which offset it goes.
+//! Little-endian. Producers are sorted by id, and their batches oldest first. A batch's sequence number is not stored: sequences have no
+//! gaps, so it follows from `next`. Storage checksums the file and records the offset that it covers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,29 +22,29 @@ const PRODUCER_LEN: usize = 23;
 const BATCH_LEN: usize = 56;
 const WINDOW_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
-/// Most batches of all producers together that a snapshot has room for.
+/// Maximum batches in a snapshot, over all producers.
 pub(super) const BATCHES_MAX: usize =
     (limits::PRODUCER_SNAPSHOT_BYTES_MAX - HEAD_LEN - limits::PRODUCERS_PER_PARTITION * PRODUCER_LEN)
         / BATCH_LEN;
 
 const _: () = assert!(WINDOW_MAX <= u8::MAX as usize && 2 * limits::PRODUCERS_PER_PARTITION <= BATCHES_MAX);
 
-/// Bytes that are no snapshot. The state is built from the log then.
+/// Why a snapshot cannot be decoded. The state is then rebuilt from the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Fewer bytes than it says, or more.
+    /// It is too short or too long.
     #[error("the producers' snapshot has another length than it says")]
     Length,
-    /// Another version's.
+    /// It has an unknown version.
     #[error("the producers' snapshot has version {0}, expected {VERSION}")]
     Version(u8),
-    /// A value that none has.
+    /// A field has an invalid value.
     #[error("the producers' snapshot has an impossible {0}")]
     Field(&'static str),
 }
 
 impl ProducerStates {
-    /// The state as it is stored. What is admitted and not appended is not in the log, and not in here.
+    /// Encodes the state as a snapshot. Batches that are admitted but not appended are left out.
     pub fn encode(&self) -> Vec<u8> {
         let length = HEAD_LEN + self.producers.len() * PRODUCER_LEN + self.batches * BATCH_LEN;
         let mut out = Vec::with_capacity(length);
@@ -68,10 +68,10 @@ impl ProducerStates {
         out
     }
 
-    /// The state of a snapshot.
+    /// Decodes a snapshot.
     ///
     /// # Errors
-    /// If the bytes are none. Nothing is allocated that they do not fill.
+    /// If the bytes are not a valid snapshot. Allocation is bounded by their length.
     pub fn decode(bytes: &[u8], limits: ProducerLimits) -> Result<ProducerStates, SnapshotError> {
         let mut fields = Fields(bytes);
         let version = fields.take::<1>()?[0];
@@ -98,7 +98,7 @@ impl ProducerStates {
         Ok(states)
     }
 
-    /// Whoever wrote it may have been told to remember more.
+    /// Applies the limits, which may be lower than those of the snapshot's writer.
     fn keep_within_limits(&mut self) {
         let window = self.limits.window;
         for producer in self.producers.values_mut() {
@@ -161,7 +161,7 @@ fn number_backwards(batches: &mut VecDeque<Remembered>, next: Sequence) {
     }
 }
 
-/// Takes fixed-width fields off the front.
+/// Reads fixed-width fields from the front of a slice.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {

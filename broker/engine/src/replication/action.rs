@@ -1,4 +1,4 @@
-//! Everything that a leader, and a follower, can want done: by their owner, in the order given.
+//! The outputs of the leader and the follower. Their owner must run them in order.
 
 use std::fmt;
 
@@ -7,59 +7,59 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use super::epochs::EpochEnd;
 use super::progress::Progress;
 
-/// What a leader wants done.
+/// An output of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaderAction {
-    /// Publish the high watermark to readers, then answer what waits for it.
+    /// Publish the high watermark to readers, then send the acknowledgements that wait for it.
     AdvanceHighWatermark {
         /// The first offset not yet committed.
         to: Offset,
     },
-    /// Answer the request to follow that was just handled.
+    /// Respond to the follow request that was just handled.
     Answer(FollowAnswer),
-    /// Ask the controller for other in-sync replicas, and bring the outcome back.
+    /// Ask the controller to change the ISR, and feed the outcome back.
     Propose(Proposal),
-    /// Append and acknowledge nothing more in this leadership.
+    /// Append and acknowledge nothing more in this leader epoch.
     Resign {
-        /// Why.
+        /// The reason.
         why: ResignReason,
     },
 }
 
-/// The answer to a request to follow.
+/// The response to a follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowAnswer {
-    /// Everything from here on is sent: from the follower's end, or, if that is another offset, from where the follower
-    /// is to begin anew.
+    /// The leader sends frames from `from` on. If that is not the follower's log end, the follower must reset
+    /// its log to it.
     Accepted {
         /// The first offset sent.
         from: Offset,
     },
-    /// The logs part; the follower truncates and asks again.
+    /// The logs diverge. The follower truncates and asks again.
     Diverging(EpochEnd),
-    /// Not now.
+    /// The request is rejected for now.
     Refused(FollowRefusal),
 }
 
-/// Why a broker may not follow.
+/// Why a follow request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowRefusal {
-    /// The leadership is over.
+    /// The leader has resigned.
     NotLeader,
-    /// The follower believes in an older leadership.
+    /// The follower has an older leader epoch.
     OlderEpoch,
-    /// The follower knows of a newer leadership than this leader does.
+    /// The follower has a newer leader epoch.
     NewerEpoch,
-    /// The broker registered again since.
+    /// The follower's broker has registered again since.
     OlderBrokerEpoch,
-    /// The broker's registration is not known here yet.
+    /// The leader's metadata does not have the follower's broker epoch yet.
     NewerBrokerEpoch,
-    /// The broker does not hold the partition.
+    /// The broker is not a replica of the partition.
     NoReplica,
 }
 
 impl FollowRefusal {
-    /// The code that the follower is told.
+    /// Returns the error code for the follower.
     pub fn code(self) -> ErrorCode {
         match self {
             FollowRefusal::NotLeader | FollowRefusal::NewerEpoch => ErrorCode::NotLeader,
@@ -70,23 +70,23 @@ impl FollowRefusal {
     }
 }
 
-/// In-sync replicas that a leader asks for: a compare-and-set on the partition epoch.
+/// A leader's request to change the ISR: a compare-and-set on the partition epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// Told apart from the leader's other proposals by this.
+    /// Distinguishes it from the leader's other proposals.
     pub number: u64,
-    /// The leadership.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch that it is to follow.
+    /// The partition epoch that it expects.
     pub partition_epoch: u32,
-    /// The replicas, by number, each with the broker epoch that it was in when it caught up.
+    /// The new ISR, sorted by id, each with the broker epoch in which it caught up.
     pub in_sync: Vec<(BrokerId, u64)>,
 }
 
-/// Why a leader gives up.
+/// Why a leader resigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResignReason {
-    /// Its own log can not be trusted to keep what it is given.
+    /// A write or sync of its log failed.
     SyncFailed,
     /// Records of its own log are damaged.
     Damaged,
@@ -101,30 +101,31 @@ impl fmt::Display for ResignReason {
     }
 }
 
-/// What a follower wants done.
+/// An output of the follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerAction {
-    /// Ask the leader; answers to earlier requests are void.
+    /// Send a follow request. Responses to earlier ones must be dropped.
     Follow {
-        /// The leadership.
+        /// The leader epoch to follow.
         leader_epoch: LeaderEpoch,
-        /// The last leadership that the log knows; none if it has no record, or is to begin anew.
+        /// The last leader epoch in the log; `None` if the log is empty or will be reset.
         last_epoch: Option<LeaderEpoch>,
         /// The log end offset.
         end: Offset,
     },
-    /// Cut the log, and everything derived from it, at this offset or at the last frame's end before it.
+    /// Truncate the log, and all state derived from it, at this offset or at the frame boundary before it.
     Truncate {
-        /// The first offset that goes.
+        /// The first offset to remove.
         to: Offset,
-        /// Records go that were committed once: an unclean election, or a defect. To be logged, counted and shown.
+        /// Committed records are removed, after an unclean election or because of a bug. Must be logged and
+        /// counted.
         is_committed: bool,
     },
-    /// Drop the whole log and begin anew at this offset, which is the leader's log start.
+    /// Drop the whole log and continue at this offset, the leader's log start.
     Restart {
-        /// Log start, log end and high watermark from here on.
+        /// The new log start, log end and high watermark.
         at: Offset,
-        /// Records go that were committed once, and that the leader still has.
+        /// Committed records are removed, which the leader still has.
         is_committed: bool,
     },
     /// Publish the high watermark to readers.
@@ -132,20 +133,20 @@ pub enum FollowerAction {
         /// The first offset not yet committed.
         to: Offset,
     },
-    /// Delete what the leader does not keep any more.
+    /// Delete the records that the leader has deleted.
     AdvanceLogStart {
         /// The first offset to keep.
         to: Offset,
     },
-    /// Tell the leader how far the log is.
+    /// Report progress to the leader.
     Report(Progress),
-    /// Have the controller no longer count on this replica: what it holds can not be trusted.
+    /// Report this replica to the controller as suspect.
     Distrust,
-    /// Have the controller no longer count on the leader: it lacks what was committed.
+    /// Report the leader to the controller as suspect, because it lacks committed records.
     LeaderLacks {
-        /// The end of what it shares with this replica.
+        /// The end of its common prefix with this replica.
         from: Offset,
     },
-    /// Take nothing more, and tell the leader so.
+    /// Cancel the follow request.
     Unfollow,
 }

@@ -1,31 +1,31 @@
-//! How the histories of two replicas are compared: by where leaderships ended.
+//! Finds where two logs diverge, by comparing the end offsets of leader epochs.
 //!
-//! A leader epoch and an offset identify a record for ever, so two logs that know the same leadership are the same up to
-//! where it ended in the one in which it ended first.
+//! A leader epoch and an offset identify a record forever. So two logs that contain the same epoch are
+//! identical up to the lower of its two end offsets.
 
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
 /// A broker's request to follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Follow {
-    /// The broker.
+    /// The follower's id.
     pub follower: BrokerId,
-    /// Its registration.
+    /// Its broker epoch.
     pub broker_epoch: u64,
-    /// The leadership that it believes in.
+    /// The leader epoch in its metadata.
     pub leader_epoch: LeaderEpoch,
-    /// The last leadership that its log knows; none if it has no record.
+    /// The last leader epoch in its log; `None` if the log is empty.
     pub last_epoch: Option<LeaderEpoch>,
     /// Its log end offset.
     pub end: Offset,
-    /// The last leadership not after that one that the leader's own log knows, and where it ended there.
+    /// The leader's largest epoch that is not after `last_epoch`, and its end offset.
     pub known: Option<EpochEnd>,
 }
 
-/// Where a leadership ended in a log.
+/// The end offset of a leader epoch in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The leadership.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The offset after its last record.
     pub end: Offset,
@@ -34,21 +34,22 @@ pub struct EpochEnd {
 /// How a follower's log compares with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
-    /// It is the front of the leader's.
+    /// It is a prefix of the leader's.
     Prefix,
-    /// They part, and this is where they still agree at most.
+    /// They diverge, at this offset at the latest.
     Diverging(EpochEnd),
-    /// Nothing that it has can be compared: it is to begin anew at the leader's log start.
+    /// They cannot be compared. The follower must reset its log to the leader's log start.
     Unrelated,
 }
 
-/// The leader's part: compares the follower's end with what its own log knows of the follower's last leadership.
+/// Compares, on the leader, the follower's log end with the end of the follower's last epoch in the leader's
+/// log.
 pub(super) fn compare(follow: &Follow, log_start: Offset, log_end: Offset) -> Comparison {
     if follow.end < log_start {
         return Comparison::Unrelated;
     }
     match (follow.last_epoch, follow.known) {
-        // It has no record. What it will get first is the leader's.
+        // The follower has no records that could differ.
         (None, _) if follow.end <= log_end => Comparison::Prefix,
         (Some(last), Some(known)) if known.epoch == last && follow.end <= known.end => Comparison::Prefix,
         (Some(_), Some(known)) if known.end < log_start => Comparison::Unrelated,
@@ -57,10 +58,10 @@ pub(super) fn compare(follow: &Follow, log_start: Offset, log_end: Offset) -> Co
     }
 }
 
-/// The follower's part: the end of the longest front that it may share with the leader, whose log knows the leadership
-/// `leader`, where `own` is the last leadership not after it that its own log knows. `None`: it shares nothing.
+/// Returns, on the follower, the end of the longest prefix that it may share with the leader, or `None` if it
+/// shares nothing. `own` is its largest epoch that is not after `leader`'s.
 ///
-/// If the follower knows only an earlier leadership than the one asked about, it asks about that one next.
+/// If `own` is an earlier epoch, the next request asks about that one.
 pub(super) fn truncation_point(leader: EpochEnd, own: Option<EpochEnd>) -> Option<Offset> {
     own.map(|own| own.end.min(leader.end))
 }

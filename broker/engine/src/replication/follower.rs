@@ -5,12 +5,13 @@
 //!   Unlinked ───────► Asking ────────────────────────► Fetching
 //!      ▲               │  ▲ ▲                              │
 //!      │     diverging │  │ │ accepted elsewhere           │ frames do not fit
-//!      │               ▼  │ └──── Restarting ◄─────────────┘
+//!      │               ▼  │ └───── Resetting ◄─────────────┘
 //!   link down     Truncating
 //! ```
-//! A leader that lacks what was committed is not followed: it is reported, and asked again later. A damaged replica checks that too,
-//! in the phase `Comparing`, before it resets its log.
-//! It truncates before it appends or publishes anything in a new leadership: only `Fetching` does either.
+//! Only `Fetching` appends or publishes, so the follower always truncates first in a new leader epoch.
+//!
+//! A leader that lacks committed records is not followed: the follower reports it and asks again later. A damaged replica makes the same
+//! check, in the phase `Comparing`, before it resets its log.
 
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{LeaderEpoch, Offset, limits};
@@ -23,33 +24,34 @@ use crate::Time;
 use crate::machine::Reactive;
 use crate::mutant::{self, Mutant};
 
-/// What following starts with.
+/// The initial state of a [`Follower`].
 #[derive(Debug, Clone, Copy)]
 pub struct FollowerStart {
-    /// The leadership that is followed.
+    /// The leader epoch to follow.
     pub leader_epoch: LeaderEpoch,
-    /// The last leadership that the log knows.
+    /// The last leader epoch in the log.
     pub last_epoch: Option<LeaderEpoch>,
     /// When a batch counts as safe.
     pub sync: Sync,
     /// The log start offset.
     pub log_start: Offset,
-    /// The high watermark as far as it was known before.
+    /// The last known high watermark.
     pub high_watermark: Offset,
-    /// How far the log is.
+    /// The log end and the durable end.
     pub ends: Progress,
-    /// Whether the metadata counts on this replica: it is in sync, eligible to lead, or a witness.
+    /// Whether the controller counts on this replica: it is in sync, eligible to lead, or a witness.
     pub is_counted: bool,
-    /// Whether what is in the log can not be trusted: it begins anew, once nobody counts on it.
+    /// Whether the log is damaged or failed. It is reset once the controller no longer counts on the replica.
     pub is_damaged: bool,
-    /// What was committed before this leadership is void where the leader lacks it: that one was elected all the same.
+    /// Committed records from before this leader epoch may be discarded if the leader lacks them, because of
+    /// an unclean election.
     pub void_before: LeaderEpoch,
 }
 
-/// The reactive machine that makes a replica the same as its leader's.
+/// The state machine that keeps a replica identical to its leader's.
 ///
-/// Holds at all times: log start ≤ high watermark ≤ log end, durable end ≤ log end. The high watermark never goes back
-/// but by a restart of the log.
+/// Invariants: log start ≤ high watermark ≤ log end, and durable end ≤ log end. The high watermark goes back
+/// only when the log is reset or truncated after an unclean election.
 #[derive(Debug, Clone)]
 pub struct Follower {
     leader_epoch: LeaderEpoch,
@@ -60,18 +62,18 @@ pub struct Follower {
     ends: Progress,
     is_counted: bool,
     reset: Reset,
-    /// The controller was told that nobody is to count on this replica.
+    /// The replica was reported to the controller as suspect.
     is_distrusted: bool,
     phase: Phase,
     is_linked: bool,
-    /// With a rule left out: where to cut once the leader's high watermark was published.
+    /// Only for a mutant: where to truncate after the leader's high watermark was published.
     cut_later: Option<Offset>,
-    /// As last told to the leader.
+    /// The progress last reported to the leader.
     reported: Option<Progress>,
-    /// Asks again then.
+    /// When to repeat the follow request.
     retry_at: Option<Time>,
     has_failed: bool,
-    /// Where the leader's log started when it last accepted this replica.
+    /// The leader's log start offset when it last accepted this replica.
     leader_start: Option<Offset>,
     /// Where the log was last reset.
     reset_at: Option<Offset>,
@@ -88,28 +90,29 @@ enum Reset {
     Due,
 }
 
-/// What it does at the moment.
+/// The state of the follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The leader can not be reached, or refused.
+    /// The leader is unreachable, or rejected the request.
     Waiting,
-    /// It asked to follow and has no answer.
+    /// The request was sent and has no response yet.
     Asking,
-    /// It asked with the end of a damaged log, only to learn whether the leader has all that is committed in it.
+    /// The request was sent with the end of a damaged log, only to check that the leader has the log's
+    /// committed records.
     Comparing,
-    /// The log is being cut; then it asks again.
+    /// The log is being truncated. A new request follows.
     Truncating,
-    /// The log is being dropped; then it asks again.
+    /// The log is being reset. A new request follows.
     Restarting,
-    /// What comes is appended.
+    /// Incoming frames are appended.
     Fetching,
 }
 
 impl Follower {
-    /// Begins to follow, as soon as the leader can be reached.
+    /// Starts following. The request is sent once the leader is reachable.
     ///
     /// # Panics
-    /// If its positions contradict each other.
+    /// If the offsets violate the invariants.
     pub fn start(start: FollowerStart, actions: &mut Vec<FollowerAction>) -> Follower {
         let mut follower = Follower {
             leader_epoch: start.leader_epoch,
@@ -139,33 +142,34 @@ impl Follower {
         follower
     }
 
-    /// The leadership that is followed.
+    /// Returns the leader epoch that is followed.
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }
 
-    /// The first offset not yet committed, as far as is known here.
+    /// Returns the high watermark known to this replica.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// How far the log is.
+    /// Returns the log end and the durable end.
     pub fn ends(&self) -> Progress {
         self.ends
     }
 
-    /// Whether frames that the leader sends are appended.
+    /// Returns whether the leader's frames are appended.
     pub fn is_fetching(&self) -> bool {
         self.phase == Phase::Fetching
     }
 
-    /// Whether the log is being cut or dropped: nothing else may be done to it.
+    /// Returns whether the log is being truncated or reset. Nothing else may be done to it meanwhile.
     pub fn is_cutting(&self) -> bool {
         matches!(self.phase, Phase::Truncating | Phase::Restarting)
     }
 
-    /// Whether the leader's frames may have another chain although the logs have not diverged: all of this log lies before the
-    /// leader's. A leader that copied an empty log has never seen the chain, and starts a new one.
+    /// Returns whether the leader's frames may have another chain although the logs have not diverged. That
+    /// happens if this log ends where the leader's starts: a leader that copied an empty log has never seen
+    /// the chain, and starts a new one.
     pub fn may_meet_new_chain(&self) -> bool {
         let end = Some(self.ends.log_end);
         self.leader_start == end && self.reset_at != end && !mutant::is_on(Mutant::ResetForNewChain)
@@ -186,7 +190,8 @@ impl Follower {
         actions.push(FollowerAction::Follow { leader_epoch: self.leader_epoch, last_epoch, end });
     }
 
-    /// Requires a comparison with the leader before a damaged log is reset, unless this leader has accepted it already or nothing in it is committed.
+    /// Schedules the reset of a damaged log. It is compared with the leader's first, unless this leader has
+    /// already accepted it or it has no committed records.
     fn require_comparison(&mut self) {
         self.reset = match self.leader_start.is_none() && self.is_to_keep(self.log_start) {
             true => Reset::AfterComparison(self.last_epoch, self.ends.log_end),
@@ -206,7 +211,7 @@ impl Follower {
         self.ask(actions);
     }
 
-    /// Has the controller no longer count on this replica, until it caught up again.
+    /// Reports the replica as suspect, so that the controller does not count on it until it has caught up.
     fn distrust(&mut self, actions: &mut Vec<FollowerAction>) {
         if self.is_counted && !self.is_distrusted {
             self.is_distrusted = true;
@@ -214,14 +219,14 @@ impl Follower {
         }
     }
 
-    /// Whether committed records of this log lie behind the end of what the leader shares with it, and nobody decided to do
-    /// without them.
+    /// Returns whether this log has committed records after `shared`, the end of its common prefix with the
+    /// leader, that may not be discarded.
     fn is_to_keep(&self, shared: Offset) -> bool {
         let is_void = self.last_epoch.is_none_or(|last| last < self.void_before);
         shared < self.high_watermark && !is_void && !mutant::is_on(Mutant::KeepCommitted)
     }
 
-    /// Keeps the log as it is, and follows no leader that lacks what is in it.
+    /// Keeps the log unchanged, and reports the leader that lacks its committed records.
     fn keep(&mut self, now: Time, shared: Offset, actions: &mut Vec<FollowerAction>) {
         self.phase = Phase::Waiting;
         self.retry_at = Some(now + limits::LACKING_LEADER_RETRY_INTERVAL);
@@ -241,8 +246,8 @@ impl Follower {
             return;
         }
         if self.needs_reset() && self.is_counted {
-            // While somebody counts on what it has, nothing of it is dropped. By having asked with nothing it has its
-            // leader know, which would have it taken in again at once for what it said before.
+            // Nothing is dropped while the controller counts on the replica. The request from offset 0 has
+            // cleared its progress on the leader, which would otherwise add it to the ISR again at once.
             self.phase = Phase::Waiting;
             actions.push(FollowerAction::Unfollow);
             self.distrust(actions);
@@ -270,7 +275,7 @@ impl Follower {
             self.keep(now, from, actions);
             return;
         }
-        // All of it lies before the leader's log, and what was not known to be committed never may have been.
+        // The whole log lies before the leader's, and records not known to be committed may never have been.
         let is_dubious = from == log_start && self.high_watermark < from;
         if self.needs_reset() || from != self.ends.log_end || is_dubious {
             self.restart(from, actions);
@@ -294,7 +299,7 @@ impl Follower {
             return;
         }
         let shared = truncation_point(leader, own).filter(|to| *to >= self.log_start);
-        // Without a shared leadership the leader has no record of this log.
+        // Without a common leader epoch, the leader has no record of this log.
         let shared_end = shared.unwrap_or(self.log_start);
         if self.is_to_keep(shared_end) {
             self.keep(now, shared_end, actions);
@@ -315,14 +320,14 @@ impl Follower {
                 self.phase = Phase::Truncating;
                 actions.push(FollowerAction::Truncate { to, is_committed: to < self.high_watermark });
             }
-            // They share nothing: the leader's whole log is asked for.
+            // The logs share nothing, so fetch the leader's whole log.
             None => self.begin_anew(actions),
         }
     }
 
     fn restart(&mut self, at: Offset, actions: &mut Vec<FollowerAction>) {
         self.phase = Phase::Restarting;
-        // What lies before the leader's log start is gone everywhere.
+        // Records before the leader's log start are deleted everywhere.
         let is_committed = self.high_watermark > at;
         actions.push(FollowerAction::Restart { at, is_committed });
     }
@@ -342,7 +347,7 @@ impl Follower {
         }
     }
 
-    /// Tells the leader what it did not know, once that counts for what is committed.
+    /// Reports progress to the leader if the safe end has advanced.
     fn report(&mut self, actions: &mut Vec<FollowerAction>) {
         if self.phase != Phase::Fetching {
             return;
@@ -357,7 +362,7 @@ impl Follower {
     fn cut(&mut self, ends: Progress, last_epoch: Option<LeaderEpoch>, actions: &mut Vec<FollowerAction>) {
         self.ends = ends;
         self.last_epoch = last_epoch;
-        // An unclean cut takes what was committed with it.
+        // A truncation after an unclean election removes committed records.
         self.high_watermark = self.high_watermark.min(ends.log_end);
         self.ask(actions);
     }
@@ -462,7 +467,8 @@ impl Reactive for Follower {
                 self.sync = sync;
                 self.void_before = void_before;
                 self.is_counted = is_counted;
-                // Whoever counts on it by now may do so again: what was between is not always seen.
+                // The replica may have left and rejoined the ISR between two updates, so it may need another
+                // report.
                 self.is_distrusted = false;
                 if self.needs_reset() && self.phase == Phase::Waiting {
                     self.distrust(actions);

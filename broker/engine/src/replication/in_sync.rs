@@ -1,4 +1,4 @@
-//! How far each follower is behind, in time: who leaves the in-sync replicas, and when.
+//! Measures each follower's lag in time, which decides when it leaves the ISR.
 
 use std::time::Duration;
 
@@ -8,22 +8,22 @@ use quire_protocol::topic_config::Sync;
 use super::progress::Progress;
 use crate::Time;
 
-/// What a leader knows of another replica.
+/// A leader's state for one follower.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub(super) progress: Progress,
-    /// The registration that it followed under in this leadership; `None` if it has not followed.
+    /// The broker epoch of its follow request in this leader epoch; `None` if it has not followed.
     pub(super) followed_as: Option<u64>,
-    /// Whether it told how far it is since it last asked to follow.
+    /// It has reported progress since its last follow request.
     pub(super) has_reported: bool,
     lag: Lag,
 }
 
-/// How long ago a follower had everything that the leader had then.
+/// Tracks when a follower last had everything that the leader had at the time: `caught_up_at`.
 ///
-/// It had at `caught_up_at`. While it has not now, `mark` is an end that the leader had at a later time: once the
-/// follower reaches it, that is when it was caught up. So no history of ends has to be kept, and a follower that is
-/// always less than half of the time allowed behind is never taken for a lagging one.
+/// While the follower is behind, `mark` is the leader's log end at a later time. When the follower reaches
+/// it, that time becomes `caught_up_at`. So no history of log ends is needed, and a follower that is always
+/// less than half the allowed lag behind never counts as lagging.
 #[derive(Debug, Clone, Copy)]
 struct Lag {
     caught_up_at: Time,
@@ -37,7 +37,7 @@ struct Mark {
 }
 
 impl Peer {
-    /// Nothing is known of it yet: it has the time that a lagging follower has to show that it is there.
+    /// Creates the state of a follower that has not followed yet. It has the allowed lag time to do so.
     pub(super) fn unknown(now: Time, log_end: Offset) -> Peer {
         Peer {
             progress: Progress::default(),
@@ -47,14 +47,14 @@ impl Peer {
         }
     }
 
-    /// The leader is about to have more than before.
+    /// Handles an append to the leader's log.
     pub(super) fn log_grew(&mut self, now: Time, end: Offset) {
         if self.lag.mark.is_none() {
             self.lag = Lag { caught_up_at: now, mark: Some(Mark { at: now, end }) };
         }
     }
 
-    /// Its progress, or what counts as safe, changed.
+    /// Updates the lag after the follower's progress or the `sync` setting changed.
     pub(super) fn measure(&mut self, now: Time, sync: Sync, log_end: Offset) {
         let safe_end = self.progress.safe_end(sync);
         if self.followed_as.is_some() && safe_end >= log_end {
@@ -70,7 +70,8 @@ impl Peer {
         self.lag.mark = Some(Mark { at: now, end: log_end });
     }
 
-    /// From when on it is lagging, if nothing comes from it before; `None` while it has everything.
+    /// Returns when the follower starts to count as lagging unless it makes progress; `None` while it is
+    /// caught up.
     pub(super) fn lags_at(&self, lag_max: Duration) -> Option<Time> {
         self.lag.mark.map(|_| self.lag.caught_up_at + lag_max)
     }
@@ -114,7 +115,7 @@ mod tests {
     #[test]
     fn a_follower_that_is_always_a_little_behind_stays() {
         let mut peer = caught_up();
-        // Ten records every 10 ms, of which it has all but the last ten.
+        // The leader appends ten records every 10 ms, and the follower has all but the last ten.
         for round in 1..100 {
             let now = 10 * round;
             peer.log_grew(at(now), Offset(10 + now));

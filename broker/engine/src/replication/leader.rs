@@ -17,39 +17,39 @@ use crate::Time;
 use crate::machine::Reactive;
 use crate::mutant::{self, Mutant};
 
-/// What a leadership starts with.
+/// The initial state of a [`Leader`].
 #[derive(Debug, Clone)]
 pub struct LeaderStart<'a> {
-    /// The leader itself.
+    /// The leader's id.
     pub broker: BrokerId,
-    /// The leadership.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The replicas, as the metadata has them.
+    /// The replicas and the ISR.
     pub membership: Membership,
     /// The topic's settings.
     pub config: &'a TopicConfig,
-    /// A follower further behind than this leaves the in-sync replicas.
+    /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
     /// The log start offset.
     pub log_start: Offset,
-    /// The high watermark as far as it was known before.
+    /// The last known high watermark.
     pub high_watermark: Offset,
-    /// How far the leader's own log is. Its end is where the leadership starts.
+    /// The ends of the leader's log. The leader epoch starts at its log end.
     pub local: Progress,
 }
 
-/// The reactive machine that decides when records are committed, and who is in sync.
+/// The state machine that advances the high watermark and proposes ISR changes.
 ///
-/// Holds at all times: log start ≤ high watermark ≤ log end, durable end ≤ log end, and none of the high watermark and
-/// the ends ever goes back.
+/// Invariants: log start ≤ high watermark ≤ log end, and durable end ≤ log end. The high watermark and the
+/// ends never go back.
 ///
-/// What is committed is safe on the *maximal* in-sync replicas: those committed and those of every proposal that may
-/// have been, or may yet be, taken. So whoever the controller picks as the next leader has it.
+/// Committed records are safe on the *maximal* ISR: the committed ISR plus the members of every proposal that
+/// may have been applied or may still be. So every replica that the controller can elect has them.
 #[derive(Debug, Clone)]
 pub struct Leader {
     broker: BrokerId,
     leader_epoch: LeaderEpoch,
-    /// The log end when the leadership began.
+    /// The log end at the start of the leader epoch.
     epoch_start: Offset,
     rule: CommitRule,
     replica_lag: Duration,
@@ -57,13 +57,13 @@ pub struct Leader {
     /// The other replicas.
     peers: BTreeMap<BrokerId, Peer>,
     membership: Membership,
-    /// Asked for, and not answered.
+    /// The proposal in flight.
     proposal: Option<Proposal>,
-    /// Replicas of proposals for the current partition epoch whose outcome is unknown: until that epoch is over, they
-    /// may be in sync as far as the controller is concerned.
+    /// Members of proposals with an unknown outcome. The controller may have them in the ISR until the
+    /// partition epoch changes.
     unresolved: BTreeSet<BrokerId>,
     proposals: u64,
-    /// Nothing is proposed before.
+    /// No proposal is sent before this time.
     propose_after: Option<Time>,
     log_start: Offset,
     high_watermark: Offset,
@@ -71,10 +71,10 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Begins a leadership. What is already safe everywhere is committed at once.
+    /// Starts leading. Records that are already safe on every in-sync replica are committed at once.
     ///
     /// # Panics
-    /// If the leader is not in sync with itself, or its positions contradict each other.
+    /// If the leader is not in the ISR, or its offsets violate the invariants.
     pub fn start(now: Time, start: LeaderStart<'_>, actions: &mut Vec<LeaderAction>) -> Leader {
         assert!(start.membership.in_sync.contains(&start.broker), "a leader is one of the in-sync replicas");
         let mut leader = Leader {
@@ -103,7 +103,7 @@ impl Leader {
         leader
     }
 
-    /// The bug that a new leadership begins with what followers said in an earlier one.
+    /// Injects a bug for mutants: keeps the followers' progress from an earlier leader epoch.
     #[cfg(feature = "mutants")]
     pub fn keep_progress_of(&mut self, earlier: &Leader) {
         for (id, peer) in &mut self.peers {
@@ -113,48 +113,50 @@ impl Leader {
         }
     }
 
-    /// The leadership.
+    /// Returns the leader epoch.
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }
 
-    /// The first offset not yet committed, as far as this leader knows.
+    /// Returns the high watermark.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Whether the high watermark has reached what was there when the leadership began. Before that the last leader may
-    /// have shown readers more than is known here: none is to be told where the log ends, or that it lies beyond it.
+    /// Returns whether the high watermark has reached the start of the leader epoch. Until then the previous
+    /// leader may have exposed a higher one, so readers must get neither the end offset nor an out-of-range
+    /// error beyond it.
     pub fn is_settled(&self) -> bool {
         self.high_watermark >= self.epoch_start
     }
 
-    /// Whether enough replicas are in sync for anything to be committed.
+    /// Returns whether the ISR is large enough to commit.
     pub fn has_enough_replicas(&self) -> bool {
         self.membership.in_sync.len() >= self.membership.min_in_sync(self.rule.min_insync_replicas)
     }
 
-    /// The replicas that are in sync, as committed.
+    /// Returns the committed ISR.
     pub fn in_sync(&self) -> &BTreeSet<BrokerId> {
         &self.membership.in_sync
     }
 
-    /// The partition as committed, as far as this leader knows.
+    /// Returns the latest committed membership known to this leader.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The end of what the leader itself holds safely: what `acks = leader` waits for.
+    /// Returns the end of what is safe on the leader, which `acks = leader` waits for.
     pub fn safe_end(&self) -> Offset {
         self.local.safe_end(self.rule.sync)
     }
 
-    /// Whether its batches are acknowledged from the disk, or from the page cache.
+    /// Returns whether batches are acknowledged from the disk or from the page cache.
     pub fn sync(&self) -> Sync {
         self.rule.sync
     }
 
-    /// The end of what every replica has on disk, in sync or not: zero while one of them did not follow in this leadership.
+    /// Returns the lowest durable end of all replicas, in sync or not. It is zero until each has followed in
+    /// this leader epoch.
     pub fn end_on_every_disk(&self) -> Offset {
         let replicas = self.membership.replicas.keys();
         let ends =
@@ -162,14 +164,15 @@ impl Leader {
         ends.min().unwrap_or(Offset::ZERO)
     }
 
-    /// How many in-sync replicas have everything before `end` on disk.
+    /// Returns how many in-sync replicas have synced everything before `end`.
     pub fn replicas_on_disk(&self, end: Offset) -> u32 {
         let on_disk =
             |id: &&BrokerId| self.progress_of(**id).is_some_and(|progress| progress.durable_end >= end);
         self.membership.in_sync.iter().filter(on_disk).count() as u32
     }
 
-    /// How far a replica is, if it is the leader or followed in this leadership under its current registration.
+    /// Returns a replica's progress, if it is the leader or has followed in this leader epoch with its
+    /// current broker epoch.
     pub fn progress_of(&self, id: BrokerId) -> Option<Progress> {
         if id == self.broker {
             return Some(self.local);
@@ -187,7 +190,7 @@ impl Leader {
         self.progress_of(id).map(|progress| progress.safe_end(self.rule.sync))
     }
 
-    /// Everyone who is in sync, or may be as far as the controller is concerned.
+    /// Returns every replica that the controller has or may have in the ISR.
     fn maximal_in_sync(&self) -> BTreeSet<BrokerId> {
         let mut maximal = self.membership.in_sync.clone();
         if !mutant::is_on(Mutant::MaximalIsr) {
@@ -216,14 +219,15 @@ impl Leader {
         }
         let (from, kept) = match compare(follow, self.log_start, self.local.log_end) {
             Comparison::Prefix => (follow.end, follow.end),
-            // It has none of this log until it tells, having begun anew there.
+            // The follower has none of this log until it has reset its own and reports progress.
             Comparison::Unrelated => (self.log_start, Offset::ZERO),
             Comparison::Diverging(at) => return FollowAnswer::Diverging(at),
         };
         let current = self.broker_epoch(follow.follower);
         let log_end = self.local.log_end;
         let peer = self.peers.entry(follow.follower).or_insert_with(|| Peer::unknown(now, log_end));
-        // What it has on disk it tells itself: it may have been cut and have grown again since it last did.
+        // Wait for a new report of the durable end: the follower may have truncated and appended since its
+        // last one.
         let durable_end = match mutant::is_on(Mutant::ProgressReset) {
             true => peer.progress.durable_end.min(kept),
             false => Offset::ZERO,
@@ -259,7 +263,7 @@ impl Leader {
         }
     }
 
-    /// Progress that a follower reports never goes back within one following.
+    /// Handles a progress report. Progress never goes back within one follow request.
     fn progressed(&mut self, now: Time, follower: BrokerId, broker_epoch: u64, ends: Progress) {
         let (sync, log_end) = (self.rule.sync, self.local.log_end);
         let Some(peer) = self.peers.get_mut(&follower) else { return };
@@ -275,17 +279,17 @@ impl Leader {
     }
 
     fn answered(&mut self, now: Time, number: u64, outcome: ProposalOutcome) {
-        // Late: what it was about is resolved.
+        // Ignore a late response: a newer partition epoch has resolved its proposal.
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.number == number) else { return };
         match outcome {
             ProposalOutcome::Taken(membership) => {
                 if membership.partition_epoch <= proposal.partition_epoch {
-                    // Nothing is settled by that; not to be asked again at once.
+                    // Nothing changed, so back off before the next proposal.
                     self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL);
                 }
                 self.adopt(now, membership);
             }
-            // As far as this one goes; another that was lost may still be taken.
+            // This resolves only this proposal. An earlier one with an unknown outcome may still be applied.
             ProposalOutcome::Refused => self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL),
             ProposalOutcome::Unknown => {
                 self.unresolved.extend(proposal.in_sync.iter().map(|(id, _)| *id));
@@ -294,8 +298,8 @@ impl Leader {
         }
     }
 
-    /// Follows the metadata. A later partition epoch resolves every proposal made for an earlier one: it was what was
-    /// taken, or never will be.
+    /// Applies new metadata. A later partition epoch resolves every earlier proposal: it was either applied
+    /// or never will be.
     fn adopt(&mut self, now: Time, membership: Membership) {
         match membership.partition_epoch.cmp(&self.membership.partition_epoch) {
             Ordering::Less => return,
@@ -310,7 +314,7 @@ impl Leader {
         let log_end = self.local.log_end;
         for (id, replica) in &self.membership.replicas {
             let known = earlier.replicas.get(id).map(|replica| replica.broker_epoch);
-            // It restarted: what it said before is void until it follows again.
+            // The follower restarted, so its progress is invalid until it follows again.
             if known.is_some_and(|known| known != replica.broker_epoch)
                 && let Some(peer) = self.peers.get_mut(id)
                 && peer.followed_as != Some(replica.broker_epoch)
@@ -329,7 +333,7 @@ impl Leader {
         self.peers.retain(|id, _| self.membership.replicas.contains_key(id));
     }
 
-    /// Asks for other in-sync replicas if some lag or some caught up. One proposal at a time.
+    /// Proposes an ISR change if followers lag or have caught up. One proposal is in flight at a time.
     fn review(&mut self, now: Time, actions: &mut Vec<LeaderAction>) {
         if self.has_resigned || self.proposal.is_some() || self.propose_after.is_some_and(|after| now < after)
         {
@@ -337,7 +341,8 @@ impl Leader {
         }
         self.propose_after = None;
         let wanted = self.wanted_in_sync(now);
-        // A proposal of unknown outcome holds commits back until one for the same partition epoch is answered.
+        // A proposal with an unknown outcome holds commits back until one for the same partition epoch gets a
+        // response.
         if wanted == self.membership.in_sync && self.unresolved.is_empty() {
             return;
         }
@@ -360,8 +365,8 @@ impl Leader {
         let is_lagging = |id: &BrokerId| {
             self.peers.get(id).and_then(|peer| peer.lags_at(self.replica_lag)).is_some_and(|at| at <= now)
         };
-        // Whoever would have to leave again at once does not join: where too few are in sync the high watermark stands
-        // still, and a follower that is gone may well have everything before it.
+        // A lagging follower does not join. While the ISR is too small the high watermark stands still, so
+        // even a dead follower may have reached it.
         let is_wanted = |id: &&BrokerId| {
             let is_in_sync = self.membership.in_sync.contains(*id);
             **id == self.broker || !is_lagging(id) && (is_in_sync || self.may_join(**id))
@@ -369,10 +374,14 @@ impl Leader {
         self.membership.replicas.keys().filter(is_wanted).copied().collect()
     }
 
-    /// Five conditions besides that it is not lagging, each needed: it followed in this leadership, its registration is current and
-    /// not fenced, it has everything that is committed, and everything that was there when the leadership began, some of which may
-    /// have been committed without this leader's knowing. And it told how far it is: a follower that knows of more committed records
-    /// than this leader has does not, and reports the leader.
+    /// Returns whether a follower that is not lagging may join the ISR. Each condition is needed:
+    /// - It has followed in this leader epoch.
+    /// - Its broker epoch is current, and it is eligible.
+    /// - It has reached the high watermark.
+    /// - It has reached the start of the leader epoch, because an earlier leader may have committed up to
+    ///   there.
+    /// - It has reported progress. A follower with committed records that this leader lacks does not, and
+    ///   reports the leader instead.
     fn may_join(&self, id: BrokerId) -> bool {
         let Some(safe_end) = self.safe_end_of(id) else { return false };
         let is_eligible = self.membership.replicas.get(&id).is_some_and(|replica| replica.is_eligible);
@@ -460,7 +469,7 @@ impl Reactive for Leader {
         let lagging = self.membership.in_sync.iter().filter_map(|id| self.peers.get(id));
         let lags_at = lagging.filter_map(|peer| peer.lags_at(self.replica_lag)).min();
         match self.propose_after {
-            // Whatever lags, or whoever caught up: it is looked at then.
+            // Lagging and caught-up followers are both reviewed after the backoff.
             Some(after) => Some(after),
             None => lags_at,
         }

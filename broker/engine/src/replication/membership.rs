@@ -1,31 +1,31 @@
-//! What the metadata says of a partition, as far as its leader has to know.
+//! The metadata that a leader needs about its partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::BrokerId;
 
-/// A partition's replicas, as committed.
+/// A partition's committed replicas and ISR.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
-    /// Counts every change of leader or in-sync replicas.
+    /// Increases with every change of the leader or the ISR.
     pub partition_epoch: u32,
     /// The brokers that hold the partition, those being added included.
     pub replicas: BTreeMap<BrokerId, Replica>,
-    /// The replicas in sync, the leader among them.
+    /// The ISR, including the leader.
     pub in_sync: BTreeSet<BrokerId>,
 }
 
-/// What the metadata says of the broker that holds a replica.
+/// The metadata of a replica's broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replica {
-    /// Counts the broker's registrations.
+    /// Increases with every registration of the broker.
     pub broker_epoch: u64,
-    /// Whether it may be counted among the in-sync replicas: it is not fenced, and does not wait for a witness.
+    /// Whether it may join the ISR: it is not fenced, and does not wait for a witness.
     pub is_eligible: bool,
 }
 
 impl Membership {
-    /// A partition of one replica, in sync with itself.
+    /// Creates the membership of a partition with one replica.
     pub fn alone(broker: BrokerId, broker_epoch: u64) -> Membership {
         Membership {
             partition_epoch: 0,
@@ -34,7 +34,7 @@ impl Membership {
         }
     }
 
-    /// How many replicas must be in sync for anything to be committed: never more than there are.
+    /// Returns the minimum ISR size for committing, capped at the number of replicas.
     pub fn min_in_sync(&self, configured: u32) -> usize {
         (configured as usize).min(self.replicas.len())
     }

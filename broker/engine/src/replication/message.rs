@@ -1,4 +1,4 @@
-//! Everything that can happen to a leader, and to a follower. Ends are exclusive: the first offset that is not there yet.
+//! The inputs of the leader and the follower. End offsets are exclusive.
 
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
@@ -7,22 +7,22 @@ use super::epochs::{EpochEnd, Follow};
 use super::membership::Membership;
 use super::progress::Progress;
 
-/// What a leader is told.
+/// An input to the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaderInput {
-    /// Its own log was appended to.
+    /// Batches were appended to the leader's log.
     Appended {
         /// The log end offset.
         end: Offset,
     },
-    /// A sync of its own log succeeded.
+    /// A sync of the leader's log succeeded.
     LocalDurable {
         /// The end of what the sync covered.
         end: Offset,
     },
-    /// A write or a sync of its own log failed: what is on disk is unknown.
+    /// A write or sync of the leader's log failed, so its contents on disk are unknown.
     SyncFailed,
-    /// Records of its own log that were on disk are damaged.
+    /// Records in the leader's log are damaged.
     Damaged,
     /// Old segments were deleted.
     Trimmed {
@@ -31,71 +31,71 @@ pub enum LeaderInput {
     },
     /// A broker asks to follow.
     Follow(Follow),
-    /// A follower tells how far it is.
+    /// A follower reports its progress.
     Progress {
         /// The follower.
         follower: BrokerId,
-        /// The registration that it followed under.
+        /// The broker epoch of its follow request.
         broker_epoch: u64,
-        /// Its ends.
+        /// Its log end and durable end.
         ends: Progress,
     },
-    /// The controller answered a proposal, or did not.
+    /// A proposal finished or timed out.
     ProposalAnswered {
         /// The proposal's number.
         number: u64,
-        /// What became of it.
+        /// Its outcome.
         outcome: ProposalOutcome,
     },
     /// The metadata or the topic's settings changed.
     Reconfigured {
-        /// The partition's replicas; an older one than is known changes nothing.
+        /// The replicas and the ISR. Ignored if its partition epoch is older than the known one.
         membership: Membership,
         /// When a batch counts as safe.
         sync: Sync,
-        /// Replicas that must be in sync for anything to be committed.
+        /// The minimum ISR size for committing.
         min_insync_replicas: u32,
     },
-    /// Its deadline has come.
+    /// The deadline has passed.
     TimePassed,
 }
 
-/// What became of a proposal to change the in-sync replicas.
+/// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalOutcome {
-    /// It was taken; this is what holds now.
+    /// It was accepted. Holds the resulting membership.
     Taken(Membership),
-    /// It was refused, and will never be taken.
+    /// It was rejected, and will never be applied.
     Refused,
-    /// It may have been taken, or may be yet.
+    /// It may have been applied, or may still be.
     Unknown,
 }
 
-/// What a follower is told. What the leader says is about the last [`super::FollowerAction::Follow`]; its owner drops
-/// answers to earlier ones.
+/// An input to the follower. Messages from the leader refer to the last [`super::FollowerAction::Follow`];
+/// the owner drops responses to earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerInput {
-    /// The leader can be reached.
+    /// The leader became reachable.
     LinkUp,
-    /// The leader can not be reached any more: nothing of what was asked will be answered.
+    /// The leader became unreachable. Requests in flight get no response.
     LinkDown,
-    /// The leader sends what it has.
+    /// The leader accepted the request.
     Accepted {
-        /// From here on: the follower's end, or where it is to begin anew.
+        /// The first offset that it sends: the follower's log end, or the offset to reset the log to.
         from: Offset,
         /// The leader's high watermark.
         high_watermark: Offset,
         /// The leader's log start offset.
         log_start: Offset,
     },
-    /// The two logs part.
+    /// The two logs diverge.
     Diverging {
-        /// The last leadership that the leader's log knows and that is not after the follower's last; where it ended.
+        /// The leader's largest epoch that is not after the follower's last, and its end offset.
         leader: EpochEnd,
-        /// The last leadership not after that one that the follower's own log knows.
+        /// The follower's largest epoch that is not after that one, and its end offset.
         own: Option<EpochEnd>,
     },
-    /// The leader does not have it follow, for now.
+    /// The leader rejected the request for now.
     Refused,
     /// The leader's high watermark and log start offset.
     Watermarks {
@@ -108,26 +108,26 @@ pub enum FollowerInput {
     Appended {
         /// The log end offset.
         end: Offset,
-        /// The leadership that wrote the last of them.
+        /// The leader epoch of the last frame.
         last_epoch: LeaderEpoch,
     },
-    /// Frames that the leader sent do not continue the log.
+    /// The leader's frames do not continue the log.
     Unfitting,
     /// A sync succeeded.
     LocalDurable {
         /// The end of what the sync covered.
         end: Offset,
     },
-    /// The log was truncated, as asked.
+    /// The requested truncation is done.
     Truncated {
-        /// Its ends now.
+        /// The new log end and durable end.
         ends: Progress,
-        /// The last leadership that it knows now.
+        /// The new last leader epoch.
         last_epoch: Option<LeaderEpoch>,
     },
-    /// The log begins anew, as asked.
+    /// The requested reset is done.
     Restarted {
-        /// Where: log start, log end and durable end.
+        /// The new log start, log end and durable end.
         at: Offset,
     },
     /// Records before this offset were deleted.
@@ -135,21 +135,21 @@ pub enum FollowerInput {
         /// The log start offset.
         start: Offset,
     },
-    /// A write or a sync failed: what is on disk is unknown.
+    /// A write or sync failed, so the log's contents on disk are unknown.
     Failed,
-    /// The log could not be truncated: it is to begin anew.
+    /// The log could not be truncated, and must be reset.
     CutFailed,
-    /// Records that were on disk are damaged.
+    /// Records in the log are damaged.
     Damaged,
     /// The metadata or the topic's settings changed.
     Reconfigured {
         /// When a batch counts as safe.
         sync: Sync,
-        /// Whether the metadata counts on this replica: it is in sync, eligible to lead, or a witness.
+        /// Whether the controller counts on this replica: it is in sync, eligible to lead, or a witness.
         is_counted: bool,
-        /// See [`super::FollowerStart::void_before`].
+        /// See [`super::FollowerStart::discardable_before`].
         void_before: LeaderEpoch,
     },
-    /// Its deadline has come.
+    /// The deadline has passed.
     TimePassed,
 }

@@ -1,4 +1,4 @@
-//! Replication of one partition: who has what, and what is therefore committed.
+//! Replication of one partition: tracks each replica's progress and decides what is committed.
 //!
 //! ```text
 //!   leader                                                  follower
@@ -7,9 +7,9 @@
 //!   Accepted ──────── from, high watermark, log start ────► append what comes
 //!   Progress ◄─────── log end, durable end ──────────────── after each flush
 //! ```
-//! `message` lists what can happen to either machine, `action` what it can want done; `membership` is what the metadata
-//! says of a partition, `epochs` the comparison of two histories, `progress` the rule by which offsets are committed,
-//! `in_sync` who is in sync; `leader` and `follower` are the machines.
+//! `leader` and `follower` are the state machines, `message` lists their inputs and `action` their outputs. `membership` is the partition's
+//! metadata, `epochs` compares two logs, `progress` derives the high watermark, and `in_sync` measures lag. `health` is the state machine
+//! that decides whether a replica is suspect and whether it accepts writes.
 
 pub mod action;
 pub mod epochs;

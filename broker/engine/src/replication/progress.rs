@@ -1,11 +1,11 @@
-//! How far each replica is, and what is committed because of it.
+//! Replica progress, and the rule that derives the high watermark from it.
 
 use quire_protocol::Offset;
 use quire_protocol::topic_config::Sync;
 
 use crate::mutant::{self, Mutant};
 
-/// One replica's ends, as far as the leader knows. Never goes back within a leadership.
+/// One replica's log end and durable end. The leader's copy never goes back within a follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
     /// The log end offset: the next offset to be written.
@@ -15,7 +15,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The end of what counts as kept by this replica.
+    /// Returns the end of what is safe on this replica: synced with `sync = always`, otherwise appended.
     pub fn safe_end(&self, sync: Sync) -> Offset {
         match sync {
             Sync::Always if mutant::is_on(Mutant::SyncBeforeAcknowledging) => self.log_end,
@@ -30,12 +30,11 @@ impl Progress {
 pub struct CommitRule {
     /// When a batch counts as safe on a replica.
     pub sync: Sync,
-    /// Fewer in-sync replicas than this commit nothing.
+    /// The minimum ISR size for committing.
     pub min_insync_replicas: u32,
 }
 
-/// The end of what is safe on every one of these replicas; `None` if nothing is known of one, which then holds
-/// everything back.
+/// Returns the lowest safe end, or `None` if any replica's is unknown.
 pub(super) fn committed_end(safe_ends: impl Iterator<Item = Option<Offset>>) -> Option<Offset> {
     safe_ends.reduce(|lowest, safe_end| Some(lowest?.min(safe_end?))).flatten()
 }

@@ -1,5 +1,5 @@
-//! Damaged, lost and suspect replicas: they leave the in-sync replicas, lead nothing, are fetched again from a leader, and
-//! are trusted then.
+//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and are then trusted
+//! again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,20 +17,20 @@ use crate::shard::PartitionState;
 const RECORDS: u64 = 30;
 
 impl Cluster {
-    /// A partition with records that are on all three disks.
+    /// Creates a partition with records on all three disks.
     async fn filled(&self, config: &[(&str, &str)]) -> TopicPartition {
         let config: Vec<_> = config.iter().copied().chain([("min.insync.replicas", "2")]).collect();
         let id = partition(self.create("flights", 1, &config).await, 0);
         let handle = self.leading(id).await;
         for number in 0..RECORDS {
-            produce(&handle, &format!("record {number} {}", "x".repeat(3_000))).await.expect("taken");
+            produce(&handle, &format!("record {number} {}", "x".repeat(3_000))).await.expect("acknowledged");
         }
         self.until_same(id).await;
         id
     }
 
     fn follower(&self, id: TopicPartition) -> u32 {
-        let leader = self.leader(id).expect("somebody leads");
+        let leader = self.leader(id).expect("there is a leader");
         *self.brokers.keys().find(|broker| **broker != leader).expect("two follow")
     }
 
@@ -51,7 +51,7 @@ impl Cluster {
         disk.flip_bit(&dir.join(segment), 20_000, 3);
     }
 
-    /// Waits until the replica was found damaged, left, and came back with all that its leader has.
+    /// Waits until the replica is back in the ISR, trusted, and identical to its leader.
     async fn until_fetched_again(&self, broker: u32, id: TopicPartition) {
         self.until("it is in sync again, and trusted", |cluster| {
             let partitions = cluster.brokers[&broker].shards.partitions();
@@ -61,7 +61,7 @@ impl Cluster {
         self.until_same(id).await;
         assert_eq!(*self.handle(broker, id).state(), PartitionState::Online);
         let handle = self.leading(id).await;
-        produce(&handle, "afterwards").await.expect("taken");
+        produce(&handle, "afterwards").await.expect("acknowledged");
         self.until_same(id).await;
     }
 }
@@ -70,7 +70,7 @@ fn dir_of(id: TopicPartition) -> PathBuf {
     Path::new("/data/topics").join(id.topic.to_string()).join(id.partition.to_string())
 }
 
-/// Reads all that is committed, as a consumer does; the damage it comes to, if any, told to the shard.
+/// Reads all committed records like a consumer, and reports any damage to the shard.
 async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
     let reader = handle.reader();
     let (mut next, end) = (reader.log_start(), reader.high_watermark());
@@ -90,13 +90,13 @@ async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
 async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
-    let broker = cluster.leader(id).expect("somebody leads");
+    let broker = cluster.leader(id).expect("there is a leader");
     cluster.crash(broker).await;
     cluster.damage(broker, id);
     cluster.start_broker(broker).await;
     assert!(cluster.told_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.until_fetched_again(broker, id).await;
-    // What was held against it is gone for good.
+    // The suspicion does not return after a restart.
     cluster.crash(broker).await;
     cluster.start_broker(broker).await;
     assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
@@ -122,7 +122,7 @@ async fn damage_that_a_reader_finds_takes_a_follower_out_until_it_was_fetched_ag
 async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
     let cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
-    let broker = cluster.leader(id).expect("somebody leads");
+    let broker = cluster.leader(id).expect("there is a leader");
     cluster.damage(broker, id);
     assert_eq!(read_all(&cluster.handle(broker, id)).await, Err(ErrorCode::NotLeader));
     cluster.until("another leads", |cluster| cluster.leader(id).is_some_and(|leader| leader != broker)).await;
@@ -130,12 +130,12 @@ async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
     assert_ne!(cluster.leader(id), Some(broker));
 }
 
-/// What is left without a manifest is of no use to anyone; the others have the records.
+/// Segments without a manifest are unusable, and the other replicas have the records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_which_nothing_can_be_read_is_replaced_once_nobody_counts_on_it() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
-    let broker = cluster.leader(id).expect("somebody leads");
+    let broker = cluster.leader(id).expect("there is a leader");
     for is_damaged in [true, false] {
         cluster.crash(broker).await;
         let (disk, manifest) = (&cluster.disks[&broker], dir_of(id).join("manifest"));
@@ -144,7 +144,7 @@ async fn a_log_of_which_nothing_can_be_read_is_replaced_once_nobody_counts_on_it
             false => quire_storage::remove_log(disk, &dir_of(id)).expect("it goes"),
         }
         cluster.start_broker(broker).await;
-        // One that is gone, on a broker that nobody counted on any more, is a new one.
+        // A missing log that the controller no longer counts on is treated as new.
         assert_eq!(cluster.told_suspects[&broker].contains(&id), is_damaged);
         cluster.until_fetched_again(broker, id).await;
     }
@@ -154,7 +154,7 @@ async fn a_log_of_which_nothing_can_be_read_is_replaced_once_nobody_counts_on_it
 async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_up() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[("sync", "interval")]).await;
-    let broker = cluster.leader(id).expect("somebody leads");
+    let broker = cluster.leader(id).expect("there is a leader");
     for _ in 0..2 {
         cluster.crash(broker).await;
         cluster.start_broker(broker).await;
@@ -163,15 +163,15 @@ async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_u
     }
 }
 
-/// In other files: what the system says of those that failed is not to be relied on.
+/// The log is refetched into new files, because the contents of files whose sync failed are unreliable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_whose_sync_failed_leads_no_more_and_is_fetched_again() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
-    for broker in [cluster.follower(id), cluster.leader(id).expect("somebody leads")] {
+    for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
         cluster.disks[&broker].inject(Fault::SyncFails { nth: 1 });
         let before = files_of(&cluster, broker, id);
-        // Taken by the two others, or refused by a leader that fails.
+        // Either the two others commit it, or the failing leader rejects it.
         let _ = produce(&cluster.leading(id).await, "not on all disks").await;
         let is_elsewhere = |cluster: &Cluster| {
             files_of(cluster, broker, id).is_disjoint(&before) && cluster.is_in_sync(broker, id)
@@ -191,13 +191,13 @@ fn files_of(cluster: &Cluster, broker: u32, id: TopicPartition) -> BTreeSet<Stri
     names.into_iter().filter(|name| name.ends_with(".log")).collect()
 }
 
-/// Fetching it again is tried once, and what fails again is suspect at the next start.
+/// A failed log is refetched only once. If it fails again, it is suspect at the next start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
     let broker = cluster.follower(id);
-    // The sync of the record, and one of the many while it is fetched again.
+    // Fail the record's sync, and one of the many during the refetch.
     let last = cluster.disks[&broker].counters().syncs + 8;
     for nth in [1, 8] {
         cluster.disks[&broker].inject(Fault::SyncFails { nth });
@@ -216,12 +216,11 @@ async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
     cluster.until_fetched_again(broker, id).await;
 }
 
-/// Nobody reads what is damaged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_that_nobody_reads_is_found_and_fetched_again() {
     let cluster = Cluster::scrubbed_every(Duration::from_millis(50)).await;
     let id = cluster.filled(&[("segment.bytes", "65536")]).await;
-    for broker in [cluster.follower(id), cluster.leader(id).expect("somebody leads")] {
+    for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
         let epoch =
             |cluster: &Cluster| cluster.metadata.image().partition(id).expect("it exists").partition_epoch;
         let before = epoch(&cluster);
@@ -233,7 +232,8 @@ async fn damage_that_nobody_reads_is_found_and_fetched_again() {
     }
 }
 
-/// It has the same leaderships, and as many records, so that nothing else tells; nothing new comes that would not fit.
+/// The two logs have the same leader epochs and length, and nothing new is appended, so only the chain hash
+/// differs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_another_history_is_found_and_fetched_anew() {
     let mut cluster = Cluster::start().await;
@@ -256,25 +256,25 @@ fn write_another_history(disk: &SimDisk, id: TopicPartition, leader_epoch: Leade
     log.close().expect("nothing is under way");
 }
 
-/// It has more than its leader, as after one that lacked records was elected, and compacted all of it.
+/// The follower has more records than its leader, as after an unclean election, and has compacted them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_compacted_what_its_leader_lacks_is_fetched_anew() {
     let mut cluster = Cluster::start().await;
-    // Otherwise the follower would keep what it knows to be committed.
+    // Otherwise the follower would keep its committed records.
     let id = cluster.filled(&[("unclean.leader.election.enable", "true")]).await;
     let broker = cluster.follower(id);
     let leader_epoch = cluster.metadata.image().partition(id).expect("it exists").leader_epoch;
     cluster.crash(broker).await;
     let mut log = open_log(&cluster.disks[&broker], id);
     write(&mut log, leader_epoch, (0..10).map(|_| keyed_batch("y".repeat(3_000))));
-    // The active segment is old by then, and sealed.
+    // By this time the active segment is old enough to be rolled.
     let now = Timestamp(i64::MAX);
     log.retain(now, None, None);
     let _ = log.run_jobs(Want { sync: true });
     let size = log.size_bytes();
     log.compact(now, &CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() });
     let _ = log.run_jobs(Want { sync: true });
-    assert!(log.size_bytes() < size - 20_000, "some went for the last");
+    assert!(log.size_bytes() < size - 20_000, "compaction removed records");
     log.close().expect("nothing is under way");
     let before = files_of(&cluster, broker, id);
     cluster.start_broker(broker).await;

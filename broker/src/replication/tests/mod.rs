@@ -43,7 +43,7 @@ use crate::tls::trust::Trust;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One controller that never fails, and everybody's image.
+/// An in-memory controller that never fails, with one image for all brokers.
 #[derive(Debug)]
 pub(crate) struct SharedMetadata {
     decider: Mutex<(Controller, SplitMix64)>,
@@ -62,22 +62,22 @@ impl SharedMetadata {
         })
     }
 
-    /// What brokers have proposed, in order.
+    /// Returns the brokers' requests, in order.
     pub(crate) fn proposed(&self) -> Vec<Request> {
-        self.proposed.lock().expect("nobody panics").clone()
+        self.proposed.lock().expect("not poisoned").clone()
     }
 
-    /// Registers a broker that the controller hears.
+    /// Registers and unfences a broker.
     pub(crate) fn register(&self, broker: RegisterBroker) {
         let id = broker.broker;
         let Ok(Response::BrokerRegistered { epoch }) = self.ask(Request::RegisterBroker(broker)) else {
             panic!("it is registered");
         };
-        self.ask(Request::UnfenceBroker { broker: id, epoch }).expect("it is heard of");
+        self.ask(Request::UnfenceBroker { broker: id, epoch }).expect("it is unfenced");
     }
 
     pub(crate) fn ask(&self, request: Request) -> Result<Response, ProposeError> {
-        let mut decider = self.decider.lock().expect("nobody panics");
+        let mut decider = self.decider.lock().expect("not poisoned");
         let (controller, random) = &mut *decider;
         let decision = controller.decide(Timestamp(1_000), random, request)?;
         for record in &decision.records {
@@ -90,7 +90,7 @@ impl SharedMetadata {
 
 impl Metadata for SharedMetadata {
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
-        self.proposed.lock().expect("nobody panics").push(request.clone());
+        self.proposed.lock().expect("not poisoned").push(request.clone());
         let answer = self.ask(request);
         Box::pin(async move { answer })
     }
@@ -108,7 +108,7 @@ impl Metadata for SharedMetadata {
     }
 }
 
-/// One that registers, in a process of its own for each `incarnation`.
+/// Returns a broker's registration. Each `incarnation` stands for one process.
 pub(crate) fn broker(id: u32, incarnation: u8) -> RegisterBroker {
     RegisterBroker {
         cluster_id: "c".to_owned(),
@@ -144,15 +144,15 @@ struct Cluster {
     brokers: BTreeMap<u32, Broker>,
     disks: BTreeMap<u32, SimDisk>,
     starts: u8,
-    /// How long files stay that are not needed any more.
+    /// How long the files of removed replicas stay.
     deletion_grace: Duration,
-    /// How often a round of reading the logs again begins.
+    /// How often a scrubbing pass starts.
     scrub_interval: Duration,
     /// How often logs are compacted.
     retention_interval: Duration,
-    /// A follower further behind than this leaves the in-sync replicas.
+    /// A follower that lags by more than this leaves the ISR.
     replica_lag: Duration,
-    /// What each broker said to be suspect when it registered last.
+    /// The suspect replicas in each broker's last registration.
     told_suspects: BTreeMap<u32, Vec<TopicPartition>>,
 }
 
@@ -164,7 +164,7 @@ struct Broker {
 
 impl Cluster {
     async fn start() -> Cluster {
-        // Not while a test runs.
+        // Long enough not to happen during a test.
         Cluster::scrubbed_every(Duration::from_secs(3600)).await
     }
 
@@ -182,7 +182,7 @@ impl Cluster {
             deletion_grace: Duration::ZERO,
             scrub_interval,
             retention_interval,
-            // Not for a machine that is busy.
+            // Long enough for a busy machine.
             replica_lag: PATIENCE,
             told_suspects: BTreeMap::new(),
         };
@@ -236,7 +236,7 @@ impl Cluster {
             metrics: ShardMetrics::none(),
         };
         let metadata = Arc::clone(&self.metadata);
-        let shards = Shards::start(options, metadata.clone()).expect("threads can be had");
+        let shards = Shards::start(options, metadata.clone()).expect("threads start");
         let partitions = shards.partitions();
         peers.serve(Arc::new(Service(partitions.clone())));
         let replicas = Replicas {
@@ -263,7 +263,7 @@ impl Cluster {
         else {
             panic!("it is registered");
         };
-        metadata.ask(Request::UnfenceBroker { broker, epoch }).expect("it is heard of");
+        metadata.ask(Request::UnfenceBroker { broker, epoch }).expect("it is unfenced");
         registered.send_replace(Some(epoch));
         self.told_suspects.insert(id, suspects);
         self.brokers.insert(id, Broker { peers, shards, replicas });
@@ -274,7 +274,7 @@ impl Cluster {
         self.start_broker(id).await;
     }
 
-    /// Cuts a broker off at once, and fences it. Its disk keeps what was synced, and what of the rest chance keeps.
+    /// Crashes and fences a broker. Its disk keeps synced data and a random part of the rest.
     async fn crash(&mut self, id: u32) {
         let Broker { peers, shards, replicas } = self.brokers.remove(&id).expect("it runs");
         replicas.abort();
@@ -284,8 +284,8 @@ impl Cluster {
         self.disks.insert(id, disk);
         let broker = BrokerId(id);
         let epoch = self.metadata.image().broker(broker).expect("it was registered").epoch;
-        self.metadata.ask(Request::FenceBroker { broker, epoch }).expect("it is not heard of");
-        // Its threads end; what they do to the disk is another disk's business now.
+        self.metadata.ask(Request::FenceBroker { broker, epoch }).expect("it is fenced");
+        // Let its threads end. They write to the old disk, not to the fork.
         tokio::spawn(shards.close());
     }
 
@@ -313,7 +313,7 @@ impl Cluster {
         self.metadata.image().partition(id).map_or(0, |partition| partition.in_sync.len())
     }
 
-    /// The partition at its leader, once it leads.
+    /// Waits until the partition's leader leads, and returns its handle.
     async fn leading(&self, id: TopicPartition) -> PartitionHandle {
         let found = async {
             loop {
@@ -326,7 +326,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, found).await.expect("somebody leads")
+        timeout(PATIENCE, found).await.expect("there is a leader")
     }
 
     async fn until(&self, what: &str, mut is_so: impl FnMut(&Cluster) -> bool) {
@@ -338,7 +338,7 @@ impl Cluster {
         timeout(PATIENCE, waited).await.unwrap_or_else(|_| panic!("not in time: {what}"));
     }
 
-    /// Every replica has what the leader has, and shows it.
+    /// Waits until all replicas have the same committed log.
     async fn until_same(&self, id: TopicPartition) {
         self.until("all replicas are the same", |cluster| {
             let logs: Vec<_> = cluster.brokers.values().map(|broker| log_of(broker, id)).collect();
@@ -348,7 +348,7 @@ impl Cluster {
     }
 }
 
-/// Chains of all committed frames, if all frames are committed.
+/// Returns the chain hashes of all frames, if all are committed.
 fn log_of(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
     let handle = broker.shards.partitions().find_replica(id).ok()?;
     let reader = handle.reader();
@@ -418,7 +418,7 @@ async fn what_is_acknowledged_is_on_every_disk_and_read_everywhere() {
         let id = partition(topic, index);
         let handle = cluster.leading(id).await;
         for number in 0..20 {
-            let (offset, on_disk) = produce(&handle, &format!("record {number}")).await.expect("taken");
+            let (offset, on_disk) = produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             assert_eq!(offset, Offset(number));
             assert_eq!(on_disk, 3, "three were in sync");
         }
@@ -435,11 +435,11 @@ async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follow
     for round in 0..3 {
         let handle = cluster.leading(id).await;
         for _ in 0..10 {
-            let (offset, _) = produce(&handle, "record").await.expect("taken");
+            let (offset, _) = produce(&handle, "record").await.expect("acknowledged");
             assert_eq!(offset, Offset(sent), "round {round}: nothing acknowledged is lost");
             sent += 1;
         }
-        let leader = cluster.leader(id).expect("somebody leads");
+        let leader = cluster.leader(id).expect("there is a leader");
         cluster.crash(leader).await;
         let handle = cluster.leading(id).await;
         let (offset, on_disk) = produce(&handle, "meanwhile").await.expect("two are in sync");
@@ -451,39 +451,39 @@ async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follow
     }
 }
 
-/// KIP-101: a leader that was cut off appended what nobody else has. As a follower it must drop that, and take what the
-/// next leader wrote at the same offsets.
+/// KIP-101: an isolated leader appends a record that no follower has. As a follower it must truncate it, and
+/// fetch the next leader's record at that offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_deposed_leader_has_alone_is_cut() {
     let cluster = Cluster::start().await;
     let topic = cluster.create("flights", 1, &[("min.insync.replicas", "2")]).await;
     let id = partition(topic, 0);
     let handle = cluster.leading(id).await;
-    produce(&handle, "committed").await.expect("taken");
-    let old = cluster.leader(id).expect("somebody leads");
-    // The followers lose their way to it, so that what comes now stays with the leader; it is not acknowledged.
+    produce(&handle, "committed").await.expect("acknowledged");
+    let old = cluster.leader(id).expect("there is a leader");
+    // Disconnect the followers, so that the next record stays on the leader and is not acknowledged.
     let followers: Vec<u32> = cluster.brokers.keys().copied().filter(|broker| *broker != old).collect();
     for follower in &followers {
         cluster.brokers[follower].peers.forget(BrokerId(old));
     }
     let mut lost = send(&handle, "alone", Acks::All).await;
     cluster.until("the leader has it", |_| handle.reader().end_offset() == Offset(2)).await;
-    assert!(lost.try_recv().is_err(), "nobody else has it");
-    // It is taken for dead and leads no more; the next leader never heard of the record.
+    assert!(lost.try_recv().is_err(), "no follower has it");
+    // Fence the leader. Its successor does not have the record.
     let epoch = cluster.metadata.image().broker(BrokerId(old)).expect("registered").epoch;
     cluster.metadata.ask(Request::FenceBroker { broker: BrokerId(old), epoch }).expect("fenced");
     let answer = timeout(PATIENCE, lost.recv()).await.expect("in time").expect("answered");
     assert_eq!(answer.map(|ack| ack.base_offset).map_err(|error| error.code), Err(ErrorCode::LeadershipLost));
     let handle = cluster.leading(id).await;
     assert_ne!(cluster.leader(id), Some(old));
-    let (offset, _) = produce(&handle, "instead").await.expect("taken");
+    let (offset, _) = produce(&handle, "instead").await.expect("acknowledged");
     assert_eq!(offset, Offset(1));
     for follower in &followers {
         let address = cluster.brokers[&old].peers.address();
         let address = HostPort { host: "127.0.0.1".to_owned(), port: address.port() };
         cluster.brokers[follower].peers.set_address(BrokerId(old), address);
     }
-    cluster.metadata.ask(Request::UnfenceBroker { broker: BrokerId(old), epoch }).expect("heard of again");
+    cluster.metadata.ask(Request::UnfenceBroker { broker: BrokerId(old), epoch }).expect("unfenced");
     cluster.until("all are in sync", |cluster| cluster.in_sync(id) == 3).await;
     cluster.until_same(id).await;
 }
@@ -498,14 +498,14 @@ async fn too_few_in_sync_replicas_take_nothing_and_a_laggard_leaves_and_returns(
     let topic = cluster.create("flights", 1, &[("min.insync.replicas", "3")]).await;
     let id = partition(topic, 0);
     let handle = cluster.leading(id).await;
-    produce(&handle, "one").await.expect("taken");
+    produce(&handle, "one").await.expect("acknowledged");
     let follower = (0..3).find(|broker| cluster.leader(id) != Some(*broker)).expect("two follow");
-    // It is alive as far as the controller knows, and its streams are dead.
+    // The controller considers the follower alive, but its streams are dead.
     cluster.brokers[&follower].replicas.abort();
     cluster.brokers[&follower].peers.close().await;
     let mut waiting = send(&handle, "two", Acks::All).await;
     cluster.until("the laggard left", |cluster| cluster.in_sync(id) == 2).await;
-    cluster.until("it is said", |_| !handle.standing().has_enough_replicas).await;
+    cluster.until("the leader publishes it", |_| !handle.standing().has_enough_replicas).await;
     assert_eq!(produce(&handle, "three").await, Err(ErrorCode::NotEnoughReplicas));
     cluster.crash(follower).await;
     cluster.start_broker(follower).await;

@@ -1,5 +1,5 @@
-//! Replicas that move: a new one begins empty, whatever else of the topic its broker has; one that moved away goes, with its
-//! files, and with nothing else.
+//! Reassignment: a new replica starts empty, and the files of a moved one are removed without touching the
+//! topic's other partitions.
 
 use quire_engine::controller::Reassign;
 use quire_storage::disk::Operation;
@@ -8,7 +8,7 @@ use super::*;
 use crate::shard::PartitionState;
 
 impl Cluster {
-    /// A topic of which each broker has some partitions, and none has all, with records in each.
+    /// Creates and fills a topic of which each broker holds some partitions but not all.
     async fn spread(&self) -> TopicId {
         let request = CreateTopic {
             name: "flights".into(),
@@ -22,14 +22,14 @@ impl Cluster {
         for index in 0..6 {
             let handle = self.leading(partition(topic.id, index)).await;
             for number in 0..20 {
-                produce(&handle, &format!("record {number}")).await.expect("taken");
+                produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             }
         }
         let is_held = |cluster: &Cluster| {
             let image = cluster.metadata.image();
             image.topic(topic.id).is_some_and(|topic| (0..3).all(|id| topic.is_all_held(BrokerId(id))))
         };
-        self.until("it is known who has what", is_held).await;
+        self.until("all logs are recorded as on disk", is_held).await;
         topic.id
     }
 
@@ -40,13 +40,13 @@ impl Cluster {
 
     fn reassign(&self, id: TopicPartition, replicas: &[u32]) {
         let replicas = Some(replicas.iter().copied().map(BrokerId).collect());
-        self.metadata.ask(Request::Reassign(Reassign { partition: id, replicas })).expect("it can be");
+        self.metadata.ask(Request::Reassign(Reassign { partition: id, replicas })).expect("the request is accepted");
     }
 
     async fn until_replicas(&self, id: TopicPartition, expected: &[u32]) {
         let is_so =
             |cluster: &Cluster| cluster.replicas(id) == expected && cluster.in_sync(id) == expected.len();
-        self.until("the replicas are where they are to be", is_so).await;
+        self.until("the reassignment is complete", is_so).await;
     }
 
     fn directories(&self, broker: u32, topic: TopicId) -> Vec<String> {
@@ -54,7 +54,7 @@ impl Cluster {
     }
 }
 
-/// The broker that has no replica of the partition.
+/// Returns the broker that has no replica of the partition.
 fn third(replicas: &[u32]) -> u32 {
     (0..3).find(|id| !replicas.contains(id)).expect("two of three have it")
 }
@@ -80,7 +80,7 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
         assert_eq!(*handle.state(), PartitionState::Online);
         assert_eq!(handle.reader().end_offset(), Offset(20));
     }
-    // What a start finds is what is to be there.
+    // After a restart no log counts as missing.
     for id in 0..3 {
         cluster.crash(id).await;
         cluster.start_broker(id).await;
@@ -130,7 +130,7 @@ async fn a_replica_that_comes_back_in_its_grace_period_goes_on_with_what_it_has(
     cluster.reassign(id, &[stays, goes]);
     cluster.until_replicas(id, &[stays, goes]).await;
 
-    // The broker that it left for good finds what is to go at its next start.
+    // The broker that lost the replica removes its files at its next start.
     assert!(cluster.directories(comes, topic).contains(&id.partition.to_string()));
     cluster.deletion_grace = Duration::ZERO;
     cluster.crash(comes).await;

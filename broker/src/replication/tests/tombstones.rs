@@ -1,4 +1,4 @@
-//! Tombstones go on every replica, and on none before all have them.
+//! Every replica drops tombstones, but only after all replicas have them.
 
 use quire_protocol::{Offset, PartitionIndex};
 
@@ -16,7 +16,7 @@ async fn put(handle: &PartitionHandle, key: &'static str, len: Option<usize>) ->
 }
 
 impl Cluster {
-    /// On how many running brokers compaction took away the batch at this offset.
+    /// Returns on how many running brokers compaction has removed the batch at `offset`.
     fn dropped(&self, id: TopicPartition, offset: Offset) -> usize {
         let has_dropped = |broker: &&Broker| {
             let Ok(handle) = broker.shards.partitions().find_replica(id) else { return false };
@@ -38,7 +38,6 @@ impl Cluster {
     }
 }
 
-/// Followers kept every tombstone until they led.
 #[tokio::test]
 async fn followers_drop_tombstones_once_every_replica_has_them() {
     let mut cluster = Cluster::maintained_every(Duration::from_secs(3600), Duration::from_millis(20)).await;
@@ -49,7 +48,7 @@ async fn followers_drop_tombstones_once_every_replica_has_them() {
     let away = (cluster.leader(id).expect("it leads") + 1) % 3;
     cluster.crash(away).await;
     let tombstone = put(&handle, "deleted", None).await;
-    // The first compaction starts its time, and the second would drop it.
+    // The first compaction starts the tombstone's retention time, and the second would drop it.
     for _ in 0..2 {
         cluster.churn_until_dropped(id, put(&handle, "other", Some(1)).await).await;
     }

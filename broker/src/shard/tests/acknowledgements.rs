@@ -1,4 +1,4 @@
-//! What an acknowledgement stands on, when it leaves, and in which order.
+//! When acknowledgements are sent, in which order, and what they guarantee.
 
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::topic_config::Sync;
@@ -16,7 +16,7 @@ fn syncs(disk: &SimDisk) -> usize {
     disk.take_trace().iter().filter(|event| is_sync(event)).count()
 }
 
-/// The end of the log that would be found if the power failed now, on the cruellest disk.
+/// Returns the log end after a power loss that drops everything unsynced.
 fn surviving_end(disk: &SimDisk) -> Offset {
     let disk = disk.fork(9);
     disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
@@ -32,7 +32,7 @@ fn no_acknowledgement_leaves_before_the_sync_that_covers_it() {
     rig.produce(&stream, "one");
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
     assert_eq!(stream.outcomes(), [], "it is in the page cache only");
-    assert_eq!(rig.read(), [0], "and nobody reads it");
+    assert_eq!(rig.read(), [0], "and not readable");
 
     rig.produce(&stream, "two");
     assert_eq!(rig.job_kinds(), [JobKind::Sync], "one sync at a time");
@@ -101,8 +101,8 @@ fn acks_leader_waits_for_the_leaders_disk_and_acks_none_for_nothing() {
     let (mut leader, mut none) = (Stream::new(Acks::Leader), Stream::new(Acks::None));
     rig.produce(&leader, "for the leader");
     let waiting = rig.memory_in_use();
-    rig.produce(&none, "for nobody");
-    assert_eq!(rig.memory_in_use(), waiting, "memory returns when nobody is to be answered");
+    rig.produce(&none, "unacknowledged");
+    assert_eq!(rig.memory_in_use(), waiting, "acks = none releases its memory at once");
     assert_eq!(leader.outcomes(), []);
     rig.run_all();
     assert_eq!((leader.outcomes(), none.outcomes()), (vec![Ok(1)], vec![]));
@@ -178,8 +178,8 @@ fn changing_the_mode_takes_effect_on_what_waits() {
     assert_eq!((stream.outcomes(), surviving_end(&rig.disk)), (vec![Ok(3)], Offset(4)));
 }
 
-/// Any interleaving of producers and flushers: each stream is answered in its order, and at the moment of each
-/// acknowledgement the disk would bring the record back.
+/// For any interleaving of producers and flushers, each stream gets its replies in order, and each record is
+/// durable when it is acknowledged.
 #[test]
 fn whatever_the_schedule_an_acknowledged_record_survives() {
     for seed in 0..12 {
@@ -211,10 +211,10 @@ fn check_answers(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3])
     let survives = surviving_end_if_any(rig, streams, last);
     let acknowledged = last.iter().flatten().max().map_or(Offset::ZERO, |offset| Offset(offset + 1));
     assert!(survives.is_none_or(|end| end >= acknowledged), "{survives:?} survives of {acknowledged}");
-    assert!(rig.handle().reader().high_watermark() >= acknowledged, "who is answered can read it");
+    assert!(rig.handle().reader().high_watermark() >= acknowledged, "acknowledged records are readable");
 }
 
-/// What survives, if anything new was acknowledged.
+/// Returns the log end after a power loss, if anything new was acknowledged.
 fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3]) -> Option<Offset> {
     let mut is_new = false;
     for (stream, last) in streams.iter_mut().zip(last) {
@@ -228,8 +228,8 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
     is_new.then(|| surviving_end(&rig.disk))
 }
 
-/// A broker that started with a clock days behind was elected before its first verdict arrived. It stamped records as days old, and
-/// deleted them for their age after its next start.
+/// A broker whose clock is days behind may be elected before the clock is verified. Records stamped by it
+/// would be deleted by retention.
 #[test]
 fn batches_wait_for_the_first_verdict_on_the_clock_and_get_the_time_by_it() {
     let mut rig = Rig::warm(TopicConfig::default());

@@ -1,4 +1,4 @@
-//! How fast a replica that is not in sync is sent what it lacks.
+//! The catch-up rate limit of out-of-sync replicas.
 
 use bytes::Bytes;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
@@ -7,14 +7,14 @@ use super::suspects::{OTHER, asked, replicated};
 use super::*;
 
 const BYTES_PER_SECOND: u64 = 100_000;
-/// What the leader of a replica without a pace may send ahead.
+/// The flow control window of one partition.
 const CREDIT: u64 = limits::FETCH_CREDIT_BYTES_MAX as u64;
 
 fn paced() -> TopicConfig {
     TopicConfig { catch_up_bytes_per_second: Some(BYTES_PER_SECOND), ..TopicConfig::default() }
 }
 
-/// A leader's frames, of about 50 kB each.
+/// Returns a leader's frames, of about 50 kB each.
 fn frames(count: usize) -> Vec<Bytes> {
     let mut rig = Rig::new(TopicConfig::default());
     let stream = Stream::new(Acks::All);
@@ -39,7 +39,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// A replica that has nothing yet, whose leader has accepted that it follows and may send nothing so far.
+    /// Starts an empty follower that its leader has accepted, with no credit granted yet.
     fn start(config: TopicConfig) -> Follower {
         let mut rig = Rig::unopened(SimDisk::new(2), config.clone(), LeaderEpoch(1));
         rig.shared.configure(Arc::new(replicated(Some(OTHER), 1, false)), Arc::new(config));
@@ -51,7 +51,7 @@ impl Follower {
         let uplink = uplink.expect("it follows");
         rig.apply(Event::LinkUp { leader: OTHER });
         let asked = asked(&uplink).expect("it asks");
-        assert_eq!(asked.credit, 0, "what may be sent at once is to be earned too");
+        assert_eq!(asked.credit, 0, "the initial credit is rate limited too");
         let slot = asked.slot;
         let mut follower = Follower { rig, uplink, slot };
         let (from, high_watermark, log_start) = (Offset::ZERO, Offset::ZERO, Offset::ZERO);
@@ -64,7 +64,7 @@ impl Follower {
         self.rig.run_all();
     }
 
-    /// The leader sends these frames; how many bytes they are.
+    /// Delivers frames from the leader, and returns their size.
     fn fetch(&mut self, frames: &[Bytes]) -> u64 {
         let bytes: usize = frames.iter().map(Bytes::len).sum();
         let (high_watermark, log_start) = (Offset::ZERO, Offset::ZERO);
@@ -73,7 +73,7 @@ impl Follower {
         bytes as u64
     }
 
-    /// What the leader was told since the last look that it may send on.
+    /// Returns the credit granted to the leader since the last call.
     fn granted(&self) -> u64 {
         let credit = |message| match message {
             FollowerMessage::Progress(vector) => vector.iter().map(|entry| u64::from(entry.credit)).sum(),
@@ -110,7 +110,7 @@ fn a_copy_takes_as_long_as_its_pace_wants() {
     let took = follower.rig.now.time.since(began);
     let expected = Duration::from_micros(sent * 1_000_000 / BYTES_PER_SECOND);
     assert!(took >= expected && took < expected + Duration::from_millis(200), "{took:?} for {sent} bytes");
-    assert!(rounds <= 2 * (sent / (BYTES_PER_SECOND / 10)), "{rounds} words to the leader");
+    assert!(rounds <= 2 * (sent / (BYTES_PER_SECOND / 10)), "{rounds} credit messages");
 }
 
 #[test]

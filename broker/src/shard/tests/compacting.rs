@@ -1,4 +1,4 @@
-//! Logs that are compacted: when, one at a time, and what becomes of what is found.
+//! Scheduling of compaction, and handling of the damage that it finds.
 
 use quire_protocol::topic_config::CleanupPolicy;
 
@@ -10,7 +10,7 @@ use super::*;
 const OTHER: TopicPartition = TopicPartition { partition: PartitionIndex(1), ..PARTITION };
 
 impl Rig {
-    /// A batch with one record of this key.
+    /// Returns a produce event with one record of this key.
     fn keyed(&self, stream: &Stream, key: &str, len: usize) -> Event {
         self.keyed_to(PARTITION, stream, key, len)
     }
@@ -25,7 +25,7 @@ impl Rig {
         Event::Produce(id, request)
     }
 
-    /// Some hundred records of two keys, in several segments.
+    /// Produces 100 records with two keys, over several segments.
     fn fill(&mut self) {
         self.fill_partition(PARTITION);
     }
@@ -39,7 +39,7 @@ impl Rig {
         }
     }
 
-    /// A second partition of the shard, filled like the first.
+    /// Opens and fills a second partition.
     fn fill_other(&mut self, config: TopicConfig) -> Arc<Shared> {
         let (queue, _) = mpsc::channel(1);
         let shared = Arc::new(Shared::new(OTHER, false, queue, alone(LeaderEpoch(1)), Arc::new(config)));
@@ -49,13 +49,13 @@ impl Rig {
         shared
     }
 
-    /// Whose logs a part of a compaction is handed out of.
+    /// Returns the partitions with a pending compaction job.
     fn compacted(&self) -> Vec<TopicPartition> {
         let is_part = |task: &Task| matches!(task, Task::Job(job) if job.kind() == JobKind::Compact);
         self.tasks.iter().filter(|(_, task)| is_part(task)).map(|(id, _)| *id).collect()
     }
 
-    /// Runs tasks until a part of a compaction is the next; whose.
+    /// Runs tasks until a compaction job is next, and returns its partition.
     fn run_to_compaction(&mut self) -> TopicPartition {
         loop {
             match self.compacted()[..] {
@@ -107,7 +107,7 @@ fn a_log_is_compacted_in_its_turn_while_records_are_taken() {
             taken += 1;
         }
         let after = rig.read();
-        // The active segment is as it was.
+        // The active segment is not compacted.
         assert!(taken > 2 && after.len() < before / 3 + taken, "{} of {before}, {taken} taken", after.len());
         assert_eq!(after[..1], [0], "a record without a key stays");
         rig.next_round();
@@ -132,7 +132,7 @@ fn without_the_policy_nothing_is_compacted_and_with_it_nothing_is_deleted() {
     rig.next_round();
     assert!(rig.job_kinds().iter().any(|kind| [JobKind::Compact, JobKind::Checkpoint].contains(kind)));
     rig.run(0);
-    // Taken back meanwhile.
+    // Compaction is switched off while it runs.
     let before = rig.read();
     rig.apply(configure(TopicConfig { cleanup: CleanupPolicy::Delete, retention: None, ..config.clone() }));
     rig.run_all();
@@ -206,7 +206,7 @@ fn one_log_of_a_shard_is_compacted_at_a_time() {
     assert!(sizes(&rig).iter().zip(before).all(|(after, before)| *after < before / 2));
 }
 
-/// A log that took nothing more was never done with being compacted, and the shard compacted no other.
+/// A failed log's compaction must end, or the shard would never compact another.
 #[test]
 fn a_log_that_failed_while_it_was_compacted_does_not_hold_up_the_others() {
     let config = compacted(CleanupPolicy::Compact);
@@ -236,7 +236,7 @@ fn a_log_that_failed_while_it_was_compacted_does_not_hold_up_the_others() {
         assert!(kept.reader().size_bytes() < 200_000, "{} bytes", kept.reader().size_bytes());
         let dir = store(&rig.disk).partition_dir(failing);
         let report = quire_storage::inspect::inspect(&rig.disk, &dir).expect("a log");
-        assert_eq!(report.unlisted, Vec::<String>::new(), "what was written for it is gone");
+        assert_eq!(report.unlisted, Vec::<String>::new(), "the compaction's output is removed");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Full disks, failed syncs, damaged logs: who is told what, and what is never done again.
+//! Full disks, failed syncs and damaged logs: the errors that clients get, and how the partition recovers.
 
 use std::sync::Mutex;
 
@@ -10,7 +10,7 @@ use tracing::{Level, Metadata, Subscriber};
 
 use super::*;
 
-/// Produces on one stream until it is refused for lack of space; the number of batches that were acknowledged.
+/// Produces until the disk is full. Returns the number of acknowledged batches.
 fn fill(rig: &mut Rig, stream: &mut Stream) -> u64 {
     let text = "x".repeat(60_000);
     for written in 0..1_000 {
@@ -55,7 +55,7 @@ fn a_full_disk_refuses_and_reads_go_on_and_space_ends_it() {
 fn a_full_disk_is_said_once_and_its_end_too() {
     let mut rig = small_disk();
     let heard = Heard::default();
-    // While there is one subscriber alone, whoever logs first on another thread decides for all that nobody hears it.
+    // With a single subscriber, a thread without one that logs first disables that call site for all threads.
     let _other = tracing::Dispatch::new(Heard::default());
     let _hearing = tracing::subscriber::set_default(heard.clone());
     fill(&mut rig, &mut Stream::new(Acks::All));
@@ -79,7 +79,7 @@ fn a_stream_that_was_refused_gets_nothing_appended_any_more() {
     fill(&mut rig, &mut stream);
     rig.disk.set_capacity(None);
     let end = rig.handle().reader().end_offset();
-    for text in ["sent before the client heard of the refusal", "and another"] {
+    for text in ["sent before the client got the error", "and another"] {
         rig.produce(&stream, text);
         rig.run_all();
     }
@@ -150,7 +150,7 @@ fn after_a_failed_sync_nothing_is_written_and_nobody_is_acknowledged() {
     assert_eq!(rig.memory_in_use(), 0);
 }
 
-/// One that others lead by now gets no appends that would find out.
+/// A replica that has lost its leadership gets no appends that would find the room.
 #[test]
 fn a_log_without_room_looks_for_it_though_nobody_appends() {
     let mut rig = small_disk();
@@ -168,7 +168,7 @@ fn a_log_without_room_looks_for_it_though_nobody_appends() {
     assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
-/// The broker gave its leaderships away until it was started again.
+/// Otherwise the broker would give up its leaderships until a restart.
 #[test]
 fn a_damaged_log_lacks_no_room() {
     let mut rig = small_disk();
@@ -179,7 +179,6 @@ fn a_damaged_log_lacks_no_room() {
     assert_eq!(rig.shard.trouble(), None);
 }
 
-/// It was called a full disk.
 #[test]
 fn a_lack_of_descriptors_is_said_by_its_name_and_ends_by_itself() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -200,7 +199,8 @@ fn a_lack_of_descriptors_is_said_by_its_name_and_ends_by_itself() {
     assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
-/// A sync of it found no space, and now there is some; how much of what was written before is lost with the page cache.
+/// Returns a rig that has recovered from a sync that found no space. `is_cache_lost` drops the page cache
+/// before the recovery.
 fn healed(is_cache_lost: bool) -> Rig {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
@@ -226,8 +226,7 @@ fn healed(is_cache_lost: bool) -> Rig {
     rig
 }
 
-/// It took nothing until the broker was started again; in the same files it would have acknowledged records that a power loss
-/// takes away.
+/// The log must continue in new files: in the old ones, a power loss could remove acknowledged records.
 #[test]
 fn a_log_without_other_replicas_goes_on_by_itself_after_a_sync_that_found_no_space() {
     for is_cache_lost in [false, true] {
@@ -240,7 +239,7 @@ fn a_log_without_other_replicas_goes_on_by_itself_after_a_sync_that_found_no_spa
         let acknowledged: Vec<u64> =
             stream.outcomes().into_iter().map(|outcome| outcome.expect("room")).collect();
         assert_eq!(acknowledged.len(), 4);
-        assert!(!rig.shared.is_suspect(), "nobody has more than it");
+        assert!(!rig.shared.is_suspect(), "it is the only replica");
         rig.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
         let rig = Rig::on(rig.disk.fork(2), TopicConfig::default());
         assert!(
@@ -250,7 +249,6 @@ fn a_log_without_other_replicas_goes_on_by_itself_after_a_sync_that_found_no_spa
     }
 }
 
-/// A broker that is started on a full disk reads what it has, and writes once there is room.
 #[test]
 fn a_failed_log_opened_without_room_is_read_until_there_is_some() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -398,7 +396,7 @@ async fn a_handle_tells_the_shard_of_damage_before_the_client() {
     };
     assert_eq!(handle.read_failed(error).await.code, ErrorCode::CorruptLog);
     let Ok(Event::Damaged { partition, what }) = events.try_recv().map(Event::from) else {
-        panic!("the shard is told")
+        panic!("the damage is reported")
     };
     assert_eq!(partition, PARTITION);
     assert_eq!(what, "offset 7 cannot be read; 0.log, byte 64: the checksum differs");
@@ -459,9 +457,8 @@ fn metadata_older_than_the_log_is_told_and_reads_go_on() {
     assert_eq!(rig.read(), [0]);
 }
 
-/// A broker of a cluster that was killed may start with metadata from before its log's latest leadership: what it had
-/// applied was not on disk as far, and the quorum tells it again. It had said for good that it can not be trusted, and taken
-/// nothing until it was started once more.
+/// A killed broker may restart with metadata that is older than its log, until the quorum sends the rest.
+/// That must neither make the replica suspect nor need another restart.
 #[test]
 fn metadata_that_catches_up_with_the_log_ends_the_wait() {
     let rig = Rig::warm(TopicConfig::default());
@@ -494,8 +491,8 @@ fn a_replica_that_is_behind_on_leaderships_is_not_distrusted_for_it() {
     let mut rig = Rig::unopened(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     rig.shared.configure(Arc::new(behind.clone()), Arc::default());
     rig.open();
-    assert_eq!(rig.shard.take_outgoing().len(), 0, "nobody is told that it cannot be trusted");
-    // It did not lead in the leadership that it did not know; it does in the next one.
+    assert_eq!(rig.shard.take_outgoing().len(), 0, "it is not reported as suspect");
+    // It did not lead in the outdated epoch, but leads in the next one.
     behind.leader_epoch = LeaderEpoch(2);
     rig.apply(Event::Configure {
         partition: PARTITION,
@@ -510,14 +507,14 @@ fn a_replica_that_is_behind_on_leaderships_is_not_distrusted_for_it() {
     assert_eq!(stream.outcomes(), [Ok(1)]);
 }
 
-/// Hears what is logged on its thread.
+/// Records the levels of the messages logged on its thread.
 #[derive(Debug, Clone, Default)]
 struct Heard(Arc<Mutex<Vec<Level>>>);
 
 impl Heard {
-    /// The levels of what was logged since the last time.
+    /// Takes the levels logged since the last call.
     fn take(&self) -> Vec<Level> {
-        std::mem::take(&mut *self.0.lock().expect("nobody panics with it"))
+        std::mem::take(&mut *self.0.lock().expect("not poisoned"))
     }
 }
 
@@ -527,7 +524,7 @@ impl Subscriber for Heard {
     }
 
     fn event(&self, event: &tracing::Event<'_>) {
-        self.0.lock().expect("nobody panics with it").push(*event.metadata().level());
+        self.0.lock().expect("not poisoned").push(*event.metadata().level());
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -543,7 +540,7 @@ impl Subscriber for Heard {
     fn exit(&self, _: &Id) {}
 }
 
-/// The partition's only segment.
+/// Returns the path of the partition's only segment.
 fn segment(rig: &Rig) -> PathBuf {
     let is_log = |operation: &Operation| match operation {
         Operation::Write(path, _) if path.extension().is_some_and(|extension| extension == "log") => {
@@ -554,7 +551,7 @@ fn segment(rig: &Rig) -> PathBuf {
     rig.disk.take_trace().iter().find_map(|event| is_log(&event.operation)).expect("the segment was written")
 }
 
-/// It was reported as a full disk, and the broker handed over all its leaderships.
+/// The limit must not count as a full disk, which would make the broker give up all its leaderships.
 #[test]
 fn a_log_that_can_add_no_segment_names_that_limit() {
     use quire_storage::small_file::{self, Format};
@@ -564,7 +561,7 @@ fn a_log_that_can_add_no_segment_names_that_limit() {
     let mut rig = Rig::warm(config.clone());
     rig.apply(Event::Close { done: oneshot::channel().0 });
     rig.run_all();
-    // A manifest without serials is full as well, and quicker to make.
+    // A manifest that has run out of serial numbers is full too, and quicker to create.
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let mut manifest = small_file::load(&rig.disk, &dir, "manifest", MANIFEST).expect("intact").to_vec();
     manifest[NEXT_SERIAL].fill(0xff);

@@ -7,11 +7,11 @@ use super::*;
 const RECORDS: usize = 6400;
 const TICK: Duration = Duration::from_micros(10);
 
-/// Producers with one record in flight each; in every tick one of those that wait for nothing sends its next.
+/// Producers with one record in flight each. At every tick one idle producer sends its next record.
 struct Load {
     rig: Rig,
     streams: Vec<Stream>,
-    /// Those without a record in flight, the one that waits longest first.
+    /// The idle producers, longest idle first.
     free: VecDeque<usize>,
     sent: usize,
     answered: usize,
@@ -52,8 +52,8 @@ impl Load {
         }
     }
 
-    /// Runs until everything is answered, with syncs that take so many ticks and everything else at once. Syncs of the
-    /// disk a record.
+    /// Runs until every record is acknowledged. A sync takes `sync_ticks`, and other jobs no time. Returns
+    /// the syncs per record.
     fn run(mut self, sync_ticks: usize) -> f64 {
         self.rig.disk.take_trace();
         let mut sync_end = None;

@@ -1,4 +1,4 @@
-//! A leadership that ends, and what becomes of batches that were not answered in it.
+//! What happens to pending batches and followers when a leader epoch ends.
 
 use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
@@ -9,7 +9,7 @@ use crate::replication::feed::{Feed, Next, Requests};
 const OTHER: BrokerId = BrokerId(1);
 const THIRD: BrokerId = BrokerId(2);
 
-/// Led by this broker, which is in sync with one other.
+/// Returns an assignment in which this broker leads, with `OTHER` in the ISR.
 fn led(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
     let replica = Replica { broker_epoch: 1, is_eligible: true };
@@ -32,7 +32,7 @@ fn follow(leader_epoch: u32, last_epoch: u32, end: Offset) -> Follow {
 }
 
 impl Rig {
-    /// Leads three replicas, of which one is in sync with it and says nothing; its log has space.
+    /// Creates a leader of three replicas, with one silent follower in the ISR.
     fn leading_three() -> Rig {
         let mut rig = Rig::warm(TopicConfig::default());
         rig.assign(led(2, &[OTHER, THIRD]));
@@ -45,7 +45,7 @@ impl Rig {
         self.run_all();
     }
 
-    /// The other replica follows, and has everything on disk.
+    /// Has `OTHER` follow and report that it has synced everything.
     fn follows_with_all(&mut self, leader_epoch: u32, last_epoch: u32) {
         let link = Arc::new(Downlink::new(OTHER));
         let end = self.handle().reader().end_offset();
@@ -56,8 +56,8 @@ impl Rig {
     }
 }
 
-/// A replica that moves away ends the leadership. All that its leader had not acknowledged yet was reported as lost then, by the
-/// very leader that went on to commit it.
+/// Removing a replica starts a new leader epoch. A leader that stays must not report batches as lost that it
+/// goes on to commit.
 #[test]
 fn who_leads_on_acknowledges_what_it_appended_before() {
     let mut rig = Rig::leading_three();
@@ -68,10 +68,10 @@ fn who_leads_on_acknowledges_what_it_appended_before() {
     rig.run_all();
     rig.assign(led(3, &[OTHER]));
     assert!(rig.handle().standing().is_leading);
-    // Its stream is of the leadership before: it is refused, and that waits behind what the stream was not told yet.
+    // This stream is of the previous epoch. Its batch is rejected, after the stream's pending reply.
     rig.apply(late);
     rig.follows_with_all(2, 2);
-    assert_eq!((stream.outcomes(), other.outcomes()), (vec![], vec![]), "nobody follows in this leadership");
+    assert_eq!((stream.outcomes(), other.outcomes()), (vec![], vec![]), "no follower in this leader epoch");
     rig.follows_with_all(3, 2);
     assert_eq!(stream.outcomes(), [Ok(1), Err(ErrorCode::FencedLeaderEpoch)]);
     assert_eq!(other.outcomes(), [Ok(2)]);
@@ -103,7 +103,7 @@ fn what_waits_for_space_when_a_leadership_ends_is_refused_once_and_in_its_turn()
     assert_eq!(rig.memory_in_use(), 0);
 }
 
-/// Another registration may have been in between: nobody says that the log is what it was to others.
+/// After a new registration, another broker may have led in between.
 #[test]
 fn what_was_appended_in_another_registration_is_not_acknowledged() {
     let mut rig = Rig::leading_three();
@@ -128,7 +128,7 @@ fn what_another_leads_on_with_is_lost_here() {
     assert_eq!(stream.outcomes(), [Err(ErrorCode::LeadershipLost)]);
 }
 
-/// A follower that is to be sent nothing at once, since its topic is copied at a pace, was never answered.
+/// A follower with a catch-up rate limit starts without credit.
 #[test]
 fn a_follower_without_credit_is_answered_and_sent_nothing_before_it_grants_some() {
     let mut rig = Rig::leading_three();
@@ -154,7 +154,7 @@ fn a_follower_without_credit_is_answered_and_sent_nothing_before_it_grants_some(
     assert!(sent.iter().any(frames), "{sent:?}");
 }
 
-/// What was accepted and not sent yet when the leadership ended was sent on in the next one, for which nobody had compared logs.
+/// The logs have not been compared for the next epoch.
 #[test]
 fn what_was_accepted_in_one_leadership_is_not_sent_in_the_next() {
     let mut rig = Rig::leading_three();
@@ -175,7 +175,7 @@ fn what_was_accepted_in_one_leadership_is_not_sent_in_the_next() {
     assert_eq!(sent[1..], [LeaderMessage::Refused { slot: 1, code: ErrorCode::NotLeader }]);
 }
 
-/// Some file systems look for space only when they write back. The log was left alone until the broker was started again.
+/// Some file systems allocate space only at writeback.
 #[test]
 fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     let mut rig = Rig::leading_three();
@@ -204,7 +204,8 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     assert_eq!(rig.shard.trouble(), None);
 }
 
-/// The broker gave its leaderships away until it was started again, although deleting topics had freed its disk.
+/// Otherwise the broker would give up its leaderships until a restart, although deleting topics has freed its
+/// disk.
 #[test]
 fn a_partition_that_is_removed_while_its_log_cannot_be_opened_lacks_nothing() {
     for is_being_opened in [true, false] {

@@ -59,7 +59,7 @@ fn a_deleted_partition_is_let_go_of_when_its_jobs_are_back() {
     let (event, mut removed) = removal();
     rig.apply(event);
     assert_eq!(stream.outcomes(), [Err(ErrorCode::UnknownTopic)]);
-    assert!(rig.handle().changes().borrow().is_closed, "readers are told");
+    assert!(rig.handle().changes().borrow().is_closed, "readers see the close");
     assert!(removed.try_recv().is_err(), "a sync still uses its files");
     rig.run_all();
     assert_eq!(removed.try_recv(), Ok(()));
@@ -69,8 +69,7 @@ fn a_deleted_partition_is_let_go_of_when_its_jobs_are_back() {
     assert_eq!(late.outcomes(), [Err(ErrorCode::UnknownTopic)]);
 }
 
-/// A replica that moved away was being let go of when its topic was deleted as well: nobody told the latter, and the
-/// deletion was not confirmed before the next start.
+/// The topic is deleted while the replica is already being removed because it moved away.
 #[test]
 fn whoever_wants_a_partition_removed_is_told() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -142,7 +141,7 @@ fn retention_moves_the_start_while_a_reader_keeps_what_it_holds() {
     rig.round([]);
     rig.run_all();
     assert_eq!(handle.reader().log_start(), Offset::ZERO, "nothing is old enough");
-    // Deleting needs a checkpoint first: the tick after that does it.
+    // Deletion needs a checkpoint first, and happens at the next retention check.
     for _ in 0..4 {
         rig.advance(Duration::from_secs(31));
         rig.round([]);
@@ -234,7 +233,7 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     rig.run_all();
     assert_eq!(stream.outcomes(), [Ok(1)]);
     for number in 1..=5 {
-        // One batch with its sync out, and one that needs the next segment.
+        // One batch with a pending sync, and one that needs the next segment.
         rig.produce(&stream, "small");
         rig.produce(&stream, &large);
         let kinds = rig.job_kinds();
@@ -249,7 +248,7 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     assert_eq!(segments, 6, "one for each that was filled: {names:?}");
 }
 
-/// A rig with a batch that waits for the interval's sync, and the time of that sync just passed.
+/// Returns a rig with one sync running and the next interval sync overdue.
 fn overdue() -> Rig {
     let sync_interval = Duration::from_secs(1);
     let config = TopicConfig { sync: Sync::Interval, sync_interval, ..TopicConfig::default() };
@@ -276,8 +275,7 @@ fn a_removed_partition_does_not_wake_the_shard_for_its_sync() {
     assert_eq!(removed.try_recv(), Ok(()));
 }
 
-/// A leader whose followers lag looks at them again and again until it has asked for others; one that closes never did, and
-/// its shard went round for as long as the disk took.
+/// A closing leader never proposes to remove lagging followers, so their deadline would make the shard spin.
 #[test]
 fn a_partition_that_closes_does_not_wake_the_shard_for_its_followers() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));

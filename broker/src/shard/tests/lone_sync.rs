@@ -1,4 +1,4 @@
-//! Which syncs the shard's own thread does.
+//! Which syncs run inline on the shard's thread.
 
 use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
@@ -7,7 +7,7 @@ use quire_storage::{AppendContext, NewBatch, Want};
 use super::super::run::LoneSyncs;
 use super::*;
 
-/// A sync of one record of about so many bytes.
+/// Returns the sync task for one record of about `bytes` bytes.
 fn sync_of(bytes: usize) -> (TopicPartition, Task) {
     let options = quire_storage::LogOptions::default();
     let disk = SimDisk::new(1);

@@ -1,5 +1,5 @@
-//! One shard, driven by hand: events in, jobs run when the test says so, answers out. The disk is simulated, so that a
-//! test can look at what an acknowledgement stands on.
+//! Drives one shard by hand: tests feed events, choose when jobs run, and check the replies. The disk is
+//! simulated, so a test can see what is durable at each acknowledgement.
 
 mod acknowledgements;
 mod catching_up;
@@ -38,23 +38,23 @@ use super::*;
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
-/// What answers one stream may have waiting.
+/// Maximum batches in flight on one stream.
 const WINDOW: usize = 64;
 
-/// A shard and everything around it that is otherwise threads.
+/// A shard with a simulated disk, clock and flusher pool.
 struct Rig {
     disk: SimDisk,
     shard: Shard,
     now: Now,
-    /// Handed out and not yet run, oldest first.
+    /// Tasks that have not run yet, oldest first.
     tasks: VecDeque<(TopicPartition, Task)>,
     shared: Arc<Shared>,
     budget: Arc<Semaphore>,
-    /// Keeps the queue of the handles open; nothing is sent through it.
+    /// Keeps the handles' queue open. Nothing is sent through it.
     _queue: mpsc::Receiver<request::Request>,
 }
 
-/// A produce stream's end.
+/// The client's end of a produce stream.
 struct Stream {
     acks: Acks,
     reply: mpsc::Sender<ProduceReply>,
@@ -65,7 +65,7 @@ fn store(disk: &SimDisk) -> Store {
     Store { disk: Arc::new(disk.clone()), dir: PathBuf::from("/data/topics") }
 }
 
-/// The only broker's part.
+/// Returns the assignment of a partition with one replica.
 fn alone(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
     Arc::new(Assignment::alone(BrokerId(0), leader_epoch))
 }
@@ -87,12 +87,12 @@ impl Stream {
         Stream { acks, reply, replies }
     }
 
-    /// Everything answered so far.
+    /// Takes the replies so far.
     fn answers(&mut self) -> Vec<ProduceReply> {
         std::iter::from_fn(|| self.replies.try_recv().ok()).collect()
     }
 
-    /// Base offsets and error codes of everything answered so far.
+    /// Takes the replies so far, as base offsets and error codes.
     fn outcomes(&mut self) -> Vec<Result<u64, ErrorCode>> {
         let outcome = |answer: ProduceReply| answer.map(|ack| ack.base_offset.0).map_err(|error| error.code);
         self.answers().into_iter().map(outcome).collect()
@@ -100,7 +100,7 @@ impl Stream {
 }
 
 impl Rig {
-    /// A shard with one partition, open and idle.
+    /// Creates a shard with one open, idle partition.
     fn new(config: TopicConfig) -> Rig {
         Rig::on(SimDisk::new(1), config)
     }
@@ -147,7 +147,7 @@ impl Rig {
         self.run_all();
     }
 
-    /// A rig whose log has space, so that the only job an append needs is a sync.
+    /// Creates a rig with one record and allocated space, so that an append needs only a sync.
     fn warm(config: TopicConfig) -> Rig {
         let mut rig = Rig::new(config);
         let mut stream = Stream::new(Acks::All);
@@ -157,12 +157,12 @@ impl Rig {
         rig
     }
 
-    /// One round with one event.
+    /// Runs one round with one event.
     fn apply(&mut self, event: Event) {
         self.round([event]);
     }
 
-    /// One round with these events.
+    /// Runs one round with these events.
     fn round(&mut self, events: impl IntoIterator<Item = Event>) {
         let mut tasks = Vec::new();
         for event in events {
@@ -196,7 +196,7 @@ impl Rig {
         self.apply(self.request(stream, text));
     }
 
-    /// Runs the `at`-th task handed out, and gives its result back.
+    /// Runs the pending task at index `at`, and feeds its result to the shard.
     fn run(&mut self, at: usize) {
         let (id, task) = self.tasks.remove(at).expect("there is such a task");
         self.apply(Event::Done(id, task.run()));
@@ -208,7 +208,7 @@ impl Rig {
         }
     }
 
-    /// What is handed out and not yet run.
+    /// Returns the kinds of the pending jobs.
     fn job_kinds(&self) -> Vec<JobKind> {
         let kind = |(_, task): &(_, Task)| match task {
             Task::Job(job) => Some(job.kind()),
@@ -222,7 +222,7 @@ impl Rig {
         self.now.timestamp.0 += by.as_millis() as i64;
     }
 
-    /// Bytes of produce memory that are in use.
+    /// Returns the bytes of produce memory in use.
     fn memory_in_use(&self) -> usize {
         Semaphore::MAX_PERMITS - self.budget.available_permits()
     }
@@ -231,7 +231,7 @@ impl Rig {
         PartitionHandle::of(self.shared.clone())
     }
 
-    /// What a consumer reads, from the log start to the high watermark.
+    /// Returns the base offsets of the batches from the log start to the high watermark.
     fn read(&self) -> Vec<u64> {
         let handle = self.handle();
         let reader = handle.reader();

@@ -1,4 +1,4 @@
-//! Batches with numbers: each is appended once, whatever is sent again.
+//! Idempotent producers: each batch is appended once, however often it is resent.
 
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::frame::Chain;
@@ -13,14 +13,14 @@ fn producer(epoch: u16) -> ProducerIdentity {
 }
 
 impl Rig {
-    /// The metadata has this broker or the other lead the partition.
+    /// Assigns a new leader.
     fn lead(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
         let assignment = Arc::new(replicated(leader, leader_epoch, is_counted));
         self.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
         self.run_all();
     }
 
-    /// A batch of one record under this number.
+    /// Returns a produce event with one record and this sequence number.
     fn numbered(&self, stream: &Stream, epoch: u16, sequence: u32) -> Event {
         self.numbered_text(stream, epoch, sequence, "v")
     }
@@ -28,7 +28,7 @@ impl Rig {
     fn numbered_text(&self, stream: &Stream, epoch: u16, sequence: u32, text: &str) -> Event {
         let Event::Produce(id, mut request) = self.request(stream, text) else { unreachable!() };
         batch::number(&mut request.batch, producer(epoch), Sequence(sequence));
-        request.header = BatchHeader::check(&request.batch).expect("numbered anew");
+        request.header = BatchHeader::check(&request.batch).expect("just numbered");
         Event::Produce(id, request)
     }
 }
@@ -47,7 +47,7 @@ fn a_duplicate_is_answered_as_the_original_was() {
     assert_eq!(rig.memory_in_use(), 0);
 }
 
-/// The answer says that the batch is committed, also the second one.
+/// The duplicate's acknowledgement also promises that the batch is committed.
 #[test]
 fn a_duplicate_of_what_is_not_committed_waits_for_it() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -60,7 +60,8 @@ fn a_duplicate_of_what_is_not_committed_waits_for_it() {
     assert_eq!(rig.read(), [0, 1]);
 }
 
-/// A whole window is sent, its connection is lost, and all of it comes again in the same round, with what is next.
+/// The connection is lost after a window was sent, and the retries arrive in the same round, followed by new
+/// batches.
 #[test]
 fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -110,7 +111,8 @@ fn who_was_shut_out_or_is_unknown_is_told_so() {
     );
 }
 
-/// The broker was killed with answers on their way. What survived is remembered, what did not can be sent again.
+/// The broker is killed with acknowledgements in flight. Batches that survived are duplicates, and the others
+/// can be resent.
 #[test]
 fn a_restart_knows_what_its_log_tells() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -126,7 +128,7 @@ fn a_restart_knows_what_its_log_tells() {
     assert_eq!(rig.read(), (0..=12).collect::<Vec<_>>());
 }
 
-/// A producer waits for an answer longer than retention keeps what it wrote; then the broker loses power as well.
+/// A producer retries after retention has deleted its batches, and again after a restart.
 #[test]
 fn a_duplicate_of_what_retention_deleted_is_answered_as_the_original_was() {
     let config = TopicConfig {
@@ -164,7 +166,7 @@ fn a_duplicate_of_what_retention_deleted_is_answered_as_the_original_was() {
     assert_eq!((next.outcomes(), rig.read()), (vec![Ok(9)], vec![9]));
 }
 
-/// What answers say of where batches stand.
+/// Takes the replies, as offset, append time and chain hash.
 fn places(stream: &mut Stream) -> Vec<Result<(Offset, Timestamp, Chain), ErrorCode>> {
     let place = |answer: ProduceReply| match answer {
         Ok(ack) => Ok((ack.base_offset, ack.append_time, ack.chain)),
@@ -173,7 +175,7 @@ fn places(stream: &mut Stream) -> Vec<Result<(Offset, Timestamp, Chain), ErrorCo
     stream.answers().into_iter().map(place).collect()
 }
 
-/// A write that fails leaves nothing behind that would make the next attempt a duplicate.
+/// A failed append must not make its retry a duplicate.
 #[test]
 fn what_the_disk_refused_can_be_sent_again() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -182,7 +184,7 @@ fn what_the_disk_refused_can_be_sent_again() {
     free.set_capacity(Some(0));
     let mut refused = Stream::new(Acks::All);
     let mut sequence = 0;
-    // Until the space that was allocated ahead is used up.
+    // Produce until the preallocated space is used up.
     let outcome = loop {
         let Event::Produce(id, mut request) = rig.numbered(&refused, 0, sequence) else { unreachable!() };
         let mut builder = BatchBuilder::new(Compression::None);
@@ -209,7 +211,7 @@ fn what_the_disk_refused_can_be_sent_again() {
     assert_eq!(again.outcomes(), [Ok(end), Ok(end)]);
 }
 
-/// What is stored with a checkpoint is used at the next start, and brought up to date with what came after it.
+/// The next start loads the snapshot and replays the frames after it.
 #[test]
 fn a_clean_stop_stores_what_is_known() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -234,9 +236,9 @@ fn a_clean_stop_stores_what_is_known() {
     assert_eq!(again.outcomes(), (6..=12).map(Ok).collect::<Vec<_>>());
 }
 
-/// A leader that was cut off appends batches that nobody else gets. It comes back as a follower, and stops in order while its
-/// log is being cut, or dropped. When it leads again the producer still waits for these batches, and sends them again: they were
-/// answered as duplicates of what the log did not have any more.
+/// An isolated leader appends batches that no follower gets. It returns as a follower, and stops cleanly
+/// while its log is being truncated or reset. When it leads again, the producer's retries of those batches
+/// must be appended.
 #[test]
 fn what_was_cut_while_the_broker_stopped_is_no_duplicate() {
     for is_dropped in [false, true] {
@@ -273,7 +275,8 @@ fn what_was_cut_while_the_broker_stopped_is_no_duplicate() {
         rig.run_all();
         assert_eq!(closed.try_recv().expect("closed").clean, 1);
         if is_dropped {
-            // As the only replica it gets back what the reset has set aside, with the state of its producers.
+            // As the only replica, it recovers the records that the reset set aside, and their producer
+            // state.
             let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
             let mut again = Stream::new(Acks::All);
             alone.round((0..3).map(|sequence| alone.numbered(&again, 0, sequence)).collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! Logs read again: how fast, how often, and what becomes of what is found.
+//! The rate and interval of scrubbing, and handling of the damage that it finds.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const OPTIONS: ScrubOptions =
     ScrubOptions { bytes_per_second: 1_000_000, interval: Duration::from_secs(100) };
 
 impl Rig {
-    /// Runs the step that is due; whether there was one.
+    /// Runs the step that is due. Returns whether there was one.
     fn scrub_step(&mut self) -> bool {
         let Some(step) = self.shard.take_scrub(self.now) else { return false };
         assert!(self.shard.take_scrub(self.now).is_none(), "one piece at a time");
@@ -14,7 +14,7 @@ impl Rig {
         true
     }
 
-    /// Lets time pass as the shard asks for it, until a round is over; how long that took.
+    /// Runs steps when they are due until the pass ends. Returns its duration.
     fn scrub_round(&mut self) -> Duration {
         let began = self.now.time;
         while self.scrub_step() {
@@ -76,7 +76,7 @@ fn damage_that_is_found_takes_the_only_replica_out_of_service_for_producers_alon
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.outcomes(), [Err(ErrorCode::CorruptLog)]);
-    // What is known to be damaged is not read over and over.
+    // A log that is known to be damaged is not scrubbed again.
     rig.advance(OPTIONS.interval);
     assert!(!rig.scrub_step());
 }
@@ -101,7 +101,7 @@ fn what_can_not_be_read_counts_as_damage_where_others_have_it() {
             let (assignment, config) = (Arc::new(assignment), rig.handle().config());
             rig.apply(Event::Configure { partition: PARTITION, assignment, config });
         }
-        // What the step before took ends the round.
+        // Let the pause after the previous step pass.
         rig.advance(Duration::from_secs(2));
         rig.scrub_round();
         rig.advance(OPTIONS.interval);

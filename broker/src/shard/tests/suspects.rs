@@ -1,4 +1,4 @@
-//! A replica whose log may lack what was acknowledged, and who knows of that.
+//! Suspect replicas: when they are reported, may lead, and are trusted again.
 
 use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
@@ -9,7 +9,7 @@ use super::*;
 
 pub(super) const OTHER: BrokerId = BrokerId(1);
 
-/// As the metadata have it: led by this broker or by the other, and this one counted on or not.
+/// Returns an assignment with two replicas. This broker is in the ISR if `is_counted`.
 pub(super) fn replicated(leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
     let other = Replica { broker_epoch: 1, is_eligible: true };
@@ -27,7 +27,7 @@ fn interval() -> TopicConfig {
     TopicConfig { sync: Sync::Interval, ..TopicConfig::default() }
 }
 
-/// The last request to follow.
+/// Takes the last follow request.
 pub(super) fn asked(uplink: &Uplink) -> Option<Follow> {
     let follow = |message| match message {
         FollowerMessage::Follow(follow) => Some(follow),
@@ -37,12 +37,12 @@ pub(super) fn asked(uplink: &Uplink) -> Option<Follow> {
 }
 
 impl Rig {
-    /// A log that was not synced, after a loss of power, in a broker that is not registered yet.
+    /// Opens an unsynced log after a power loss, in a broker that has not registered yet.
     fn after_power_loss() -> Rig {
         Rig::warm(interval()).after_power_loss_of(Survival::Random)
     }
 
-    /// The next start, after a loss of power that left so much.
+    /// Restarts after a power loss in which `survival` decides what is kept.
     fn after_power_loss_of(self, survival: Survival) -> Rig {
         let rig = self;
         rig.disk.crash(&CrashOptions { data: survival, names: survival });
@@ -60,7 +60,7 @@ impl Rig {
         self.run_all();
     }
 
-    /// Answers every request to follow, of a leader that has what is asked with and nothing more; how many there were.
+    /// Accepts follow requests like a leader whose log ends where the follower's does. Returns their number.
     fn follow_to_the_end(&mut self, uplink: &Uplink) -> usize {
         let mut requests = 0;
         loop {
@@ -78,15 +78,14 @@ impl Rig {
     }
 }
 
-/// A broker that did not know of the partition when it registered, its metadata being older than its logs, led with what a
-/// loss of power had left.
+/// A broker whose metadata is older than its logs cannot report the partition when it registers.
 #[test]
 fn who_may_lack_something_that_nobody_was_told_of_does_not_lead() {
     let mut rig = Rig::after_power_loss();
     assert!(rig.shared.is_suspect());
     rig.configure(replicated(Some(BrokerId(0)), 2, true));
     assert!(!rig.handle().standing().is_leading && rig.distrusts());
-    // The controller knows now, and whom it has lead after that leads: there may be nobody else.
+    // The controller has the report now, so its next election counts. There may be no other replica.
     rig.configure(replicated(None, 3, false));
     rig.configure(replicated(Some(BrokerId(0)), 4, true));
     assert!(rig.handle().standing().is_leading && !rig.distrusts());
@@ -96,16 +95,16 @@ fn who_may_lack_something_that_nobody_was_told_of_does_not_lead() {
 fn who_told_what_may_be_missing_leads_when_it_is_asked_to() {
     let mut rig = Rig::after_power_loss();
     rig.configure(replicated(Some(OTHER), 2, false));
-    assert!(!rig.distrusts(), "nobody counts on it");
+    assert!(!rig.distrusts(), "the controller does not count on it");
     rig.configure(replicated(Some(BrokerId(0)), 3, true));
     assert!(rig.handle().standing().is_leading && !rig.distrusts());
 }
 
-/// How far its own log had been before others' history cut it, it never came again: it led no more.
+/// The target is not the replica's own earlier log end, which it may never reach again after a truncation.
 #[test]
 fn who_may_lack_something_has_caught_up_with_what_its_leader_has_committed() {
     let mut rig = Rig::warm(interval());
-    rig.produce(&Stream::new(Acks::All), "nobody else has this");
+    rig.produce(&Stream::new(Acks::All), "no follower has this");
     rig.run_all();
     let mut rig = rig.after_power_loss_of(Survival::Everything);
     assert!(rig.shared.is_suspect());
@@ -132,7 +131,8 @@ fn who_may_lack_something_has_caught_up_with_what_its_leader_has_committed() {
     assert!(rig.handle().standing().is_leading && !rig.distrusts());
 }
 
-/// A log that was dropped before it had a file had nothing noted on disk, and was suspect for as long as its broker ran.
+/// A log that is reset before it has any file stores no suspicion on disk, but its in-memory one must end
+/// too.
 #[test]
 fn an_empty_log_that_began_anew_is_trusted_once_it_has_caught_up() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
@@ -142,15 +142,14 @@ fn an_empty_log_that_began_anew_is_trusted_once_it_has_caught_up() {
     rig.apply(Event::LinkUp { leader: OTHER });
     rig.apply(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
     assert_eq!(rig.follow_to_the_end(&uplink), 2, "it is asked for what it has, and again with nothing");
-    assert!(rig.shared.is_suspect(), "nobody said yet that it has everything");
+    assert!(rig.shared.is_suspect(), "it is not in the ISR yet");
     let mut in_sync = replicated(Some(OTHER), 1, true);
     in_sync.membership.partition_epoch += 1;
     rig.configure(in_sync);
     assert!(!rig.shared.is_suspect());
 }
 
-/// A job failed while the partition had no leader, and nothing reported it. The partition showed as online, and its replica
-/// neither followed the next leader nor asked for a restart.
+/// Otherwise the partition would show as online, although its replica never follows the next leader.
 #[test]
 fn a_log_that_fails_while_nobody_leads_is_failed_and_reported() {
     let mut rig = Rig::warm(TopicConfig::default());

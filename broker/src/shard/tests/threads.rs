@@ -1,4 +1,4 @@
-//! The whole pool, with its threads, on the metadata it follows.
+//! The whole shard pool, with its threads and a real metadata log.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -26,13 +26,13 @@ use crate::controller::raft::{
 use crate::metadata_log::Metadata;
 use crate::replication::tests::SharedMetadata;
 
-/// Nothing here takes this long; a test that waits for it has failed.
+/// The timeout for anything that a test waits for.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A broker has another incarnation at each start.
+/// Gives the broker a new incarnation at each start.
 static STARTS: AtomicU8 = AtomicU8::new(1);
 
-/// There are no others.
+/// The transport of a cluster of one.
 #[derive(Debug)]
 struct NoPeers;
 
@@ -43,11 +43,11 @@ impl Transport for NoPeers {
         _request: Bytes,
         _time: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        Box::pin(async { Err(TransportError::Unreachable("there is nobody".to_owned())) })
+        Box::pin(async { Err(TransportError::Unreachable("there are no peers".to_owned())) })
     }
 }
 
-/// The metadata of a cluster of one, as it is on the disk.
+/// Opens the metadata log of a cluster of one.
 async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetadata> {
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), PathBuf::from("/data/metadata"));
     if raft::node_of(disk.clone(), &dir).expect("readable").is_none() {
@@ -81,7 +81,7 @@ impl Broker {
         Broker::retaining_every(disk, RETENTION_INTERVAL).await
     }
 
-    /// What can not be opened is tried again as often as retention looks at what is.
+    /// `retention_interval` is also how often a failed open is retried.
     async fn retaining_every(disk: &SimDisk, retention_interval: Duration) -> Broker {
         let clock = Arc::new(SystemClock::new());
         let metadata = open_metadata(disk, clock.clone()).await;
@@ -111,7 +111,7 @@ impl Broker {
             outgoing: mpsc::unbounded_channel().0,
             metrics: ShardMetrics::none(),
         };
-        let shards = Shards::start(options, metadata.clone()).expect("threads can be had");
+        let shards = Shards::start(options, metadata.clone()).expect("threads start");
         shards.partitions().all_opened().await;
         Broker { metadata, shards }
     }
@@ -136,7 +136,7 @@ impl Broker {
     }
 }
 
-/// Produces so many batches, one after another; the offsets they got.
+/// Produces `count` batches one at a time, and returns their offsets.
 async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
     let budget = Arc::new(Semaphore::new(1 << 20));
     let (reply, mut replies) = mpsc::channel(WINDOW + 1);
@@ -207,7 +207,7 @@ async fn a_topic_can_grow_and_change_while_it_is_used() {
     broker.metadata.propose(Request::AlterTopic(request)).await.expect("it can be changed");
     broker.shards.partitions().opened(topic).await;
     assert_eq!(produce(&broker.find(topic, 1).expect("it is open"), 1).await, [0]);
-    // The shard takes the change before the batch that was sent after it was seen.
+    // Once the change is visible, the shard has applied it.
     while handle.config().message_bytes_max != 2048 {
         tokio::task::yield_now().await;
     }
@@ -237,7 +237,6 @@ async fn a_deleted_topic_is_removed_from_the_disk_and_its_name_is_free() {
     broker.stop().await;
 }
 
-/// The files stayed until the next start.
 #[tokio::test]
 async fn a_removal_that_failed_is_tried_again() {
     let disk = SimDisk::new(5);
@@ -310,14 +309,13 @@ async fn what_comes_after_the_end_is_told_so() {
     assert_eq!(refused.0.code, ErrorCode::ShuttingDown);
 }
 
-/// One log that could not be opened kept the topic's others from being known to be there: had they been lost then, they would
-/// have begun anew.
+/// Otherwise the other logs would be recreated empty if they were lost.
 #[tokio::test]
 async fn what_can_not_be_opened_does_not_keep_others_from_being_known_to_be_held() {
     let disk = SimDisk::new(5);
     let broker = Broker::retaining_every(&disk, Duration::from_millis(20)).await;
     let topic = broker.create("flights", 1).await;
-    // No directory can be made where there is a file.
+    // A file in the way keeps the directory from being created.
     let in_the_way = PathBuf::from(format!("/data/topics/{topic}/1"));
     drop(disk.open(&in_the_way, OpenMode::CreateNew).expect("nothing is there yet"));
     let grow = AlterTopic { name: "flights".into(), partitions: Some(3), ..AlterTopic::default() };
@@ -342,12 +340,12 @@ async fn what_can_not_be_opened_does_not_keep_others_from_being_known_to_be_held
 fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
     let (queue, flushers) =
-        Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads can be had");
+        Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
     let disk = SimDisk::new(1);
     let dir = PathBuf::from("/data");
     disk.create_dir_all(&dir).expect("the disk has room");
     let back = |events| Direct { events, shard: std::thread::current() };
-    // The only opener has an opened log that nobody takes from it.
+    // Block the only opener thread: its result is never received.
     let (untaken, nobody) = crossbeam_channel::bounded(0);
     let open = Task::Open {
         disk: Arc::new(disk.clone()),
